@@ -1,4 +1,4 @@
-"""Reads an archive, and uses all of it that can be proven.  `bft.storage.archive_files` has the layout."""
+"""Reading an archive, using every part of it that can be proven.  `bft.storage.archive_files` describes the layout."""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -15,38 +15,42 @@ from bft.storage.archive_files import CHECKPOINT, PRIVATE, PUBLIC, Salvaged, Str
 from bft.storage.archive_salvage import salvage_stretches
 from bft.storage.archive_segments import ArchivedSegments, FalselySigned
 
-REPAIR_ADVICE: Final = "`bft journal sync DIR --repair` fetches it again, or else turns it into a gap"
+REPAIR_ADVICE: Final = (
+    "run `bft journal sync DIR --repair` to fetch the data again, or to mark it as a gap if it is no longer available"
+)
 
 
 class Damage(NamedTuple):
-    """Batches that the archive should have, and that a reader has found unusable."""
+    """A range of batches that the archive should contain but that a reader found to be unusable."""
 
     batches: range
     reason: str
 
 
 class Archive:
-    """An archive as it was when it was opened; a sync may run meanwhile.
+    """A view of an archive as it was when it was opened.  A sync may run concurrently.
 
-    Everything is proven against a signed checkpoint before it is returned.  Methods raise VerificationFailed, also for
-    a batch that the archive does not have, or EnvironmentFailure about a file.
+    All data is verified against a signed checkpoint before it is returned.  Methods raise VerificationFailed if
+    verification fails or a batch is not in the archive, and EnvironmentFailure if a file cannot be read.
     """
 
     def __init__(self, path: Path, epochs: Epochs, stretches: Sequence[Stretch], lost: Sequence[range]) -> None:
         self.path: Final = path
-        self.epochs: Final = epochs  #: with those that the archive proves
+        self.epochs: Final = epochs  #: The known epochs, including those that the archive proves.
         self.stretches: Final = stretches
         self.segments: Final = ArchivedSegments(path, epochs, stretches)
-        self.size: Final = stretches[-1].end.size  #: the last batch, unless that is lost
-        #: The sequence numbers that the archive has, as far as is known.  A gap lies between two ranges, or outside.
+        self.size: Final = stretches[-1].end.size  #: The sequence number of the last batch, even if that batch is lost.
+        #: The sequence numbers that the archive is believed to contain.  Anything outside these ranges is a gap.
         self.ranges = without([each.batches for each in stretches], lost)
-        self.damage: Final[list[Damage]] = []  #: that `read` and `read_entries` have met
+        self.damage: Final[list[Damage]] = []  #: The damage that `read` and `read_entries` have encountered so far.
 
     @classmethod
     def open(cls, path: Path, epochs: Epochs) -> Self:
-        """Verify the archive's checkpoints with `epochs`, which begin with the first cluster.toml."""
+        """Open the archive and verify its checkpoints.  `epochs` must start with the cluster's first cluster.toml."""
         if not (path / PRIVATE).is_dir():
-            raise EnvironmentFailure(f"{path} has no folder `{PRIVATE}`: name a directory of `bft journal sync`")
+            raise EnvironmentFailure(
+                f"{path} has no `{PRIVATE}` subdirectory: specify a directory that was created by `bft journal sync`"
+            )
         try:
             found = Salvaged.load(path, epochs)
         except OSError as error:
@@ -55,19 +59,19 @@ class Archive:
         if not stretches and found.errors:
             raise found.errors[0]
         if not stretches and found.note:
-            raise VerificationFailed(f"{path} has lost its lists of ranges: {REPAIR_ADVICE}")
+            raise VerificationFailed(f"the lists of ranges in {path} are missing: {REPAIR_ADVICE}")
         if not stretches:
             raise EnvironmentFailure(f"{path} has no checkpoint yet: run `bft journal sync` until it succeeds")
         archive = cls(path, found.epochs, stretches, load_lost(path))
         signed = found.checkpoint
         own = signed and archive.segments.edge_at(signed.size)
         if signed is not None and own is not None and own[1].root != signed.root:
-            raise VerificationFailed(f"{path / PUBLIC / CHECKPOINT} is not the checkpoint of the archive's entries")
+            raise VerificationFailed(f"{path / PUBLIC / CHECKPOINT} does not match the archive's entries")
         return archive
 
     @property
     def checkpoints(self) -> list[ProvenCheckpoint]:
-        """The signed checkpoints that the batches rest on: the latest, and that of a range which it does not prove."""
+        """The signed checkpoints that prove the batches: the latest one, plus one for each range it does not cover."""
         latest = self.stretches[-1].proof
         apart = [each.proof for each in self.stretches[:-1] if self.segments.prove(each.end, latest) is None]
         return [each.checkpoint for each in (*apart, latest)]
@@ -78,45 +82,50 @@ class Archive:
         return {signer for each in self.checkpoints for signer in self.epochs.retired(each.config, each.signers)}
 
     def root_at(self, size: int) -> Digest:
-        """The root of the first `size` batches, if the archive has batch `size` or the next, or the hashes."""
+        """Return the Merkle root of the first `size` batches.
+
+        Raises VerificationFailed unless the archive contains batch `size`, the next batch, or the necessary hashes.
+        """
         proven = self.proven_root(size)
         if proven is None:
-            raise VerificationFailed(f"the archive does not have batch {size}")
+            raise VerificationFailed(f"the archive does not contain batch {size}")
         return proven.root
 
     def proven_root(self, size: int) -> ProvenRoot | None:
-        """As `root_at`; None if the archive cannot tell."""
+        """Return the proven root of the first `size` batches, or None if the archive cannot prove it."""
         found = self.segments.edge_at(size)
         return None if found is None else found[1]
 
     def time_of(self, seq: Seq) -> int | None:
-        """The time of a batch; None if the archive lacks its entry."""
+        """Return a batch's timestamp in nanoseconds, or None if its entry is missing from the archive."""
         try:
             return next(self.entries(seq, seq)).time_ns
         except VerificationFailed:
             return None
 
-    # --- for a reader that needs every batch
+    # --- for readers that need every batch
 
     def entries(self, first: Seq, last: Seq) -> Iterator[JournalEntry]:
-        """The entries from `first` to `last`, both included."""
+        """Yield the entries from `first` to `last`, inclusive."""
         while first <= last:
             head, _ = self.segments.head(first)
             yield from self._entries_of(head, first, last)
             first = head.after.size + 1
 
     def batches(self, first: Seq, last: Seq) -> Iterator[JournalBatch]:
-        """The batches from `first` to `last`, both included."""
+        """Yield the batches from `first` to `last`, inclusive."""
         for item in self.read(first, last):
             if isinstance(item, range):
-                before = f"--until {item.start - 1} ends before that, and " if item.start > first else ""
-                raise VerificationFailed(f"{self.damage[-1].reason}; {before}{REPAIR_ADVICE}")
+                advice = REPAIR_ADVICE
+                if item.start > first:
+                    advice = f"pass --until {item.start - 1} to stop before the damage, or {advice}"
+                raise VerificationFailed(f"{self.damage[-1].reason}; {advice}")
             yield item
 
-    # --- for a reader that can do without some
+    # --- for readers that can skip damaged batches
 
     def read_entries(self, first: Seq, last: Seq) -> Iterator[JournalEntry | range]:
-        """As `entries`, with a range in place of what is damaged."""
+        """Yield the entries from `first` to `last`, inclusive, with a range in place of any damaged entries."""
         for part in self._heads(first, last):
             if isinstance(part, range):
                 yield part
@@ -124,7 +133,7 @@ class Archive:
                 yield from self._entries_of(part, first, last)
 
     def read(self, first: Seq, last: Seq) -> Iterator[JournalBatch | range]:
-        """As `batches`, with a range in place of what is damaged."""
+        """Yield the batches from `first` to `last`, inclusive, with a range in place of any damaged batches."""
         for part in self._heads(first, last):
             if isinstance(part, range):
                 yield part
@@ -133,10 +142,10 @@ class Archive:
                 yield batch if isinstance(batch, JournalBatch) else self._note_damage(range(seq, seq + 1), batch)
 
     def require_no_damage(self) -> None:
-        """Raises VerificationFailed if a reader has met damage."""
+        """Raise VerificationFailed if any read has encountered damage."""
         if self.damage:
             count = sum(map(len, joined([each.batches for each in self.damage])))
-            raise VerificationFailed(f"{count} damaged batches were left out: {self.damage[0].reason}; {REPAIR_ADVICE}")
+            raise VerificationFailed(f"{count} damaged batches were skipped: {self.damage[0].reason}; {REPAIR_ADVICE}")
 
     def _heads(self, first: Seq, last: Seq) -> Iterator[Head | range]:
         while first <= last:

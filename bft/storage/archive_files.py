@@ -1,19 +1,21 @@
-"""The small files of an archive: a copy of the journal outside the cluster.  None is believed without a proof.
+"""The metadata files of an archive, which is a copy of the journal kept outside the cluster.
 
-    cluster.toml          the first one, which the first sync has pinned
+None of these files is trusted without a proof.
+
+    cluster.toml          the cluster's first configuration, pinned by the first sync
     cluster.epochs        the epoch-change proofs
     public/checkpoint     the latest journal checkpoint whose batches have been stored
     public/tile/          the tree and the entries as `tlog-tiles`
-    public/ranges         which batches the archive has, and a proof for the end of each range
+    public/ranges         which batches the archive contains, and a proof for the end of each range
     public/keys.json      the replicas' keys, for other verifiers
-    public/archive.vkey   the archive's own key, likewise
-    private/segments/     the segments, with the same bytes as at the replicas
-    private/hashes        the upper levels of the tree, also over the gaps
-    private/lost          the batches within the ranges that a repair has given up
-    private/              also the archive's key, and a spare copy of `ranges` and of the epochs
+    public/archive.vkey   the archive's own public key, for other verifiers
+    private/segments/     the segments, byte for byte as the replicas store them
+    private/hashes        the upper levels of the tree, including those above gaps
+    private/lost          the batches within the ranges that `--repair` could not recover
+    private/              also holds the archive's private key, and spare copies of `ranges` and the epochs
 
-A sync only adds.  It writes the segments and tiles, then the epochs, then `ranges`, and `checkpoint` last.  So a reader
-that goes the other way needs no lock.  docs/reference/files.md has the formats.
+A sync only adds data.  It writes the segments and tiles, then the epochs, then `ranges`, and finally `checkpoint`, so a
+reader that reads them in the opposite order needs no lock.  The formats are described in docs/reference/files.md.
 """
 
 import os
@@ -49,7 +51,7 @@ _read_lost: Final = typed_reader(tuple[tuple[int, int], ...])
 
 
 class Stretch(NamedTuple):
-    """A range of batches without a gap, and what proves it."""
+    """A contiguous range of batches, together with its proof."""
 
     start: int  # the number of batches before it
     tiled: Edge  # the tree where its first tile begins; `end` if no tile begins in it
@@ -62,30 +64,30 @@ class Stretch(NamedTuple):
 
 
 def encode_stretches(stretches: Sequence[Stretch]) -> bytes:
-    """The file `ranges`."""
+    """Return the content of the `ranges` file."""
     rows = [(each.start, each.tiled.encode(), each.end.encode(), each.proof.encode()) for each in stretches]
     return _RANGES.wrap(pack(tuple(rows)))
 
 
 def load_stretches(path: Path, epochs: Epochs, content: bytes) -> list[Stretch]:
-    """Verify the end of each range in the content of the file `path`.  Raises VerificationFailed."""
+    """Decode the `content` of the file at `path` and verify the end of each range.  Raises VerificationFailed."""
     interval = epochs.current.parameters.checkpoint_interval
     stretches: list[Stretch] = []
     with naming(path):
         for start, tiled, end, proof in _read_ranges(_RANGES.unwrap(content, path)):
             each = Stretch(start, Edge.decode(tiled), Edge.decode(end), ProvenRoot.verify(proof, epochs))
             if (each.end.size, each.end.root) != (each.proof.size, each.proof.root):
-                raise VerificationFailed("a range does not end with the root that its checkpoint proves")
+                raise VerificationFailed("the root at the end of a range does not match its checkpoint")
             is_apart = start > (stretches[-1].end.size if stretches else -1)
             is_whole = start < each.end.size and not start % interval and not each.end.size % interval
             if not (is_apart and is_whole and each.tiled.size == tiled_from(start, each.end.size)):
-                raise VerificationFailed("the ranges are not whole segments in ascending order")
+                raise VerificationFailed("the ranges must consist of whole segments in ascending order")
             stretches.append(each)
     return stretches
 
 
 def read_stretches(path: Path) -> bytes:
-    """The content for `load_stretches`.  Raises VerificationFailed, or OSError."""
+    """Read a `ranges` file and return its content for `load_stretches`.  Raises VerificationFailed or OSError."""
     try:
         return _RANGES.read(regular(path))
     except FileNotFoundError as error:
@@ -93,34 +95,37 @@ def read_stretches(path: Path) -> bytes:
 
 
 def tiled_from(start: int, end: int) -> int:
-    """Where the first tile of a range begins."""
+    """Return the tree size at which the first tile of a range begins."""
     tile = Tile.last(0, start)
     return min(end, Tile(0, tile.number + bool(tile.width)).start)
 
 
 def epoch_files(archive: Path) -> list[Path]:
-    """Where an archive may have epoch-change proofs.  Release 0.1 wrote the last of these files, and not the first."""
+    """Return the paths at which an archive may store epoch-change proofs.
+
+    Release 0.1 wrote the last of these files, but not the first.
+    """
     return [archive / KNOWN_EPOCHS, archive / PRIVATE / EPOCHS, archive / PUBLIC / EPOCHS]
 
 
 def load_proofs(path: Path, epochs: Epochs) -> Epochs:
-    """`epochs`, and the later ones that a file proves, if it exists.  Raises VerificationFailed, or OSError."""
+    """Return `epochs` extended by the proofs in a file, if it exists.  Raises VerificationFailed or OSError."""
     with naming(path):
         return with_proofs(epochs, Epochs.load(epochs.configs[0], regular(path)).proofs)
 
 
 class Salvaged(NamedTuple):
-    """All that the copies of an archive's small files prove."""
+    """Everything that can be proven from the surviving copies of an archive's metadata files."""
 
     epochs: Epochs
     copies: list[list[Stretch]]  # of the list of ranges
     checkpoint: ProvenCheckpoint | None  # the public one
-    note: bytes  # the same with all its lines, unchecked
+    note: bytes  # the public checkpoint with all its signature lines, unverified
     errors: list[VerificationFailed]  # about the lists of ranges
 
     @classmethod
     def load(cls, archive: Path, epochs: Epochs) -> Self:
-        """Raises OtherFormat, or OSError."""
+        """Read the metadata files of an archive, skipping damaged ones.  Raises OtherFormat or OSError."""
         note = read_bounded(archive / PUBLIC / CHECKPOINT, NOTE_BYTES_MAX)
         errors: list[VerificationFailed] = []
         contents = {}
@@ -143,7 +148,7 @@ class Salvaged(NamedTuple):
 
 
 class Published(NamedTuple):
-    """What the folder `public` says about the archive; the signatures and proofs are verified."""
+    """The contents of an archive's `public` directory, with all signatures and proofs verified."""
 
     epochs: Epochs
     checkpoint: ProvenCheckpoint
@@ -152,11 +157,14 @@ class Published(NamedTuple):
 
     @classmethod
     def load(cls, public: Path, epochs: Epochs, proofs: Iterable[Path]) -> Self:
-        """`proofs` are files with epoch-change proofs.  Raises VerificationFailed or EnvironmentFailure."""
+        """Read and verify a `public` directory, using the files of epoch-change proofs listed in `proofs`.
+
+        Raises VerificationFailed or EnvironmentFailure.
+        """
         try:
             if not (public / CHECKPOINT).exists():
                 raise EnvironmentFailure(
-                    f"{public / CHECKPOINT}: no such file: `bft journal sync` writes it at its end"
+                    f"{public / CHECKPOINT}: no such file: it is created when `bft journal sync` completes"
                 )
             note = read_bounded(public / CHECKPOINT, NOTE_BYTES_MAX)
             ranges = read_stretches(public / RANGES)
@@ -167,12 +175,17 @@ class Published(NamedTuple):
             raise EnvironmentFailure.of_file(public, error) from error
         stretches = load_stretches(public / RANGES, epochs, ranges)
         if not any(checkpoint.size in each.batches for each in stretches):
-            raise VerificationFailed(f"{public / RANGES} lacks batch {checkpoint.size}, where the checkpoint ends")
+            raise VerificationFailed(
+                f"{public / RANGES} does not include batch {checkpoint.size}, the last batch of the checkpoint"
+            )
         return cls(epochs, checkpoint, stretches, note)
 
 
 def _verify_public_note(public: Path, note: bytes, epochs: Epochs) -> ProvenCheckpoint:
-    """Without the archive's own line, which a replica could spoil by choosing a key with the same short id."""
+    """Verify the public checkpoint, ignoring the archive's own signature line.
+
+    A replica could otherwise make that line look invalid by choosing a key with the same short id.
+    """
     with _collecting([]):
         own = load_own_key(public)
         if own is not None:
@@ -182,7 +195,7 @@ def _verify_public_note(public: Path, note: bytes, epochs: Epochs) -> ProvenChec
 
 
 def load_own_key(public: Path) -> NoteKey | None:
-    """The key that the archive publishes; None in an archive of 0.1.  Raises VerificationFailed, or OSError."""
+    """Return the archive's published key, or None if release 0.1 wrote it.  Raises VerificationFailed or OSError."""
     if not (public / OWN_KEY).exists():
         return None
     with naming(public / OWN_KEY):
@@ -193,12 +206,15 @@ def load_own_key(public: Path) -> NoteKey | None:
 
 
 def encode_lost(lost: Sequence[range]) -> bytes:
-    """The file `lost`."""
+    """Return the content of the `lost` file."""
     return _LOST.wrap(pack(tuple([(each.start, each.stop - 1) for each in lost])))
 
 
 def load_lost(archive: Path) -> list[range]:
-    """The batches that a repair has given up.  Without a sound list they merely show as damage again."""
+    """Return the batches that `bft journal sync --repair` could not recover.
+
+    If the list is missing or damaged, the result is empty, and those batches are simply reported as damaged again.
+    """
     path = archive / PRIVATE / LOST
     try:
         rows = _read_lost(_LOST.unwrap(_LOST.read(regular(path)), path))
@@ -208,7 +224,7 @@ def load_lost(archive: Path) -> list[range]:
 
 
 def joined(ranges: Iterable[range]) -> list[range]:
-    """The same numbers as ascending ranges that do not touch."""
+    """Merge overlapping and adjacent ranges, and return the result in ascending order."""
     result: list[range] = []
     for each in sorted(filter(None, ranges), key=lambda each: each.start):
         if result and each.start <= result[-1].stop:
@@ -219,7 +235,7 @@ def joined(ranges: Iterable[range]) -> list[range]:
 
 
 def without(ranges: Sequence[range], others: Sequence[range]) -> list[range]:
-    """The numbers of `ranges` that are not in `others`.  Both are in ascending order."""
+    """Return the parts of `ranges` that are not covered by `others`.  Both must be in ascending order."""
     result = []
     for each in ranges:
         start = each.start
@@ -229,19 +245,21 @@ def without(ranges: Sequence[range], others: Sequence[range]) -> list[range]:
         result.append(range(start, each.stop))
     return list(filter(None, result))
 
-
-# --- reading files that anybody may have made
+    # --- reading untrusted files
 
 
 def regular(path: Path) -> Path:
-    """Somebody else's archive may have a pipe, which would never open.  Raises VerificationFailed."""
+    """Return `path`, raising VerificationFailed if it exists but is not a regular file.
+
+    An untrusted archive could contain a named pipe, and opening that would block forever.
+    """
     if path.exists() and not path.is_file():
-        raise VerificationFailed(f"{path} is no regular file")
+        raise VerificationFailed(f"{path} is not a regular file")
     return path
 
 
 def read_bounded(path: Path, bytes_max: int) -> bytes:
-    """A file's content, cut after one byte too many; empty if it is missing.  Raises OSError."""
+    """Read at most `bytes_max + 1` bytes of a file.  A missing file is treated as empty.  Raises OSError."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except (FileNotFoundError, NotADirectoryError):
@@ -254,7 +272,7 @@ def read_bounded(path: Path, bytes_max: int) -> bytes:
 
 @contextmanager
 def naming(path: Path) -> Iterator[None]:
-    """Put the file's name before the reason why it fails."""
+    """Re-raise verification and decoding errors as VerificationFailed, with the file's path in the message."""
     try:
         yield
     except OtherFormat:

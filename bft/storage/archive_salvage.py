@@ -1,7 +1,8 @@
-"""Finds the ranges of an archive whose small files may be damaged, or of different ages as in a copy of a live one.
+"""Recovering the ranges of an archive whose metadata files are damaged or out of step with each other.
 
-Each of the two lists of ranges and the public checkpoint may be the only proof of some segments.  So all of them count,
-and an earlier one is replaced only by a later one that proves it.
+The files can be out of step if, for example, the archive was copied during a sync.  Either list of ranges, or the
+public checkpoint, may be the only proof of some segments.  All three are therefore considered, and an earlier one is
+replaced only by a later one that proves it.
 """
 
 from contextlib import suppress
@@ -16,7 +17,10 @@ from bft_crypto.merkle import Edge
 
 
 def salvage_stretches(archive: Path, found: Salvaged) -> list[Stretch]:
-    """In ascending order, and apart.  Raises TwoHistories, or EnvironmentFailure about a file."""
+    """Return the ranges that can be proven, disjoint and in ascending order.
+
+    Raises TwoHistories, or EnvironmentFailure if a file cannot be read.
+    """
     candidates = [stretch for copy in found.copies for stretch in copy]
     signed = _under_checkpoint(archive, found, candidates)
     if signed is not None:
@@ -44,7 +48,7 @@ def _add(kept: list[Stretch], stretch: Stretch, segments: ArchivedSegments) -> N
 
 
 def _under_checkpoint(archive: Path, found: Salvaged, listed: list[Stretch]) -> Stretch | None:
-    """The range that ends with the public checkpoint, if a segment or the hashes have the tree there."""
+    """Return the range that ends at the public checkpoint, if a segment or the hash file has the tree at that size."""
     checkpoint = found.checkpoint
     if checkpoint is None:
         return None

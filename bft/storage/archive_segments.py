@@ -1,7 +1,7 @@
-"""Proves the segments of an archive against its signed checkpoints, from whichever files are sound.
+"""Verifying an archive's segments against its signed checkpoints, using whichever files are intact.
 
-An archive has the tree three times: in the file of hashes, in the segments' heads, and in the public tiles.  A proof is
-made from each of them in turn until one holds, so damage to one file hides no other segment.
+An archive stores the tree three times: in the hash file, in the segments' heads, and in the public tiles.  Each source
+is tried in turn until one yields a valid proof, so damage to one file does not make other segments unreadable.
 """
 
 import errno
@@ -31,18 +31,24 @@ _TILES_CACHED: Final = 32
 
 
 class FalselySigned(VerificationFailed):
-    """A record has the hash that the replicas signed, and is invalid.  That is evidence against them, not damage."""
+    """Raised when a journal record is invalid even though it has the hash that the replicas signed.
+
+    This is evidence against the replicas, not a sign of damage to the archive.
+    """
 
 
 def read_tile(public: Path, tile: Tile) -> bytes:
-    """Unchecked.  A partial tile may have given way to the full one.  Raises OSError."""
+    """Read a tile without verifying it.  Raises OSError.
+
+    If a partial tile has been replaced by the full tile, its content is taken from the full tile.
+    """
     if content := read_bounded(public / tile.path, TILE_BYTES_MAX):
         return content
     return tile.join(tile.split(read_bounded(public / tile.full.path, TILE_BYTES_MAX)))
 
 
 def partial_widths(public: Path, tile: Tile) -> list[int]:
-    """The widths at which a tile has files, in ascending order."""
+    """Return the widths for which a partial tile file exists, in ascending order."""
     try:
         names = set(os.listdir((public / tile.full.path).with_suffix(".p")))  # noqa: PTH208 (names alone)
     except OSError:
@@ -51,7 +57,7 @@ def partial_widths(public: Path, tile: Tile) -> list[int]:
 
 
 class _Tiles:
-    """Unchecked hashes and entries from the public tiles.  Methods raise NotKept."""
+    """Reads unverified hashes and entries from the public tiles.  Methods raise NotKept."""
 
     def __init__(self, public: Path) -> None:
         self._public = public
@@ -80,7 +86,10 @@ class _Tiles:
 
 
 class _SegmentFiles(Mapping[Seq, int]):
-    """`SegmentFiles` that keep no list, because an archive grows for ever.  Also their own `sizes`."""
+    """An implementation of `SegmentFiles` that keeps no list of files, because an archive grows without bound.
+
+    The object also serves as its own `sizes` mapping.
+    """
 
     def __init__(self, archive: Path, interval: int) -> None:
         self._directory = archive / PRIVATE / "segments"
@@ -111,7 +120,10 @@ class _SegmentFiles(Mapping[Seq, int]):
 
 
 class ArchivedSegments:
-    """The segments of some ranges.  Methods raise VerificationFailed, or EnvironmentFailure about a file."""
+    """The archived segments within a set of ranges.
+
+    Methods raise VerificationFailed, or EnvironmentFailure if a file cannot be read.
+    """
 
     def __init__(self, archive: Path, epochs: Epochs, stretches: Sequence[Stretch]) -> None:
         self.interval: Final = epochs.current.parameters.checkpoint_interval
@@ -124,32 +136,33 @@ class ArchivedSegments:
         self._stretches = stretches
 
     def path(self, seq: Seq) -> Path:
-        """The file of the segment with this batch."""
+        """Return the path of the segment that contains batch `seq`."""
         return self._files.path(seq)
 
     def batches_of(self, seq: Seq) -> range:
-        """The batches of the segment with this batch."""
+        """Return the sequence numbers of the segment that contains batch `seq`."""
         first = self._segments.first_of(seq)
         return range(first, first + self.interval)
 
     # --- the tree
 
     def head(self, seq: Seq) -> tuple[Head, ProvenRoot]:
-        """The head of the segment with this batch, and the proof of the segment's end."""
+        """Return the head of the segment that contains batch `seq`, and the proof of the segment's end."""
         stretch = next((each for each in self._stretches if seq in each.batches), None)
         if stretch is None:
-            raise VerificationFailed(f"the archive does not have batch {seq}")
+            raise VerificationFailed(f"the archive does not contain batch {seq}")
         for head in self._possible_heads(seq):
             proven = self.prove(head.after, stretch.proof)
             if proven is not None:
                 return head, proven
         self.unproven_head(seq)
-        raise VerificationFailed(f"{self.path(seq)} or the hashes above it are damaged, so nothing proves batch {seq}")
+        raise VerificationFailed(f"could not verify batch {seq}: {self.path(seq)} or the hashes above it are damaged")
 
     def edge_at(self, size: int, *, by: ProvenRoot | None = None) -> tuple[Edge, ProvenRoot] | None:
-        """The tree at a size, with the proof from the end of its range or of the next one; None if nothing proves it.
+        """Return the tree at `size` together with its proof, or None if it cannot be proven.
 
-        With `by` the proof leads from that root, which is of this size or later.
+        By default the proof starts from the end of the range that contains `size`, or of the next range.  If `by` is
+        given, it starts from that root instead, whose size must be at least `size`.
         """
         stretch = next((each for each in self._stretches if size <= each.end.size), None)
         if stretch is None:
@@ -159,7 +172,8 @@ class ArchivedSegments:
             return stretch.end, later
         for node in self._nodes:
             with suppress(NotKept):
-                proven = self.prove(edge := Edge(size, merkle.full_subtrees(0, size, node)), later)
+                edge = Edge(size, merkle.full_subtrees(0, size, node))
+                proven = self.prove(edge, later)
                 if proven is not None:
                     return edge, proven
         if size >= stretch.start:
@@ -171,14 +185,14 @@ class ArchivedSegments:
         return None
 
     def prove(self, old: Edge, later: ProvenRoot) -> ProvenRoot | None:
-        """The proof that the tree of `later` begins with `old`; None if it does not, or if the hashes are missing."""
+        """Prove that `old` is a prefix of the tree of `later`.  Return None if it is not, or if hashes are missing."""
         for subtree in self._subtrees():
             with suppress(NotKept, VerificationFailed):
                 return later.back_to(old.size, old.root, merkle.consistency_proof(old, later.size, subtree))
         return None
 
     def inclusion_proof(self, seq: Seq, checkpoint: ProvenCheckpoint) -> bytes | None:
-        """The proof that the checkpoint's tree has the entry of this batch; None if the hashes are missing."""
+        """Return the proof that the checkpoint's tree includes batch `seq`, or None if hashes are missing."""
         head, _ = self.head(seq)
 
         def subtree_with(beyond: merkle.Subtree, start: int, end: int) -> Digest:
@@ -210,7 +224,7 @@ class ArchivedSegments:
                 yield Head.decode(head.encode(), self.interval)
 
     def unproven_head(self, seq: Seq) -> Head:
-        """The head of the segment with this batch, as the file has it."""
+        """Read the head of the segment that contains batch `seq`, without verifying it."""
         try:
             return self._segments.head(seq)
         except NotKept as error:
@@ -219,16 +233,16 @@ class ArchivedSegments:
             if isinstance(error.__cause__, OSError):
                 raise EnvironmentFailure.of_file(path, error.__cause__) from error
             trouble = "damaged" if path.exists() else "missing"
-            raise VerificationFailed(f"{path}, with batches {batches[0]} to {batches[-1]}, is {trouble}") from error
+            raise VerificationFailed(f"{path} (batches {batches[0]} to {batches[-1]}) is {trouble}") from error
 
-    # --- the records
+    # --- the journal records
 
     def batches(self, head: Head, first: Seq, last: Seq) -> Iterator[tuple[Seq, JournalBatch | VerificationFailed]]:
-        """Those batches of a proven head that lie from `first` to `last`, or for each the reason why it is unusable."""
+        """Yield the batches of a verified segment from `first` to `last`, with an error in place of unusable ones."""
         path = self.path(head.first)
         wanted = range(max(first, head.first), min(last, head.after.size) + 1)
         if not path.is_file():
-            missing = VerificationFailed(f"{path}, with batches {head.first} to {head.after.size}, is missing")
+            missing = VerificationFailed(f"{path} (batches {head.first} to {head.after.size}) is missing")
             yield from [(seq, missing) for seq in wanted]
             return
         offset = 0
@@ -248,7 +262,7 @@ class ArchivedSegments:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            return VerificationFailed(f"{self.path(seq)}: the record of batch {seq}: {error.strerror}")
+            return VerificationFailed(f"{self.path(seq)}: could not read the record of batch {seq}: {error.strerror}")
         try:
             with naming(self.path(seq)):
                 validate_entry(entry, seq, self._epochs)

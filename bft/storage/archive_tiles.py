@@ -1,4 +1,4 @@
-"""The tiles that an archive publishes, made from proven entries and hashes."""
+"""Building the tiles that an archive publishes from verified entries and hashes."""
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -11,11 +11,11 @@ from bft.journal.tiles import BUNDLES, WIDTH, Tile
 from bft.storage.archive_segments import ArchivedSegments
 from bft_crypto import merkle
 
-Content = tuple[Tile, list[bytes]]  # a tile, as wide as it can be made, and its hashes or entries
+Content = tuple[Tile, list[bytes]]  # a tile at the greatest width that can be built, and its hashes or entries
 
 
 def lower_tiles(batches: range, leaves_of: Callable[[int], list[bytes]]) -> Iterator[Content]:
-    """The bundles and the tiles of level 0 that have some of these batches.  `leaves_of` takes a bundle's number."""
+    """Yield the bundles and level-0 tiles that overlap `batches`.  `leaves_of` maps a bundle number to its entries."""
     for number in range((batches.start - 1) // WIDTH, (batches.stop - 2) // WIDTH + 1):
         if leaves := leaves_of(number):
             yield Tile(BUNDLES, number, len(leaves)), leaves
@@ -23,18 +23,19 @@ def lower_tiles(batches: range, leaves_of: Callable[[int], list[bytes]]) -> Iter
 
 
 def proven_leaves(segments: ArchivedSegments, number: int) -> list[bytes]:
-    """The entries with which a bundle begins, up to the first one that the archive cannot prove."""
+    """Return the leading entries of a bundle, stopping at the first one that the archive cannot prove."""
     start = number * WIDTH
     leaves: list[bytes] = []
     with suppress(VerificationFailed):
         while len(leaves) < WIDTH:
-            head, _ = segments.head(seq := start + len(leaves) + 1)
+            seq = start + len(leaves) + 1
+            head, _ = segments.head(seq)
             leaves += head.leaves[seq - head.first :]
     return leaves[:WIDTH]
 
 
 def upper_tiles(batches: range, size: int) -> Iterator[Tile]:
-    """The tiles from level 1 on that are over some of these batches, with their widths in a tree of `size`."""
+    """Yield the tiles at level 1 and higher that cover any of `batches`, with their widths in a tree of `size`."""
     for level in count(1):
         span = Tile(level, 0).span
         if size < span:
@@ -45,7 +46,7 @@ def upper_tiles(batches: range, size: int) -> Iterator[Tile]:
 
 
 def known_hashes(tile: Tile, tree: HashTree) -> Content:
-    """The hashes with which an upper tile begins, up to the first one that the tree does not know."""
+    """Return the leading hashes of an upper tile, stopping at the first one that is missing from the tree."""
     hashes: list[bytes] = []
     with suppress(NotKept):
         while len(hashes) < tile.width:

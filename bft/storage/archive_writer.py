@@ -1,8 +1,8 @@
-"""Adds proven segments to an archive, and publishes their tiles.  `bft.storage.archive_files` has the layout.
+"""Adding verified segments to an archive and publishing their tiles.  See `bft.storage.archive_files` for the layout.
 
-A new file waits in `private/incoming`, and gets its name only after its content is durable.  The list of ranges names a
-file only after that name is durable, and the public checkpoint comes last.  So after a crash at any point the archive
-is whole, and has at most some files that the next sync writes again.
+A new file is staged in `private/incoming` and is renamed only after its content is durable.  The list of ranges refers
+to a file only after the rename is durable, and the public checkpoint is written last.  A crash at any point therefore
+leaves the archive consistent, at worst with a few files that the next sync writes again.
 """
 
 import json
@@ -62,7 +62,10 @@ _BUFFER_BYTES: Final = 256 << 10
 
 
 def published_keys(epochs: Epochs) -> bytes:
-    """The file `keys.json`: for each epoch the sizes that its keys may sign, and how many lines a checkpoint takes."""
+    """Return the content of `keys.json`.
+
+    For each epoch it lists the keys, the tree sizes that they may sign, and how many signatures a checkpoint requires.
+    """
     origin = origin_of(epochs.current.cluster)
     begins = [config.parameters.begins.seq for config in epochs.configs]
     listed = [
@@ -79,12 +82,12 @@ def published_keys(epochs: Epochs) -> bytes:
 
 
 class _Incoming:
-    """New files, which become durable together."""
+    """A staging area for new files, which are made durable together."""
 
     def __init__(self, archive: Path) -> None:
         self._archive = archive
         self._directory = archive / PRIVATE / "incoming"
-        self.waiting: dict[Path, Path] = {}  # by the name that each file gets
+        self.waiting: dict[Path, Path] = {}  # maps each final path to the staged file
         self._count = 0
         self.discard()
 
@@ -98,12 +101,13 @@ class _Incoming:
         return self._directory / str(self._count)
 
     def put(self, target: Path, content: bytes) -> None:
-        with os.fdopen(files.create(path := self.new_path()), "wb") as file:
+        path = self.new_path()
+        with os.fdopen(files.create(path), "wb") as file:
             file.write(content)
         self.waiting[target] = path
 
     def flush(self) -> None:
-        """Give the files their names, durably.  The disk writes all of them while the first sync waits."""
+        """Durably move the staged files into place.  The disk writes all of them while the first fsync is waiting."""
         directories: set[Path] = set()
         for target, path in self.waiting.items():
             descriptor = files.open_to_write(path)
@@ -115,7 +119,7 @@ class _Incoming:
         for target, path in self.waiting.items():
             if target.parent not in directories:
                 self._make(target.parent)
-                # All of them, because a sync that was killed may have made a directory and not synced its name.
+                # Sync every ancestor, because an earlier run may have been killed before it synced a new directory.
                 directories.update(target.parents[: len(target.relative_to(self._archive).parts)])
             files.rename(path, target)
         self.waiting.clear()
@@ -133,10 +137,12 @@ class _Incoming:
 
 
 class ArchiveWriter:
-    """An archive whose folder `private` the caller has locked.  Methods raise BftError or OSError.
+    """Writes to an archive.  The caller must hold the lock on its `private` directory.
 
-    With `repair` the archive opens although its small files are damaged, and the next commit writes all files again
-    that follow from the segments.  So does the first commit to an archive of release 0.1.
+    With `repair`, the archive can be opened even if its metadata files are damaged, and the next commit rewrites every
+    file that is derived from the segments.  The first commit to an archive written by release 0.1 does the same.
+
+    Methods raise BftError or OSError.
     """
 
     def __init__(self, path: Path, epochs: Epochs, cluster_file: bytes, *, repair: bool = False) -> None:
@@ -145,14 +151,14 @@ class ArchiveWriter:
         self._cluster_file = cluster_file
         self.epochs = epochs
         self.checkpoint: ProvenCheckpoint | None = None  # the public one
-        self.note = b""  # likewise, with all its lines
+        self.note = b""  # the public checkpoint with all its signature lines
         self.stretches: list[Stretch] = []  # the committed ones
-        self.lost = load_lost(path)  # of their batches
-        self.trouble = ""  # damage that the last commit has met, and that did not stop it
+        self.lost = load_lost(path)  # the unrecoverable batches within `stretches`
+        self.trouble = ""  # describes non-fatal damage that the last commit encountered
         _require_pinned(path, epochs)
         self._added: list[Stretch] = []  # since the last commit; `tiled` is not known yet
-        self._runs: list[Run] = []  # likewise
-        self._healed: list[range] = []  # likewise
+        self._runs: list[Run] = []  # since the last commit
+        self._healed: list[range] = []  # since the last commit
         if repair:
             self._salvage()
         else:
@@ -190,7 +196,7 @@ class ArchiveWriter:
 
     @property
     def segments(self) -> ArchivedSegments:
-        """A reader of the committed ranges."""
+        """A reader for the committed ranges."""
         return ArchivedSegments(self.path, self.epochs, self.stretches)
 
     @property
@@ -212,8 +218,9 @@ class ArchiveWriter:
     # --- adding
 
     async def store(self, head: Head, records: AsyncIterable[bytes]) -> None:
-        """Write a segment's file with the next commit, unless `records` raises."""
-        with os.fdopen(files.create(path := self._incoming.new_path()), "wb", _BUFFER_BYTES) as file:
+        """Stage a segment's file for the next commit.  If `records` raises an exception, nothing is staged."""
+        path = self._incoming.new_path()
+        with os.fdopen(files.create(path), "wb", _BUFFER_BYTES) as file:
             try:
                 async for record in records:
                     file.write(record)
@@ -224,47 +231,51 @@ class ArchiveWriter:
         self._incoming.waiting[self.segments.path(head.first)] = path
 
     def restore_head(self, head: Head) -> None:
-        """Give a damaged segment its proven head back, and leave its records as they are."""
+        """Replace the head of a damaged segment with the verified `head`, leaving its journal records unchanged."""
         target = self.segments.path(head.first)
-        shutil.copyfile(target, path := self._incoming.new_path())
+        path = self._incoming.new_path()
+        shutil.copyfile(target, path)
         os.truncate(path, sum([entry.record_bytes for entry in head.entries]))
         with path.open("ab") as file:
             file.write(head.trailer())
         self._incoming.waiting[target] = path
 
     def add(self, head: Head, proof: ProvenRoot) -> None:
-        """Count a stored segment in.  The caller has compared both of its ends with `root_at`."""
+        """Add a stored segment to the ranges.  The caller must have checked both of its ends against `root_at`."""
         self._added = _joined([*self._added, Stretch(head.before.size, head.before, head.after, proof)])
         self._runs.append(Run.of(head))
 
     def add_hashes(self, run: Run) -> None:
-        """Keep proven hashes from a gap."""
+        """Store verified hashes for batches that lie in a gap."""
         self.segments.hashes.add(run)
         self._has_new_hashes = True
 
     def note_healed(self, head: Head) -> None:
-        """A segment within the ranges was stored again, so its hashes and tiles may have to be written too."""
+        """Note that a segment within the ranges was stored again, so its hashes and tiles may need rewriting too."""
         self.add_hashes(Run.of(head))
         self._healed.append(range(head.first, head.after.size + 1))
 
     def set_lost(self, segment: range, lost: Iterable[range]) -> None:
-        """From the next commit on, exactly these batches of a segment count as a gap."""
+        """Set which batches of a segment are treated as a gap.  The change takes effect with the next commit."""
         self.lost = joined([*without(self.lost, [segment]), *lost])
 
     def root_at(self, size: int) -> ProvenRoot | None:
-        """The root that the archive can prove at this size, if any; of the added segments only the ends count."""
+        """Return the root that the archive can prove at `size`, or None.
+
+        For ranges that were added but not yet committed, only the root at the end is available.
+        """
         added = next((each.proof for each in self._added if each.end.size == size), None)
         found = None if added else self.segments.edge_at(size)
         return added if found is None else found[1]
 
     def flush(self) -> None:
-        """Put the stored segments in place, without counting them in."""
+        """Move the stored segments into place without adding them to the ranges."""
         self._incoming.flush()
 
     # --- committing
 
     def commit(self) -> None:
-        """Make the added segments durable, and publish their tiles."""
+        """Make the added segments durable and publish their tiles."""
         self._incoming.flush()
         stretches = _joined([*self.stretches, *self._added])
         self._write_hashes(stretches)
@@ -274,7 +285,7 @@ class ArchiveWriter:
         if self.epochs is not self._saved_epochs:
             self._write_epochs()
         if self._added or self._rewrites:
-            for folder in (PUBLIC, PRIVATE):  # twice, because the segments cannot replace this file
+            for folder in (PUBLIC, PRIVATE):  # two copies, because this file cannot be rebuilt from the segments
                 self._incoming.put(self.path / folder / RANGES, encode_stretches(stretches))
                 self._incoming.flush()
         if self.lost != self._saved_lost:
@@ -316,9 +327,13 @@ class ArchiveWriter:
         return stretch._replace(tiled=found[0])
 
     def _changed_tiles(self, segments: ArchivedSegments, stretches: list[Stretch]) -> Iterator[Content]:
-        """The first commit of a sync also looks at the gaps, in case that the last sync ended before their tiles."""
+        """Yield the tiles that need to be written.
+
+        The first commit of a sync also checks the gaps, in case the previous sync stopped before writing their tiles.
+        """
         size = stretches[-1].end.size
-        changed = [each.batches for each in (stretches if self._rewrites else self._added)]
+        to_publish = stretches if self._rewrites else self._added
+        changed = [each.batches for each in to_publish]
         changed += joined([*self._healed, *without(self._saved_lost, self.lost)])
         for batches in changed:
             yield from lower_tiles(batches, partial(proven_leaves, segments))
@@ -331,13 +346,13 @@ class ArchiveWriter:
                     yield known, hashes
 
     def _is_proven(self, tile: Tile, hashes: list[bytes], segments: ArchivedSegments, stretches: list[Stretch]) -> bool:
-        """A tile never changes, so it is not made from a damaged file of hashes."""
+        """Verify a tile before publishing it.  Tiles are immutable, so one must never be built from damaged hashes."""
         with suppress(NotKept):
             end = Run(segments.hashes.edge_at(tile.start), tile.span, tuple(hashes)).after
             if any(segments.prove(end, each.proof) for each in stretches if each.end.size >= end.size):
                 return True
         if any(each.start <= tile.start and tile.start + tile.width * tile.span <= each.end.size for each in stretches):
-            self.trouble = f"{self.path / PRIVATE / HASHES} is damaged, so {tile.path} is not published"
+            self.trouble = f"could not publish {tile.path}: {self.path / PRIVATE / HASHES} is damaged"
         return False
 
     def _write_tiles(self, contents: Iterable[Content], interval: int) -> None:
@@ -352,7 +367,7 @@ class ArchiveWriter:
         self._flush_tiles()
 
     def _flush_tiles(self) -> None:
-        """A partial tile goes once the full one is durable."""
+        """Flush the staged tiles, then remove the partial tiles whose full tile is now durable."""
         written = list(self._incoming.waiting)
         self._incoming.flush()
         for path in written:
@@ -371,7 +386,7 @@ class ArchiveWriter:
             self._incoming.put(self.path / FILE_NAME, self._cluster_file)
 
     def _withdraw_old_proofs(self) -> None:
-        """Release 0.1 published the epoch-change proofs, which have the members' reasons and addresses."""
+        """Remove the epoch-change proofs that release 0.1 published, as they reveal members' reasons and addresses."""
         with suppress(VerificationFailed, FileNotFoundError):
             proof = TwoHistories.load(self._public / TWO_HISTORIES, self.epochs)
             self._incoming.put(self._public / TWO_HISTORIES, proof.encode())
@@ -383,27 +398,29 @@ class ArchiveWriter:
 
     @property
     def own_key(self) -> NoteKey:
-        """The key with which the archive signs, which is made when it is first needed."""
+        """The public key for the archive's own signatures.  The key pair is generated on first use."""
         return NoteKey(origin_of(self.epochs.current.cluster), self._signing_key().public.raw)
 
     def _signing_key(self) -> PrivateKey:
         path = self.path / PRIVATE / SIGNING_KEY
         if self._key is None and not path.exists():
-            PrivateKey.generate().save(made := self._incoming.new_path())
-            self._incoming.waiting[path] = made
+            key = PrivateKey.generate()
+            staged = self._incoming.new_path()
+            key.save(staged)
+            self._incoming.waiting[path] = staged
             self._incoming.flush()
         try:
             self._key = self._key or PrivateKey.load(path)
         except InvalidKey as error:
             raise ConfigurationError(
-                f"{error}: put {path} back from a copy, or move it away and give the witnesses the new key"
+                f"{error}: restore {path} from a backup, or move it away and send the new key to the witnesses"
             ) from error
         return self._key
 
     def next_note(self) -> tuple[ProvenCheckpoint, bytes] | None:
-        """The highest checkpoint at the very end of a range, and its note with the archive's own line.
+        """Return the highest checkpoint that ends a range, and its note including the archive's own signature.
 
-        If that checkpoint is public already, the note keeps its cosignatures.
+        If that checkpoint is already public, the note keeps its cosignatures.
         """
         signed = [each.proof.checkpoint for each in self.stretches if not each.proof.steps]
         checkpoint = max(filter(None, [self.checkpoint, *signed]), key=lambda each: each.size, default=None)
@@ -415,7 +432,7 @@ class ArchiveWriter:
         return checkpoint, checkpoint.note + self.own_key.line(self._signing_key().sign(text))
 
     def publish(self, checkpoint: ProvenCheckpoint, note: bytes) -> None:
-        """Make a note of `next_note` the public one.  Cosignatures may have been added to it."""
+        """Publish a note that was returned by `next_note`, possibly with cosignatures added."""
         if note != self.note:
             self._incoming.put(self._public / CHECKPOINT, note)
             self._incoming.flush()
@@ -427,7 +444,7 @@ class ArchiveWriter:
             self._incoming.flush()
 
     def save_proof(self, proof: TwoHistories) -> Path:
-        """Forget what was added since the last commit, and keep the proof unless the archive has one."""
+        """Discard everything added since the last commit, and save `proof` unless the archive already has one."""
         self._added = []
         self._runs = []
         self._incoming.discard()
@@ -444,31 +461,31 @@ class ArchiveWriter:
 
 
 def _require_pinned(archive: Path, epochs: Epochs) -> None:
-    """Raises ConfigurationError unless the archive is new, or of this cluster.  Only the addresses may differ."""
+    """Raise ConfigurationError unless the archive is new or belongs to this cluster.  Only addresses may differ."""
     path = archive / FILE_NAME
     trusted = epochs.configs[0]
     if not path.exists():
         found = Salvaged.load(archive, epochs)
         if (found.note or found.errors) and not (found.copies or found.checkpoint):
             raise ConfigurationError(
-                f"{archive} has no {FILE_NAME}, and the cluster {trusted.cluster} has signed none of its checkpoints: "
-                "give --cluster with the archive's own cluster, or name a new directory"
+                f"{archive} has no {FILE_NAME}, and none of its checkpoints is signed by cluster {trusted.cluster}: "
+                "pass --cluster with the cluster that the archive belongs to, or specify a new directory"
             )
         return
-    remedy = f"if {path} is damaged, remove it and give --cluster with the cluster's first cluster.toml"
+    remedy = f"if {path} is damaged, remove it and pass --cluster with the cluster's first cluster.toml"
     try:
         pinned = load_cluster(path)
     except ConfigurationError as error:
         raise ConfigurationError(f"{error}; {remedy}") from error
     if pinned.cluster != trusted.cluster:
         raise ConfigurationError(
-            f"{archive} belongs to the cluster {pinned.cluster}, not to {trusted.cluster}: another cluster, also a "
-            "restored one, needs a new directory"
+            f"{archive} belongs to the cluster {pinned.cluster}, not to {trusted.cluster}: use a new directory for "
+            "each cluster, including a restored one"
         )
     if _trust_in(pinned) != _trust_in(trusted):
         raise ConfigurationError(
-            f"{archive} has pinned a cluster.toml with the fingerprint {pinned.fingerprint}, and the one with the "
-            f"fingerprint {trusted.fingerprint} has other keys: compare both with a member's; {remedy}"
+            f"{archive} is pinned to a cluster.toml with the fingerprint {pinned.fingerprint}, but the one with the "
+            f"fingerprint {trusted.fingerprint} contains different keys: compare both with a member's copy; {remedy}"
         )
 
 
@@ -478,7 +495,7 @@ def _trust_in(config: ClusterConfig) -> tuple[object, ...]:
 
 
 def _joined(stretches: list[Stretch]) -> list[Stretch]:
-    """In ascending order; of two that touch, the later one's proof covers both."""
+    """Sort the ranges and merge adjacent ones.  The proof of the later range covers both."""
     joined: list[Stretch] = []
     for each in sorted(stretches, key=lambda each: each.start):
         if joined and joined[-1].end.size == each.start:

@@ -1,17 +1,20 @@
-"""Backups: the state of a stable checkpoint and the later batches, each with its certificate, verifiable offline.
+"""The backup file format.
+
+A backup contains the state at a stable checkpoint and the batches after it.  Each comes with its certificate, so the
+file can be verified offline.
 
     header   "bft-back", u32 format version, u32 length of the proof, the proof
     proof    MessagePack [cluster, epoch, epoch-change proofs, certificate, later proofs]: the first three as in a
              receipt (docs/reference/files.md), the certificate as the body of the frame STABLE-CHECKPOINT, and the
-             proofs that lead on to the epochs of the batches.  The proof is empty in the genesis file of a restored
-             cluster, whose root cluster.toml names
+             proofs that lead to the epochs of the batches.  The proof is empty in the genesis file of a restored
+             cluster, whose root is specified in cluster.toml
     blocks   each with u32 length, in the order of `Snapshot.export`; then u32 0xFFFFFFFF
     batches  each with u32 length; then u32 0xFFFFFFFF.  A batch is [epoch, "", body of the frame BATCHES] if it
              committed, and otherwise [epoch, prepared certificate, body of the frame BODIES]
     end      u32 CRC of all preceding bytes
 
-A backup with the empty certificate has the genesis state of a restored cluster, or no blocks.  Integers are big endian.
-The checksum finds accidental damage.  The Merkle root and the certificates prove the content.
+A backup with an empty certificate contains either the genesis state of a restored cluster or no blocks at all.
+Integers are big endian.  The checksum detects accidental damage; the Merkle root and certificates prove the content.
 """
 
 import errno
@@ -62,7 +65,7 @@ _NUMBER_BYTES: Final = 4
 _END: Final = 0xFFFFFFFF
 _CHUNK: Final = 256 << 10
 _NO_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP})  # FAT, exFAT and some network shares: no hard links
-_BLOCK_BYTES_MAX: Final = 1 << 26  # no state has such a block
+_BLOCK_BYTES_MAX: Final = 1 << 26  # larger than any real block
 _LATER_PROOFS_MAX: Final = 1 << 16
 
 
@@ -87,7 +90,7 @@ class LaterBatch(NamedTuple):
 
 
 class StoredBatch(NamedTuple):
-    """A verified batch whose requests are still in the file, because a backup may be larger than the memory."""
+    """A verified batch whose requests are left in the file, because a backup may not fit in memory."""
 
     path: Path
     place: tuple[int, int]  # start and length
@@ -99,7 +102,7 @@ class StoredBatch(NamedTuple):
     signers: tuple[ReplicaId, ...]
 
     def load(self) -> Batch:
-        """Read the batch again.  Raises VerificationFailed if the file has changed."""
+        """Read the batch from the file.  Raises VerificationFailed if the file has changed since it was verified."""
         with self.path.open("rb") as file, suppress(InvalidMessage):
             file.seek(self.place[0])
             batch = _open_batch(file.read(self.place[1]), [self.config])[1].batch
@@ -114,13 +117,13 @@ class Backup:
 
     path: Path
     certificate: CheckpointCertificate
-    root: Digest | None  # None: the backup has only batches
+    root: Digest | None  # None if the backup contains only batches
     batches: tuple[StoredBatch, ...]
     config: ClusterConfig  # of the epoch that signed the certificate
     epochs: Epochs  # all that the verifier knew or the backup proves
 
     def load(self, blocks: Blocks) -> Snapshot:
-        """Read the state again, into `blocks`.  Raises VerificationFailed if the file has changed."""
+        """Read the state into `blocks`.  Raises VerificationFailed if the file has changed since it was verified."""
         with self.path.open("rb") as file, suppress(ValueError):
             snapshot = Snapshot.from_export(blocks, _Reader(file, self.path).section())
             if snapshot.root == self.root:
@@ -129,16 +132,16 @@ class Backup:
 
 
 def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificate:
-    """Decode a certificate and verify that a quorum of the cluster signed.  Raises VerificationFailed."""
+    """Decode a certificate and verify that a quorum of the cluster signed it.  Raises VerificationFailed."""
     authenticator = Authenticator(config.domain, config.replica_keys, Limits.of(config.parameters))
     try:
         message = authenticator.open_peer(0, MessageType.STABLE_CHECKPOINT, body)
     except InvalidMessage as error:
-        raise VerificationFailed(f"the certificate is not one of {config.cluster}: {error}") from error
+        raise VerificationFailed(f"the certificate is not valid for cluster {config.cluster}: {error}") from error
     if not isinstance(message, StableCheckpoint) or not Quorums.of(len(config.replicas)).proves_stable(
         message.certificate
     ):
-        raise VerificationFailed("the certificate lacks a quorum of equal checkpoints")
+        raise VerificationFailed("the certificate does not contain a quorum of matching checkpoints")
     return message.certificate
 
 
@@ -150,14 +153,15 @@ def write(
     batches: Iterable[LaterBatch] = (),
     later_proofs: Sequence[bytes] = (),
 ) -> int:
-    """Write a backup atomically and durably; returns the size.  Raises OSError, also if `path` exists."""
+    """Write a backup atomically and durably, and return its size.  Raises OSError, for example if `path` exists."""
     proof = pack((*provenance.fields(), certificate, pack(tuple(later_proofs))))
     return _create(path, proof, blocks, map(LaterBatch.encode, batches))
 
 
 def _create(path: Path, proof: bytes, blocks: Iterable[bytes], batches: Iterable[bytes]) -> int:
     with scratch_directory(path.parent) as scratch:
-        with (temporary := scratch / path.name).open("xb") as file:
+        temporary = scratch / path.name
+        with temporary.open("xb") as file:
             os.fchmod(file.fileno(), 0o600)
             size = _write(file, proof, blocks, batches)
             file.flush()
@@ -168,7 +172,7 @@ def _create(path: Path, proof: bytes, blocks: Iterable[bytes], batches: Iterable
 
 
 def _rename_exclusively(temporary: Path, path: Path) -> None:
-    """Rename the file, but never over an existing file.  Raises OSError."""
+    """Rename a file without ever overwriting an existing one.  Raises OSError."""
     try:
         os.link(temporary, path)
     except OSError as error:
@@ -179,7 +183,7 @@ def _rename_exclusively(temporary: Path, path: Path) -> None:
 
 
 def verify(path: Path, cluster: ClusterConfig | Epochs) -> Backup:
-    """Read a backup and verify it with the public keys in `cluster` alone.  Raises VerificationFailed."""
+    """Read a backup and verify it using only the public keys in `cluster`.  Raises VerificationFailed."""
     with path.open("rb") as file:
         reader = _Reader(file, path)
         provenance, body, later = _decode_proof(reader.proof, path)
@@ -199,7 +203,7 @@ def verify(path: Path, cluster: ClusterConfig | Epochs) -> Backup:
     allowed = (certificate.root,) if certificate.checkpoints else (config.genesis_root, None)
     if root not in allowed:
         found, certified = [each.hex()[:16] if each else "none" for each in (root, allowed[0])]
-        raise VerificationFailed(f"{path}: its content has root {found}, the certificate says {certified}")
+        raise VerificationFailed(f"{path}: its content has root {found}, but the certificate requires {certified}")
     return Backup(path, certificate, root, tuple(batches), config, epochs)
 
 
@@ -209,11 +213,11 @@ def _decode_proof(proof: bytes, path: Path) -> tuple[Provenance, bytes, tuple[by
         proofs = blobs(later, "epoch-change proofs", at_least=0, at_most=_LATER_PROOFS_MAX)
         return Provenance.decode(*provenance), blob(certificate, "the certificate", len(proof)), proofs
     except InvalidMessage as error:
-        raise VerificationFailed(f"{path}: the file is damaged, or no backup: {error}") from error
+        raise VerificationFailed(f"{path}: the file is damaged or is not a backup: {error}") from error
 
 
 def _root_of(blocks: Iterator[bytes]) -> Digest | None:
-    """Verify all blocks against the first.  Raises ValueError."""
+    """Verify all blocks against the first one and return the root, or None if there are none.  Raises ValueError."""
     top = next(blocks, None)
     if top is None:
         return None
@@ -245,7 +249,7 @@ def _open_batch(entry: bytes, configs: Sequence[ClusterConfig]) -> tuple[Cluster
     epoch, prepared, body = flat_items(entry, "a batch", at_least=3, at_most=3)
     config = next((each for each in configs if each.epoch == natural(epoch, "epoch")), None)
     if config is None:
-        raise InvalidMessage(f"a batch of epoch {epoch}, to which no proof leads")
+        raise InvalidMessage(f"a batch belongs to epoch {epoch}, but there is no epoch-change proof for that epoch")
     limits = Limits.of(config.parameters)
     authenticator = Authenticator(config.domain, config.replica_keys, limits)
     kind = MessageType.BODIES if blob(prepared, "a certificate", len(entry)) else MessageType.BATCHES
@@ -261,16 +265,16 @@ def _open_batch(entry: bytes, configs: Sequence[ClusterConfig]) -> tuple[Cluster
                 and all(map(authenticator.is_genuine, (certificate.header, *certificate.prepares)))
             ):
                 return config, PreparedBatch(batch, certificate)
-    raise InvalidMessage("a batch that no quorum prepared")
+    raise InvalidMessage("a batch has no valid proof that a quorum prepared it")
 
 
 def write_genesis(path: Path, blocks: Iterable[bytes]) -> None:
-    """Write the first state of a restored cluster."""
+    """Write the initial state of a restored cluster."""
     _create(path, b"", blocks, ())
 
 
 def read_genesis(path: Path) -> Iterator[bytes]:
-    """Read the first state of a restored cluster.  The caller compares the state's root with cluster.toml.
+    """Yield the blocks of a restored cluster's initial state.  The caller must check the root against cluster.toml.
 
     Raises DataDirectoryError, or EnvironmentFailure if the file cannot be read.
     """
@@ -283,7 +287,7 @@ def read_genesis(path: Path) -> Iterator[bytes]:
             reader.end()
     except OSError as error:
         raise EnvironmentFailure(
-            f"{path}: {error.strerror}: the replica needs this file, because cluster.toml names a genesis_root"
+            f"{path}: {error.strerror}: the replica needs this file because cluster.toml specifies a genesis_root"
         ) from error
     except VerificationFailed as error:
         raise DataDirectoryError(str(error)) from error
@@ -306,7 +310,7 @@ def _write(file: BinaryIO, proof: bytes, *sections: Iterable[bytes]) -> int:
 
 
 class _Reader:
-    """Reads the file sequentially.  A length field is not trusted before so many bytes were read."""
+    """Reads a backup file sequentially.  A length field is not trusted until that many bytes have been read."""
 
     def __init__(self, file: BinaryIO, path: Path) -> None:
         self._file = file
@@ -314,13 +318,13 @@ class _Reader:
         self._checksum = 0
         magic, version, length = _HEADER.unpack(self._take(_HEADER.size))
         if magic != _MAGIC:
-            raise VerificationFailed(f"{path}: not a backup")
+            raise VerificationFailed(f"{path}: not a backup file")
         if version != FORMAT_VERSION:
             raise OtherFormat(path, version, FORMAT_VERSION)
         self.proof = self._take(length)
 
     def section(self) -> Iterator[bytes]:
-        """The blocks, and at the next call the batches."""
+        """Yield the items of the next section: the blocks on the first call, and the batches on the second."""
         while (length := int.from_bytes(self._take(_NUMBER_BYTES))) != _END:
             yield self._take(length)
 
@@ -329,7 +333,8 @@ class _Reader:
             raise VerificationFailed(f"{self._path}: the file is damaged: its checksum does not match")
 
     def _take(self, length: int) -> bytes:
-        if length > _BLOCK_BYTES_MAX or len(data := self._file.read(length)) != length:
-            raise VerificationFailed(f"{self._path}: the file is damaged: it ends too early")
+        data = self._file.read(length) if length <= _BLOCK_BYTES_MAX else b""
+        if len(data) != length:
+            raise VerificationFailed(f"{self._path}: the file is damaged: unexpected end of file")
         self._checksum = crc32(data, self._checksum)
         return data

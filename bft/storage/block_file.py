@@ -1,11 +1,11 @@
-"""Blocks in a file with an index in LMDB (`bft.storage.block_format`), behind a bounded set of unsaved writes.
+"""A block store backed by a file and an LMDB index (`bft.storage.block_format`), with a bounded write buffer.
 
-A *commit* has all writes so far.  It writes the new blocks into gaps of the last commit or at the file's end, syncs
-them, and then commits one transaction of the index.  So after a crash the files have all writes up to some point, and
-no later write.  A thread waits for the disk, while the caller goes on reading and writing.
+A *commit* covers all writes so far.  It writes the new blocks into gaps left by the last commit or at the end of the
+file, syncs them, and then commits one transaction on the index.  After a crash, the files therefore contain all writes
+up to some point and none after it.  A worker thread waits for the disk while the caller continues to read and write.
 
-A new block may share a sector with an older block, whose bytes are then written again as they are.  That is safe
-because a power loss leaves a sector old or new, which LMDB needs too.
+A new block may share a sector with an older block, whose bytes are then rewritten unchanged.  This is safe because a
+power loss leaves a sector either entirely old or entirely new, an assumption that LMDB makes too.
 """
 
 import os
@@ -42,54 +42,56 @@ from bft.storage.disk_space import DiskFull, DiskSpace, is_disk_full
 from bft.storage.gaps import SPACE, Gaps, Space
 from bft.storage.scratch import scratch_directory
 
-COMMIT_BYTES: Final = 36 << 20  # of memory for a commit, with all copies: so many unsaved writes begin a commit
+COMMIT_BYTES: Final = 36 << 20  # a commit starts when the unsaved writes need this much memory, including all copies
 _SCRATCH_COMMIT_BYTES: Final = 12 << 20
-_ROW_BYTES: Final = 3 * PAGE_BYTES  # of that memory: LMDB copies a page for a block's row, and two for a gap's rows
-_COPIES: Final = 3  # of a block in that memory: the block, its packed bytes, and the run that those are written in
-_ROW_DISK_BYTES: Final = PAGE_BYTES // 3  # several rows of a commit mostly share a new page of the index
-_RETRY_S: Final = 1.0  # after this time a full disk may have free space
-_MAP_BYTES: Final = 64 << 20  # of address space, at least; the index is only as large as the content
+_ROW_BYTES: Final = 3 * PAGE_BYTES  # memory per row: LMDB copies one page for a block's row and two for a gap's rows
+_COPIES: Final = 3  # copies of a block in memory: the block, its packed bytes, and the run in which they are written
+_ROW_DISK_BYTES: Final = PAGE_BYTES // 3  # several rows of a commit usually share a new page of the index
+_RETRY_S: Final = 1.0  # how long to wait before trying a full disk again
+_MAP_BYTES: Final = 64 << 20  # the minimum address space; the index file is only as large as its content
 _REREAD_PARTS: Final = 16
 _REREAD_BYTES_MAX: Final = 32 << 20  # a commit may have to wait for this read
 _DAMAGE: Final = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.CursorFullError)
 
 
 class Sizes(NamedTuple):
-    """The bytes of both files.  Free space is used again, but a file never shrinks."""
+    """The combined size of both files, in bytes.  Free space is reused, but the files never shrink."""
 
     files: int
     used: int
-    slivers: int  # of the free bytes, those that may be of no use to the next blocks
+    slivers: int  # the free bytes that may be too fragmented to hold new blocks
 
 
-_Run: TypeAlias = tuple[int, list[bytes]]  # start and blocks that follow each other in the file, and so take one write
+_Run: TypeAlias = tuple[int, list[bytes]]  # a start offset and consecutive blocks, which need only one write
 
 
 class BlockFile:
-    """A `BlockStore` in a directory, for one thread.  A write raises StorageFailure or StateDamage if a commit failed.
+    """A `BlockStore` that keeps its blocks in a directory.  It is not thread-safe.
 
-    Back-pressure: a write waits for the commit that is under way once the next commit is full too.  So the unsaved
-    writes take the memory of two commits at most.  On a full disk, a write beyond that raises DiskFull.
+    If a commit has failed, writes raise StorageFailure or StateDamage.
+
+    Once the next commit is also full, a write waits for the commit in progress.  This back-pressure limits the unsaved
+    writes to the memory of two commits.  If the disk is full, a write beyond that limit raises DiskFull.
     """
 
     def __init__(self, path: Path, disk_space: DiskSpace, *, sync: bool, commit_bytes: int = COMMIT_BYTES) -> None:
-        """Open or create.  Raises StateDamage, StorageFailure, EnvironmentFailure or ForeignDataError."""
+        """Open or create the files.  Raises StateDamage, StorageFailure, EnvironmentFailure or ForeignDataError."""
         self.path: Final = path
         self._disk_space = disk_space
         self._sync = sync
         self._commit_bytes = commit_bytes
         self._waiting: dict[bytes, bytes | None] = {}  # for the next commit; None: to be deleted
         self._waiting_bytes = 0  # of memory, as in COMMIT_BYTES
-        self._writing: dict[bytes, bytes | None] = {}  # of the commit that is under way
+        self._writing: dict[bytes, bytes | None] = {}  # the writes of the commit in progress
         self._writing_bytes = 0
         self._commit: Future[None] | None = None
-        self._full_until = 0.0  # monotonic: no write begins a commit before, because the disk was full
+        self._full_until = 0.0  # the disk was full, so writes start no commit before this monotonic time
         self._failure: BaseException | None = None  # after a failed commit the file is never written again
         self._reread_to = dict.fromkeys((BLOCKS_FILE, INDEX_FILE), 0)
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="state")
-        self.commits = 0  # that are durable
-        self.before_commit: Callable[[], None] = lambda: None  # is called in the other thread
-        self.on_commit: Callable[[Iterable[bytes]], None] | None = None  # gets the names, once `saved` shows them
+        self.commits = 0  # the number of durable commits
+        self.before_commit: Callable[[], None] = lambda: None  # called in the worker thread
+        self.on_commit: Callable[[Iterable[bytes]], None] | None = None  # receives the names once `saved` sees them
         self._open()
 
     def _open(self) -> None:
@@ -98,12 +100,12 @@ class BlockFile:
             with ExitStack() as opened:
                 self.path.mkdir(mode=0o700, exist_ok=True)
                 finish_replacing(self.path)
-                for name in (INDEX_FILE, BLOCKS_FILE):  # says why, if LMDB could not
+                for name in (INDEX_FILE, BLOCKS_FILE):  # gives a clearer error than LMDB would
                     os.close(os.open(self.path / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
                 self._blocks = opened.enter_context((self.path / BLOCKS_FILE).open("r+b", buffering=0))
-                weakref.finalize(self, self._blocks.close)  # as LMDB does: a start that fails calls no `close`
+                weakref.finalize(self, self._blocks.close)  # as LMDB does, because a failed start never calls `close`
                 self._env: Any = opened.enter_context(self._mapped(max(_MAP_BYTES, 2 * index.stat().st_size)))
-                if index.stat().st_size < self._index_bytes:  # a page behind the end is a SIGBUS, and zeros are damage
+                if index.stat().st_size < self._index_bytes:  # a page past the end means SIGBUS; zeros show as damage
                     os.truncate(index, self._index_bytes)
                 files.sync_directory(self.path)
                 files.sync_directory(self.path.parent)
@@ -113,16 +115,16 @@ class BlockFile:
             raise self._translated(error) from error
 
     def _mapped(self, map_bytes: int) -> Any:
-        """Open LMDB without a lock file: LOCK keeps other processes out, and `_reader` is at the last commit.
+        """Open LMDB without a lock file.  LOCK keeps other processes out, and `_reader` is at the last commit.
 
-        A map's readahead reads around every page that is missed, which evicts needed pages when memory is short.  In
-        the file of blocks the system reads ahead only while the reads are in order.
+        Readahead is disabled because, on a memory map, it reads around every missed page and so evicts useful pages
+        when memory is short.  In the block file, the kernel only reads ahead while the reads are sequential.
         """
         sync = self._sync
         return lmdb.open(str(self.path), map_size=map_bytes, sync=sync, metasync=sync, lock=False, readahead=False)
 
     def close(self) -> None:
-        """Commit the unsaved writes if the disk takes them, and close the files."""
+        """Commit the unsaved writes if possible, and close the files."""
         with suppress(BftError, StateDamage):
             self.flush()
         self._worker.shutdown()
@@ -139,11 +141,14 @@ class BlockFile:
         return self.saved(name)
 
     def saved(self, name: bytes) -> bytes | None:
-        """As `get`, in the last commit.  Damage in `HEAD` or `SPACE` raises, because only new files lack them."""
+        """Return the content stored under `name` as of the last commit, or None if it is missing or damaged.
+
+        Damage to `HEAD` or `SPACE` raises StateDamage instead, because their absence would mean that the files are new.
+        """
         try:
             row = self._reader.get(name)
             content = read_content(self._blocks.fileno(), name, row)
-        except (OSError, lmdb.Error) as error:  # after a bad page the reader fails for good, whoever has asked
+        except (OSError, lmdb.Error) as error:  # after a bad page, the reader fails permanently for every caller
             raise self._translated(error) from error
         if content is None and row is not None and name in (HEAD, SPACE):
             raise StateDamage(f"{self.path}: the row {name!r} does not match its checksum")
@@ -161,11 +166,14 @@ class BlockFile:
         names: list[bytes] = []
         try:
             cursor = self._reader.cursor()
-            for name in cursor.iternext(values=False) if cursor.set_range(after) else ():
+            if not cursor.set_range(after):
+                return names
+            for name in cursor.iternext(values=False):
                 if name < after:
-                    raise StateDamage(f"{self.path}: the rows are not in order")
+                    raise StateDamage(f"{self.path}: the rows of the index are out of order")
                 if name != after and name < SPACE and name not in INLINE:
-                    names.append(after := name)
+                    names.append(name)
+                    after = name
                 if len(names) == limit or name == SPACE:
                     break
         except lmdb.Error as error:
@@ -176,19 +184,20 @@ class BlockFile:
 
     @property
     def commits_until_saved(self) -> int:
-        """The value that `commits` has once all writes so far are durable."""
+        """The value that `commits` will have once all writes so far are durable."""
         return self.commits + bool(self._writing) + bool(self._waiting)
 
     def begin_commit(self) -> "Future[None] | None":
-        """Return the commit that is under way, a new commit if there was none; None if everything is saved.
+        """Return the commit in progress, starting one if necessary.  Return None if everything is already saved.
 
-        The future says only that `end_commit` will not wait.
+        When the future is done, that only means that `end_commit` will not block.
         """
         if self._failure is not None:
             raise self._failure
         if self._commit is None and self._waiting:
             room = self._index_bytes + 4 * self._waiting_bytes + _MAP_BYTES // 2
-            self._writing, self._writing_bytes = self._waiting, self._waiting_bytes
+            self._writing = self._waiting
+            self._writing_bytes = self._waiting_bytes
             self._waiting = {}
             self._waiting_bytes = 0
             try:
@@ -201,14 +210,14 @@ class BlockFile:
         return self._commit
 
     def is_committing(self) -> bool:
-        """Whether a commit is under way.  Ends a commit that has succeeded meanwhile, and never waits."""
+        """Return whether a commit is in progress, first finishing one that has succeeded.  Never blocks."""
         if self._commit is not None and self._commit.done() and self._commit.exception() is None:
             self._end_commit()
         return self._commit is not None
 
     @property
     def unsaved_bytes(self) -> int:
-        """About the disk space that the unsaved writes will take."""
+        """An estimate of the disk space that the unsaved writes will need."""
         rows = len(self._waiting) + len(self._writing)
         return (self._waiting_bytes + self._writing_bytes - rows * _ROW_BYTES) // _COPIES + rows * _ROW_DISK_BYTES
 
@@ -216,7 +225,7 @@ class BlockFile:
         return commit is self._commit
 
     def end_commit(self) -> None:
-        """Wait for the commit that is under way, if any.  After DiskFull its writes wait for the next commit."""
+        """Wait for the commit in progress, if any.  After DiskFull, its writes are kept for the next commit."""
         try:
             self._end_commit()
         except DiskFull:
@@ -241,7 +250,7 @@ class BlockFile:
         return self._waiting_bytes + self._writing_bytes >= 2 * self._commit_bytes
 
     def _make_room(self) -> None:
-        """On a full disk the writes wait in memory up to the limit, because space may become free."""
+        """Start a commit.  If the disk is full, keep the writes in memory up to the limit, as space may be freed."""
         if not self._is_at_limit and time.monotonic() < self._full_until:
             return
         try:
@@ -253,20 +262,23 @@ class BlockFile:
         self.begin_commit()
 
     def _transaction(self) -> tuple[Any, list[_Run]]:
-        """Change the index and write the blocks; return the transaction, and the last run for `_make_durable`.
+        """Update the index and write the blocks.  Return the transaction and the last run, for `_make_durable`.
 
-        This thread does that, because the other thread would have to wait for the interpreter after each call.  The
-        last run is the long one while the file grows.  A transaction may change threads, because LMDB holds no lock.
+        This happens in the calling thread because the worker thread would have to wait for the GIL after every call.
+        While the file is growing, the last run is the long one.  The transaction can move to another thread because
+        LMDB holds no lock.
         """
         transaction = self._env.begin(write=True)
         try:
             gaps = Gaps(transaction, self._space)
             rows, runs = self._placed(gaps)
-            # The gaps that this commit leaves come only now: until it is durable, a crash needs the blocks there.
+            # Free the old blocks only after placing the new ones: until this commit is durable, recovery needs them.
             for name in sorted(self._writing):
                 old = transaction.replace(name, rows[name]) if name in rows else transaction.pop(name)
-                if old is not None and name not in INLINE and (place := checked(name, old)) is not None:
-                    gaps.give(*PLACE.unpack(place)[:2])
+                if old is not None and name not in INLINE:
+                    place = checked(name, old)
+                    if place is not None:
+                        gaps.give(*PLACE.unpack(place)[:2])
             transaction.put(SPACE, row_of(SPACE, gaps.space.encode()))
             self._read_edges_ahead(runs)
             self._write(runs[:-1])
@@ -276,10 +288,10 @@ class BlockFile:
         return transaction, runs[-1:]
 
     def _placed(self, gaps: Gaps) -> tuple[dict[bytes, bytes], list[_Run]]:
-        """Each new row, and the runs in the file's order.
+        """Allocate space for the new blocks.  Return the new rows, and the runs in file order.
 
-        Blocks take their places in the order of the writes.  That is mostly the order of the keys, so a range or a
-        state transfer reads the file from front to back.
+        Blocks are placed in the order in which they were written.  That is usually key order, so a range query or a
+        state transfer reads the file sequentially.
         """
         rows = {}
         placed = []
@@ -303,7 +315,7 @@ class BlockFile:
         return rows, runs
 
     def _read_edges_ahead(self, runs: list[_Run]) -> None:
-        """The system reads a page before it writes a part of it.  So have all such pages read side by side."""
+        """Prefetch all partially written pages in parallel, because the kernel must read such a page to modify it."""
         if sys.platform != "linux":
             return
         pages = {at // PAGE_BYTES for start, parts in runs for at in (start, start + sum(map(len, parts)) - 1)}
@@ -315,7 +327,7 @@ class BlockFile:
             files.write_at(self._blocks.fileno(), b"".join(parts), start)
 
     def _make_durable(self, transaction: Any, runs: list[_Run]) -> None:
-        """In the other thread.  The blocks are durable before the index names them."""
+        """Sync the blocks and then commit the index that refers to them.  Runs in the worker thread."""
         with transaction:
             self._write(runs)
             if runs and self._sync:
@@ -342,7 +354,7 @@ class BlockFile:
             self._note(name, written[name])
         failure = self._translated(error)
         if isinstance(failure, DiskFull):
-            os.truncate(self.path / INDEX_FILE, self._index_bytes)  # the failed commit's bytes stand behind the ends
+            os.truncate(self.path / INDEX_FILE, self._index_bytes)  # drop the bytes that the failed commit appended
             files.set_size(self._blocks.fileno(), self._space.size)
             self._full_until = time.monotonic() + _RETRY_S
         else:
@@ -358,17 +370,17 @@ class BlockFile:
 
     @property
     def _space(self) -> Space:
-        """Of the last commit.  Raises StateDamage."""
+        """The space accounting as of the last commit.  Raises StateDamage."""
         content = self.saved(SPACE)
         if content is not None:
             return Space.decode(content)
         if self._reader.stat()["entries"]:
-            raise StateDamage(f"{self.path}: the index does not say which space is free")
+            raise StateDamage(f"{self.path}: the row that describes the free space is missing from the index")
         return Space()
 
     @property
     def sizes(self) -> Sizes:
-        """Raises StateDamage or OSError."""
+        """The total and used sizes of the files.  Raises StateDamage or OSError."""
         stat = self._reader.stat()
         space = self._space
         index_used = (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"]
@@ -376,7 +388,10 @@ class BlockFile:
         return Sizes(index + blocks, index_used + space.size - space.free, index - index_used + space.slivers)
 
     def replace_by(self, copy: Path) -> ExitStack:
-        """Go on with a durable copy of the last commit; return the old files, to be closed.  Raises StorageFailure."""
+        """Switch to a durable copy of the last commit.  Raises StorageFailure.
+
+        Returns the old files, which the caller must close.
+        """
         old = ExitStack()
         try:
             old.enter_context(self._blocks)
@@ -384,18 +399,20 @@ class BlockFile:
             self._env.close()
             replace_files(self.path, copy)
             self._open()
-        except (OSError, DiskFull) as error:  # no DiskFull, after which a caller goes on: the files are closed
+        except (OSError, DiskFull) as error:  # callers continue after DiskFull, but here the files are already closed
             old.close()
-            self._failure = StorageFailure(f"{self.path}: {error}: free disk space or check the disk, then start again")
+            self._failure = StorageFailure(
+                f"{self.path}: {error}: free disk space or check the disk, then start the replica again"
+            )
             raise self._failure from error
         return old
 
     def reread_part(self) -> None:
-        """Have the page cache read the next part of each file from the disk again, so that the scrub sees the disk."""
-        if self._commit is not None:  # the map cannot change now; the next pass has its turn
+        """Reload the next part of each file into the page cache, so that the scrub checks what is really on disk."""
+        if self._commit is not None:  # the map cannot change during a commit; leave it to the next pass
             return
         try:
-            self._remap(self._env.info()["map_size"])  # the system drops no page that is mapped
+            self._remap(self._env.info()["map_size"])  # the kernel does not drop mapped pages
         except (OSError, lmdb.Error) as error:
             raise self._translated(error) from error
         for name, size in ((BLOCKS_FILE, self._space.size), (INDEX_FILE, self._index_bytes)):
@@ -411,29 +428,31 @@ class BlockFile:
         self._reader = self._env.begin()
 
     def _translated(self, error: BaseException) -> BaseException:
-        """The error that says the true cause.  Only what LMDB found in the file's bytes is called damage."""
+        """Convert an error to one that states the real cause.  Only corruption found in the files counts as damage."""
         if isinstance(error, (StateDamage, *_DAMAGE)):
             return StateDamage(f"{self.path}: {error}")
         if isinstance(error, MemoryError | lmdb.MemoryError):
             return EnvironmentFailure(
-                f"{self.path}: could not be read: too little memory or address space (`ulimit -v`, LimitAS): give the "
-                "replica more, then start it again"
+                f"{self.path}: could not be read: not enough memory or address space (`ulimit -v`, LimitAS): make "
+                "more available to the replica, then start it again"
             )
         if isinstance(error, lmdb.VersionMismatchError):
             return ForeignDataError(f"{self.path}: {error}: run the version of lmdb that wrote it")
         if isinstance(error, OSError) and not is_disk_full(error):
             return StorageFailure.of_file(self.path, error)
-        # On a full disk LMDB mostly reports "Input/output error", because LMDB takes a short write for an I/O error.
+        # LMDB treats a short write as an I/O error, so on a full disk it usually reports "Input/output error".
         if is_disk_full(error) or self._disk_space.is_full:
-            return DiskFull(f"{self.path}: the disk is full: the replica stops; free disk space, then start it again")
+            return DiskFull(
+                f"{self.path}: the disk is full, so the replica is stopping: free disk space, then start it again"
+            )
         return StorageFailure(
-            f"{self.path}: {error}: the disk failed: the replica stops; replace the disk, then start it again"
+            f"{self.path}: {error}: the disk failed, so the replica is stopping: replace the disk, then start it again"
         )
 
 
 @contextmanager
 def scratch_blocks(directory: Path) -> Iterator[Blocks]:
-    """Blocks in temporary files in `directory`, for a tool that fetches a state.  Raises BftError or OSError."""
+    """Provide temporary block storage in `directory`, for tools that fetch a state.  Raises BftError or OSError."""
     with (
         scratch_directory(directory) as path,
         closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=_SCRATCH_COMMIT_BYTES)) as file,
@@ -442,7 +461,7 @@ def scratch_blocks(directory: Path) -> Iterator[Blocks]:
             yield Blocks(file)
         except (StorageFailure, StateDamage) as error:
             raise EnvironmentFailure(
-                f"{directory}: no temporary copy of the state could be kept: free disk space, or check the disk"
+                f"{directory}: could not store a temporary copy of the state: free disk space or check the disk"
             ) from error
 
 
@@ -451,7 +470,10 @@ def _memory_of(content: bytes | None) -> int:
 
 
 def _reread(file: Path, start: int, end: int) -> None:
-    """Reads at once, because otherwise operations would wait for the disk page by page.  The scrub meets any error."""
+    """Evict part of a file from the page cache and read it back, leaving any errors for the scrub to find.
+
+    Reading it back immediately saves later operations from waiting for the disk one page at a time.
+    """
     with suppress(OSError), file.open("rb", buffering=0) as opened:
         if sys.platform == "linux":
             os.posix_fadvise(opened.fileno(), start, end - start, os.POSIX_FADV_DONTNEED)

@@ -1,11 +1,11 @@
-"""The two files of a state: `blocks` has the blocks one after the other, and LMDB's `data.mdb` says where.
+"""The format of the saved state: `blocks` contains the blocks, and LMDB's `data.mdb` is an index of their positions.
 
     row      the content, and the CRC-32C of the row's name and content (4 bytes)
     place    the content of a block's row: u64 start, u32 bytes taken, u32 length, u32 CRC-32C of name and bytes
     bytes    u32 length of the block (little endian), and the block in LZ4's block format; zeros fill the place
 
-Other integers are big endian.  The rows in `INLINE` are no blocks, and hold their content themselves.  LMDB
-has no checksums, so a row or a block that does not match its CRC counts as absent.
+All other integers are big endian.  The rows in `INLINE` are not blocks; they hold their content directly.  LMDB has no
+checksums of its own, so a row or block that does not match its CRC is treated as absent.
 """
 
 import errno
@@ -38,17 +38,17 @@ _UNIT_BYTES: Final = 64  # so that a gap often fits the next block exactly
 
 
 def crc_of(name: bytes, content: bytes) -> int:
-    """The checksum of a row or a block.  It covers the name, so no other content can stand in."""
+    """Return the checksum of a row or block.  It covers the name too, so content stored under another name fails."""
     return _crc32c(name + content)
 
 
 def row_of(name: bytes, content: bytes) -> bytes:
-    """The row with this content."""
+    """Return the row that stores `content` under `name`."""
     return content + _crc32c(name + content).to_bytes(_CRC_BYTES)
 
 
 def checked(name: bytes, row: bytes | None) -> bytes | None:
-    """The content in a row; None unless the row matches its CRC."""
+    """Return the content of a row, or None if the row is missing or does not match its CRC."""
     if row is None:
         return None
     content = row[:-_CRC_BYTES]
@@ -59,10 +59,11 @@ def checked(name: bytes, row: bytes | None) -> bytes | None:
 
 
 def packed(block: bytes) -> tuple[bytes, int]:
-    """The bytes of a block in the file, and the space that they take.
+    """Compress a block.  Return the compressed bytes and the amount of space to allocate for them.
 
-    Neighbouring records have much of their keys and headers in common.  But a block takes at least half its length,
-    because the disk guard counts lengths: otherwise a client could store zeros, and replace them on a full disk.
+    Neighbouring state records compress well because their keys and headers are similar.  However, a block is always
+    allocated at least half its length, because the disk guard counts uncompressed lengths.  Otherwise a client could
+    store zeros and then overwrite them with incompressible data on a full disk.
     """
     compressed: bytes = lz4.block.compress(block, mode="fast", acceleration=_ACCELERATION)
     taken = max(len(compressed), len(block) // 2)
@@ -70,9 +71,10 @@ def packed(block: bytes) -> tuple[bytes, int]:
 
 
 def read_content(blocks: int, name: bytes, row: bytes | None) -> bytes | None:
-    """What was put under a name, given its row and the descriptor of the file of blocks; None if that is damaged.
+    """Return the content stored under `name`, or None if it is missing or damaged.
 
-    A block of any length is one read, so the caller waits for the disk once.  Raises OSError.
+    `row` is its row in the index, and `blocks` is the descriptor of the block file.  A block of any length needs only
+    one read, so the caller waits for the disk only once.  Raises OSError.
     """
     content = checked(name, row)
     if content is None or name in INLINE:
@@ -96,20 +98,20 @@ def read_content(blocks: int, name: bytes, row: bytes | None) -> bytes | None:
 def replace_files(directory: Path, copy: Path) -> None:
     """Move the durable files in `copy` to `directory`, and remove `copy`.  Raises OSError.
 
-    After a crash and `finish_replacing`, the directory has both old files or both new files.
+    After a crash followed by `finish_replacing`, the directory contains either both old files or both new files.
     """
     rename(copy, directory / _NEXT)
     finish_replacing(directory)
 
 
 def present_file(directory: Path, name: str) -> Path:
-    """Where one of the files is, for a reader that may not call `finish_replacing`."""
+    """Return the current path of one of the two files, for readers that must not call `finish_replacing`."""
     new = directory / _NEXT / name
     return new if new.exists() else directory / name
 
 
 def finish_replacing(directory: Path) -> None:
-    """To be called before the files are opened.  Raises OSError."""
+    """Complete an interrupted `replace_files`.  Call this before opening the files.  Raises OSError."""
     new = directory / _NEXT
     if new.exists():
         sync_directory(directory.parent)  # otherwise half of the copy might come back under its old name

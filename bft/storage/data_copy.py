@@ -1,7 +1,7 @@
-"""Copies what a backup needs out of a replica's data directory, whether or not the replica runs.
+"""Copying the data for a backup out of a replica's data directory, whether or not the replica is running.
 
-Nothing in the directory is written or locked.  A running replica changes its files meanwhile, so a reading that fails
-is repeated, and only one that fails again and again means damage.
+Nothing in the directory is written or locked.  A running replica changes its files during the copy, so a failed read is
+retried, and only repeated failures are reported as damage.
 """
 
 import shutil
@@ -32,15 +32,15 @@ from bft.storage.wal_segments import StoredEntry
 
 _ATTEMPTS: Final = 20
 _PAUSE_S: Final = 0.02
-_NAMES_MAX: Final = 256  # of one reading
+_NAMES_MAX: Final = 256  # per read
 _BYTES_MAX: Final = 4 << 20
 _WANTED: Final = BATCH_TYPES | {RecordType.PREPARED, RecordType.COMMITTED}
 
 
 def copy_wal(data: Path, identity: Identity, copy: Path) -> tuple[Seq, list[StoredEntry]] | None:
-    """As `wal_segments.read`, from files that are copied to the new directory `copy`; None if the WAL is damaged.
+    """Copy the WAL to the new directory `copy` and read it from there.
 
-    Raises ForeignDataError or OSError.
+    Returns the same as `wal_segments.read`, or None if the WAL is damaged.  Raises ForeignDataError or OSError.
     """
     for _ in range(_ATTEMPTS):
         shutil.rmtree(copy, ignore_errors=True)
@@ -51,7 +51,7 @@ def copy_wal(data: Path, identity: Identity, copy: Path) -> tuple[Seq, list[Stor
             for _, path in (*bases[-1:], *reversed(segments.numbered(data, segments.SEGMENT))):
                 with suppress(FileNotFoundError):
                     shutil.copyfile(path, copy / path.name)
-            if segments.numbered(data, segments.BASE) == bases:  # a file is used again only after a new base
+            if segments.numbered(data, segments.BASE) == bases:  # files are only reused after a new base is written
                 return segments.read(copy, identity)
         except ForeignDataError as error:
             raise ForeignDataError(str(error).replace(str(copy), str(data))) from error
@@ -61,10 +61,12 @@ def copy_wal(data: Path, identity: Identity, copy: Path) -> tuple[Seq, list[Stor
 
 
 def copy_state(data: Path, blocks: Blocks) -> tuple[bytes, Snapshot] | None:
-    """The head of a saved state, and that state in `blocks`; None if none was saved.
+    """Copy the saved state into `blocks`.  Return its head and its snapshot, or None if no state has been saved.
 
-    When the replica saves a later state, it deletes blocks of the earlier one.  The copy then turns to the later state,
-    as a state transfer does, and keeps the blocks that it has.  Raises DataDirectoryError, ForeignDataError or OSError.
+    When the replica saves a later state, it deletes blocks of the earlier one.  The copy then switches to the later
+    state and keeps the blocks it already has, just like a state transfer.
+
+    Raises DataDirectoryError, ForeignDataError or OSError.
     """
     state = data / STATE
     if not present_file(state, INDEX_FILE).exists():
@@ -77,7 +79,9 @@ def copy_state(data: Path, blocks: Blocks) -> tuple[bytes, Snapshot] | None:
         while failures < _ATTEMPTS:
             found = rows.read([HEAD])
             if found and found[0]:
-                head, failures = found[0], failures if found[0] == head else 0
+                if found[0] != head:
+                    head = found[0]
+                    failures = 0
                 snapshot = _copy(top_name_in(head, state), rows, remnants)
                 if snapshot is not None:
                     return head, snapshot
@@ -104,7 +108,7 @@ def _copy(top: bytes, rows: RowReader, remnants: Remnants) -> Snapshot | None:
 
 
 def later_batches(entries: Sequence[StoredEntry], configs: Sequence[ClusterConfig], after: Seq) -> Iterator[LaterBatch]:
-    """For each sequence number above `after`: the committed batch, or else the batch prepared in the highest view.
+    """Yield the committed batch for each sequence number above `after`, or failing that, the latest prepared batch.
 
     Raises ForeignDataError or StorageFailure.
     """
@@ -122,7 +126,7 @@ def later_batches(entries: Sequence[StoredEntry], configs: Sequence[ClusterConfi
 
 
 def _of_epoch(entries: Sequence[StoredEntry], begins: Seq) -> Iterator[StoredEntry]:
-    """Also of an epoch that has ended: its batches lead from the saved state to the next epoch."""
+    """Yield the entries of one epoch, even one that has ended: its batches lead from the saved state to the next."""
     present = 0
     for entry in entries:
         if entry.type == RecordType.EPOCH:
@@ -146,9 +150,13 @@ def _best(entries: Sequence[StoredEntry], limits: Limits) -> CertifiedBatch | Pr
             commits = record.commits
         elif isinstance(record, Prepared):
             prepared.append(record.certificate)
-    if commits and (batch := bodies.get(commits[0].message.digest)) is not None:
-        return CertifiedBatch(batch, commits)
+    if commits:
+        batch = bodies.get(commits[0].message.digest)
+        if batch is not None:
+            return CertifiedBatch(batch, commits)
     highest = max(prepared, key=lambda certificate: certificate.view, default=None)
-    if highest is not None and (batch := bodies.get(highest.digest)) is not None:
-        return PreparedBatch(batch, highest)
+    if highest is not None:
+        batch = bodies.get(highest.digest)
+        if batch is not None:
+            return PreparedBatch(batch, highest)
     return None

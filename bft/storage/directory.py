@@ -1,9 +1,9 @@
-"""A replica's data directory: locked by one process, recovered at each start.
+"""A replica's data directory, which is locked by one process and recovered at every start.
 
-A replica without a WAL either never ran or has lost its signed statements; `first_start` tells the cases apart.
+A replica without a WAL has either never run or lost its signed statements; `first_start` tells these cases apart.
 
-A replica that has neither a WAL nor a first start is an amnesiac (docs/consensus.md, Restart).  The file LOST in the
-data directory says so, durably and before any other write, until a record in the WAL does.
+A replica that has no WAL and is not starting for the first time is an amnesiac (docs/consensus.md, Restart).  This is
+recorded durably, before any other write, in the file LOST.  The file remains until a WAL record says the same.
 """
 
 import asyncio
@@ -50,18 +50,18 @@ _log = structlog.get_logger()
 
 
 def begin(home: Path) -> None:
-    """Prepare the first start of the replica in `home`; `bft cluster init` does this."""
+    """Prepare the replica in `home` for its first start.  Called by `bft cluster init`."""
     (home / "data").mkdir(mode=0o700)
     (home / FIRST_START).touch(mode=0o600)
 
 
 def _ignore(written: "asyncio.Future[None]") -> None:
-    """If this fails, so does everything that is written later."""
+    """Discard the result of a write.  This is safe because, if it failed, every later write fails too."""
     written.exception()
 
 
 def _end_first_start(marker: Marker, volume: Volume) -> None:
-    """From now on a missing WAL is a lost WAL."""
+    """Use up the first start, so that from now on a missing WAL is treated as lost."""
     if volume.is_begun:
         volume.mark_used()
     marker.spend()
@@ -70,27 +70,32 @@ def _end_first_start(marker: Marker, volume: Volume) -> None:
 def note_lost(path: Path, *, lost: bool) -> None:
     """Durably note whether the replica of this data directory may have forgotten statements that it signed.
 
-    To be called between two epochs: the WAL's records of an epoch do not count in the next epoch.
+    Call this between two epochs, because the WAL records of one epoch do not apply to the next.
     """
-    (touch if lost else remove)(path / LOST)
+    if lost:
+        touch(path / LOST)
+    else:
+        remove(path / LOST)
 
 
 class DirectoryLock:
-    """Keeps other processes out of a data directory, until `release` or the end of the process."""
+    """An exclusive lock on a data directory, held until `release` is called or the process exits."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
     @classmethod
-    def acquire(cls, directory: Path, *, rule: str = "one replica runs once") -> Self:
-        """Lock the directory.  Raises EnvironmentFailure, also when another process holds the lock."""
+    def acquire(cls, directory: Path, *, rule: str = "only one instance of a replica may run at a time") -> Self:
+        """Lock the directory.  Raises EnvironmentFailure, for example if another process holds the lock."""
         path = directory / LOCK
         try:
             if directory.parent.is_dir():
                 directory.mkdir(mode=0o700, exist_ok=True)  # if deleted: the replica starts as an amnesiac
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except FileNotFoundError as error:
-            raise EnvironmentFailure(f"{directory.parent}: no such directory; `bft cluster init` makes it") from error
+            raise EnvironmentFailure(
+                f"{directory.parent}: no such directory; run `bft cluster init` to create it"
+            ) from error
         except OSError as error:
             raise EnvironmentFailure.of_file(path, error) from error
         try:
@@ -112,9 +117,9 @@ class DirectoryLock:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The replica's condition at the last stop."""
+    """The state of a replica at the time it last stopped."""
 
-    # In the order of writing, and read only as they are taken, once.  That may raise as `DataDirectory.open` does.
+    # In write order.  They are read lazily and only once, which may raise the same errors as `DataDirectory.open`.
     records: Iterable[Record]
     record_count: int
     saved: Saved | None  # None: nothing was saved yet
@@ -122,7 +127,10 @@ class Recovered:
 
 
 class DataDirectory:
-    """The locked WAL and saved state of a replica.  `open` also returns the content and needs an event loop."""
+    """A replica's WAL and saved state, held under a lock.
+
+    Create it with `open`, which also returns the recovered content and requires a running event loop.
+    """
 
     def __init__(
         self,
@@ -144,18 +152,18 @@ class DataDirectory:
         self.snapshots = snapshots  # None with `durability = "memory"`
 
     def encode(self, record: Record) -> WalEntry:
-        """The entry to append to `wal` next."""
+        """Encode a record as the next entry to append to `wal`."""
         entry = encode_record(record)
         if self.batches is not None:
             self.batches.note(record, entry)
         return entry
 
     def truncate(self, seq: Seq) -> None:
-        """Allow the WAL to drop the records that a saved state of checkpoint `seq` makes needless."""
+        """Allow the WAL to drop the records that are obsolete now that the state of checkpoint `seq` is saved."""
         self.wal.truncate(seq)
 
     def enter_epoch(self, limits: Limits) -> None:
-        """Take the records of the next epoch, which begins with the saved state."""
+        """Start accepting the records of the next epoch, which begins at the saved state."""
         if isinstance(self.wal, FileWal):
             self.batches = WalBatches(self.wal, limits)
         self.wal.append((epoch_begins(limits.parameters.begins.seq),)).add_done_callback(_ignore)
@@ -176,7 +184,7 @@ class DataDirectory:
         durability: Durability,
         limits: Limits,
     ) -> "tuple[DataDirectory, Recovered]":
-        """Lock, check and recover.  `marker` marks the first start.
+        """Lock the directory, check it and recover its content.  `marker` is the path of the first-start marker.
 
         Raises EnvironmentFailure, DataDirectoryError or StorageFailure.
         """
@@ -207,8 +215,8 @@ class DataDirectory:
         if durability is Durability.MEMORY:
             if FileWal.exists(path):
                 raise DataDirectoryError(
-                    f'{path}: holds a WAL, which durability = "memory" would ignore, and with it the votes that were '
-                    'cast; set durability to "fsync" or "os"'
+                    f'{path}: contains a WAL, but durability = "memory" would ignore it and forget the votes already '
+                    'cast: set durability to "fsync" or "os"'
                 )
             _end_first_start(marker, volume)
             return cls(path, lock, MemoryWal(), None), Recovered((), 0, None, lost)
@@ -239,8 +247,8 @@ class DataDirectory:
             seq = 0 if saved is None else saved.certificate.seq
             if seq < wal.truncated:
                 raise DataDirectoryError(
-                    f"{path}: the saved state of {wal.truncated} or later is lost: run `bft replica repair` to rejoin "
-                    "from the others"
+                    f"{path}: the saved state of checkpoint {wal.truncated} or later is missing: run "
+                    "`bft replica repair` to rejoin the cluster from the other replicas"
                 )
             if saved is not None:
                 entries = still_needed(entries, seq)
@@ -252,10 +260,10 @@ class DataDirectory:
         return cls(path, lock, wal, snapshots, batches, sync=sync), Recovered(records, len(entries), saved, amnesiac)
 
     async def close(self) -> None:
-        """Write the entries that wait, and unlock."""
+        """Write any pending entries, close the files and release the lock."""
         await self.wal.close()
         if self.snapshots is not None:
-            await asyncio.to_thread(self.snapshots.close)  # may take long, and the connections are to close now
+            await asyncio.to_thread(self.snapshots.close)  # may be slow, and must not delay closing the connections
         self.journal.close()
         self._lock.release()
 

@@ -1,8 +1,8 @@
-"""Space on a replica's disk: how much is left, and a reserve that lets the replica start on a full disk.
+"""Tracking free disk space, and keeping a reserve that lets a replica start on a full disk.
 
-A full disk must not stop a replica for good.  To free space the replica has to start, execute deletes and save the
-smaller state, and each step writes before freeing anything.  So a reserve file holds space for the steps.  The file is
-removed when a step finds the disk full, and made again when the disk has space.
+A full disk must not stop a replica permanently.  To free space, the replica has to start, execute deletes and save the
+smaller state, and each of these steps writes before it frees anything.  A reserve file holds the space for them.  It is
+removed when a step finds the disk full, and recreated once there is enough space.
 """
 
 import errno
@@ -16,16 +16,16 @@ from bft.errors import StorageFailure
 from bft.scheduling.disk_guard import RESERVE_BYTES
 
 RESERVE: Final = "reserve"
-_AMPLE_BYTES: Final = 2 * RESERVE_BYTES  # with less left, the disk is not asked for a reserve
-_FULL_BYTES: Final = 1 << 20  # with less left, a failed write is blamed on a full disk
+_AMPLE_BYTES: Final = 2 * RESERVE_BYTES  # no reserve is created if less than this is free
+_FULL_BYTES: Final = 1 << 20  # a failed write is blamed on a full disk if less than this is free
 
 
 class DiskFull(StorageFailure):
-    """The disk is full.  The new data was not written; all earlier data is unchanged."""
+    """Raised when the disk is full.  The new data was not written, and all earlier data is unchanged."""
 
 
 def is_disk_full(error: BaseException) -> bool:
-    """Whether the disk is full, rather than broken."""
+    """Return whether `error` means that the disk is full rather than broken."""
     return isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}
 
 
@@ -38,32 +38,35 @@ class DiskSpace:
 
     @property
     def free_bytes(self) -> int:
-        """The space that is left for the replica, besides the reserve."""
+        """The space that is left for the replica, excluding the reserve."""
         found = os.statvfs(self._directory)
         return found.f_bavail * found.f_frsize
 
     @property
     def free_files(self) -> int | None:
-        """The inodes that are left for the replica; None if the file system does not count them."""
+        """The number of inodes left for the replica, or None if the file system does not count them."""
         found = os.statvfs(self._directory)
         return found.f_favail if found.f_files else None
 
     @property
     def available_bytes(self) -> int:
-        """The space that is left for the replica, with the reserve if that is there."""
-        return self.free_bytes + RESERVE_BYTES * self._reserve.exists()
+        """The space that is left for the replica, including the reserve if it exists."""
+        available = self.free_bytes
+        if self._reserve.exists():
+            available += RESERVE_BYTES
+        return available
 
     @property
     def is_full(self) -> bool:
         return self.free_bytes < _FULL_BYTES
 
     def keep_reserve(self) -> None:
-        """Make the reserve if the file is missing and the disk has ample space."""
+        """Create the reserve if it is missing and the disk has plenty of space."""
         if not self._reserve.exists() and self.free_bytes >= _AMPLE_BYTES:
             self._make_reserve()
 
     def use_reserve(self) -> bool:
-        """Free the reserve's space; False if there is no reserve."""
+        """Free the reserved space.  Return False if there is no reserve."""
         try:
             self._reserve.unlink()
         except FileNotFoundError:
@@ -72,7 +75,7 @@ class DiskSpace:
 
     @contextmanager
     def reserve_in_use(self) -> Iterator[None]:
-        """Free the reserve for the block, and make the reserve again afterwards if the disk has the space."""
+        """Free the reserve for the duration of the `with` block, and recreate it afterwards if there is space."""
         had_reserve = self.use_reserve()
         try:
             yield
@@ -85,5 +88,5 @@ class DiskSpace:
             with self._reserve.open("xb") as file:
                 file.write(os.urandom(RESERVE_BYTES))  # some file systems allocate no space for zeros
                 os.fsync(file.fileno())
-        except OSError:  # the WAL meets the same error and reports it
+        except OSError:  # the WAL will run into the same error and report it
             self._reserve.unlink(missing_ok=True)

@@ -1,6 +1,6 @@
-"""The WAL's file system calls, each with the guarantee that holds on return.
+"""The file system calls used by the WAL, each documented with its durability guarantee.
 
-Tests replace the functions by a disk that loses everything that was not synced.
+Tests replace these functions with a simulated disk that loses everything that was not synced.
 """
 
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 
 
 def create(path: Path) -> int:
-    """Make an empty file, open for writing.  The name is durable after `sync_directory`."""
+    """Create an empty file and open it for writing.  Its name is durable after `sync_directory`."""
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
 
 
@@ -26,12 +26,12 @@ def write_at(descriptor: int, data: bytes, offset: int) -> None:
 
 
 def set_size(descriptor: int, size: int) -> None:
-    """Cut the file, or extend the file by zeros that take no disk space yet."""
+    """Truncate the file, or extend it with zeros that do not use disk space yet."""
     os.ftruncate(descriptor, size)
 
 
 def sync(descriptor: int) -> None:
-    """Make the file's content durable, with the metadata that is needed to read the content."""
+    """Make the file's content durable, along with the metadata needed to read it."""
     if sys.platform == "linux":
         os.fdatasync(descriptor)
     else:  # only for the files of client commands: a replica needs Linux
@@ -39,7 +39,7 @@ def sync(descriptor: int) -> None:
 
 
 def rename(old: Path, new: Path) -> None:
-    """Give the file another name, durable after `sync_directory`.  At every instant the file has one of the two."""
+    """Rename a file atomically.  The new name is durable after `sync_directory`."""
     old.rename(new)
 
 
@@ -70,12 +70,12 @@ def sync_tree(directory: Path) -> None:
 
 
 def touch(path: Path) -> None:
-    """Make an empty file durably, unless the file exists."""
+    """Durably create an empty file, unless it already exists."""
     path.touch(mode=0o600)
     sync_directory(path.parent)
 
 
 def remove(path: Path) -> None:
-    """Remove a file durably, if the file exists."""
+    """Durably remove a file, if it exists."""
     path.unlink(missing_ok=True)
     sync_directory(path.parent)

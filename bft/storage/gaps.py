@@ -1,11 +1,12 @@
-"""The gaps in the file of blocks, as rows of the index, so that they take no memory and change with each commit.
+"""The free list of the block file.  Gaps are stored as index rows, so they use no memory and are part of each commit.
 
     0xFF                        the `Space`
     0xFF 'e' end                the length of the gap that ends there
     0xFF 'l' length start       nothing: the same gap, in the order of lengths
 
-Numbers have 8 bytes, big endian.  No two gaps touch.  To take or to give space needs a few lookups, however many gaps
-there are.  Each gap has two rows that have to agree, so a damaged row is found before it costs a block.
+Numbers are 8 bytes, big endian.  No two gaps are adjacent.  Allocating or freeing space needs only a few lookups,
+however many gaps there are.  Each gap has two rows that must agree, so a damaged row is detected before it can cause a
+block to be overwritten.
 """
 
 import struct
@@ -19,15 +20,15 @@ _BY_END: Final = SPACE + b"e"
 _BY_LENGTH: Final = SPACE + b"l"
 _SPACE: Final = struct.Struct(">QQQ")
 _PAIR: Final = struct.Struct(">QQ")
-_GAP_BYTES_MIN: Final = 256  # a shorter rest goes with the block, because the rows of a gap take about as much
+_GAP_BYTES_MIN: Final = 256  # a shorter remainder stays with the block, because a gap's rows need about as much space
 
 
 class Space(NamedTuple):
-    """The bytes of the file of blocks."""
+    """The size of the block file and of its free space, in bytes."""
 
     size: int = 0
     free: int = 0  # in gaps
-    slivers: int = 0  # of those, the bytes that are left if every gap is filled with nodes of a whole page
+    slivers: int = 0  # the free bytes that would remain if every gap were filled with page-sized nodes
 
     def encode(self) -> bytes:
         return _SPACE.pack(*self)
@@ -38,7 +39,7 @@ class Space(NamedTuple):
 
 
 class Gaps:
-    """The gaps as one write transaction of LMDB changes them.  Methods raise StateDamage or lmdb.Error."""
+    """Allocates and frees space within one LMDB write transaction.  Methods raise StateDamage or lmdb.Error."""
 
     def __init__(self, transaction: Any, space: Space) -> None:
         self._transaction: Final = transaction
@@ -47,11 +48,14 @@ class Gaps:
 
     @property
     def space(self) -> Space:
-        """For the caller to store as `SPACE`."""
+        """The updated totals, which the caller must store under `SPACE`."""
         return Space(self._size, self._free, self._slivers)
 
     def take(self, length: int) -> tuple[int, int]:
-        """Return start and length of at least `length` bytes: of the shortest such gap, otherwise at the file's end."""
+        """Allocate at least `length` bytes and return their start and length.
+
+        The space comes from the smallest gap that is large enough, or otherwise from the end of the file.
+        """
         if not self._cursor.set_range(_BY_LENGTH + length.to_bytes(8)):
             self._size += length
             return self._size - length, length
@@ -59,7 +63,7 @@ class Gaps:
         found = int.from_bytes(key[2:10])
         start = int.from_bytes(key[10:])
         if found < length or start + found > self._size:
-            raise StateDamage("the index has a gap that the file of blocks has not")
+            raise StateDamage("the index lists a gap that does not exist in the block file")
         self._remove(start, found)
         if found - length < _GAP_BYTES_MIN:
             return start, found
@@ -67,7 +71,7 @@ class Gaps:
         return start, length
 
     def give(self, start: int, length: int) -> None:
-        """Make a gap of bytes that were taken, and join it with the gaps before and after."""
+        """Free previously allocated bytes, merging them with any adjacent gaps."""
         cursor = self._cursor
         end = start + length
         neighbours = []
@@ -78,7 +82,7 @@ class Gaps:
             if other_start > end:
                 break
             if other_start < 0 or other_end > self._size or (other_end != start and other_start != end):
-                raise StateDamage("the index has a block within a gap")
+                raise StateDamage("the index lists a block that overlaps a gap")
             neighbours.append((other_start, other_end))
             is_found = other_end == start and cursor.next()
         for other_start, other_end in neighbours:
@@ -96,17 +100,22 @@ class Gaps:
     def _remove(self, start: int, length: int) -> None:
         is_agreed = self._transaction.pop(_BY_END + (start + length).to_bytes(8)) == length.to_bytes(8)
         if not is_agreed or not self._transaction.delete(_BY_LENGTH + _PAIR.pack(length, start)):
-            raise StateDamage("the index has two rows for a gap that do not agree")
+            raise StateDamage("the two index rows that describe a gap do not agree")
         self._free -= length
         self._slivers -= length % PAGE_BYTES
 
 
 def are_gaps_sound(transaction: Any, space: Space) -> bool:
-    """Whether each gap has its two rows, and the gaps add up to `space`.  Reads them all; raises lmdb.Error."""
+    """Return whether every gap has both its rows and the gaps add up to `space`.
+
+    This reads all the gaps.  Raises lmdb.Error.
+    """
     cursor = transaction.cursor()
     free = 0
     rows = 0
-    for key, value in cursor.iternext() if cursor.set_range(SPACE + b"\0") else ():
+    if not cursor.set_range(SPACE + b"\0"):
+        return space.free == 0
+    for key, value in cursor.iternext():
         if key.startswith(_BY_LENGTH):
             rows -= 1
             length = int.from_bytes(key[2:10])

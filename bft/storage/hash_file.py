@@ -1,4 +1,4 @@
-"""The sparse file of a `bft.journal.hashes.HashTree`, at a replica or in an archive."""
+"""The sparse file that stores a `bft.journal.hashes.HashTree`, on a replica or in an archive."""
 
 import os
 from contextlib import suppress
@@ -11,7 +11,7 @@ HASHES: Final = "hashes"
 
 
 class SparseFile:
-    """A `HashFile` that the first write creates.  It holds no descriptor between calls, and syncs nothing."""
+    """A `HashFile` that is created on the first write.  It keeps no descriptor open between calls and never syncs."""
 
     def __init__(self, path: Path) -> None:
         self.path: Final = path

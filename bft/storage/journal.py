@@ -1,10 +1,10 @@
-"""The files of a replica's journal: the segments, the upper hashes, the latest checkpoint, the archives' reports.
+"""The files of a replica's journal: segments, upper hashes, the latest checkpoint, and the archives' reports.
 
-No write waits for the disk.  An executed segment is synced by the thread that commits the state, before that commit.
-So the segments up to the saved state are durable, and a start writes the later ones again from the WAL.
+Writes never wait for the disk.  An executed segment is synced by the thread that commits the state, just before that
+commit.  The segments up to the saved state are therefore durable, and later ones are rewritten from the WAL at startup.
 
-Fetched segments are not synced, because the next commit would wait for thousands of them.  Peers have them, and the
-scrub finds what a power loss has torn.
+Fetched segments are not synced, because the next commit would have to wait for thousands of them.  Peers still have
+them, and the scrub detects any that were torn by a power loss.
 """
 
 import os
@@ -36,7 +36,7 @@ _log = structlog.get_logger()
 
 
 class JournalDirectory:
-    """`SegmentFiles` as they were when the object was made.  The replica may run meanwhile.  Raises OSError."""
+    """The `SegmentFiles` that existed when this object was created.  The replica may be running.  Raises OSError."""
 
     def __init__(self, data: Path) -> None:
         self.path: Final = data / JOURNAL
@@ -73,7 +73,7 @@ def _name_of(first: Seq) -> str:
 
 
 class _Hashes(SparseFile):
-    """Tells the writer of each write."""
+    """A hash file that notifies the journal writer of every write."""
 
     def __init__(self, path: Path, make_directory: Callable[[], None], on_written: Callable[[Path], None]) -> None:
         super().__init__(path)
@@ -87,7 +87,7 @@ class _Hashes(SparseFile):
 
 
 class JournalWriter(JournalDirectory):
-    """`JournalFiles` in a locked data directory.  Only `sync` may be called from another thread."""
+    """The `JournalFiles` in a locked data directory.  Only `sync` may be called from another thread."""
 
     def __init__(self, data: Path, *, sync: bool) -> None:
         self._is_synced = sync
@@ -159,7 +159,7 @@ class JournalWriter(JournalDirectory):
         return self._path(first, f".{self.unproven[first].root.hex()}")
 
     def _close(self, first: Seq, path: Path) -> int:
-        """Give an open segment another name; returns its size."""
+        """Close an open segment, rename it to `path` and return its size."""
         try:
             size = self._open[first].tell()
             self._open[first].close()
@@ -210,16 +210,18 @@ class JournalWriter(JournalDirectory):
             self._note(error)
 
     def sync(self) -> None:
-        """Make the executed segments durable.  After an error the scrub finds what is lost."""
+        """Make the executed segments durable.  If this fails, the scrub later detects what was lost."""
         paths = dict.fromkeys([self._unsynced.popleft() for _ in range(len(self._unsynced))])
-        for path in [*paths, self.path] if paths and self._is_synced else ():
+        if not paths or not self._is_synced:
+            return
+        for path in [*paths, self.path]:
             try:
                 descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
                 try:
                     os.fsync(descriptor)
                 finally:
                     os.close(descriptor)
-            except FileNotFoundError:  # removed meanwhile
+            except FileNotFoundError:  # removed in the meantime
                 pass
             except OSError as error:
                 self._note(error)

@@ -1,13 +1,13 @@
-"""The traces of the recent batches, beside the WAL, and the check that a replay changes no result.
+"""Traces of recent batches, stored next to the WAL to check that a replay produces the same results.
 
-A starting replica executes the batches after its saved checkpoint again.  Other code, settings or another Python could
-give other results than clients were told, and after a rolling restart all replicas would agree on the new ones.  So the
-replica starts only if the replay matches the traces.  A replay sends nothing and saves nothing, so a refused start
-loses nothing.  After a crash the WAL may lack the last COMMITs; those batches are compared when they commit again,
-before a reply or a checkpoint vote leaves.
+At startup a replica re-executes the batches after its saved checkpoint.  Different code, settings or a different Python
+could produce results other than those the clients received, and after a rolling restart all replicas would agree on
+the new ones.  The replica therefore starts only if the replay matches the traces.  A replay sends and saves nothing, so
+a refused start loses nothing.  After a crash the last COMMITs may be missing from the WAL; those batches are compared
+when they commit again, before any reply or checkpoint vote is sent.
 
-A trace is written before any reply to its batch leaves, and is synced only at a planned stop: it survives `kill -9`,
-but a power loss or a full disk may cost the latest traces.  A batch without a trace is not compared.
+A trace is written before any reply for its batch is sent, but is only synced on a clean shutdown.  It survives
+`kill -9`, but a power loss or a full disk may lose the latest traces.  A batch without a trace is not compared.
 """
 
 import os
@@ -29,7 +29,7 @@ from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Seq
 from bft.storage import files
 
-_NAME: Final = "results-"  # and the first sequence number: a file for each checkpoint interval
+_NAME: Final = "results-"  # followed by the first sequence number; there is one file per checkpoint interval
 _HEAD: Final = struct.Struct(">II")  # of a frame: the length and the CRC of what follows
 _DISOWNED: Final = pack((None, None))
 _SHOWN_DIGITS: Final = 12
@@ -38,7 +38,7 @@ _log = structlog.get_logger()
 
 
 class _Entry(NamedTuple):
-    """Where the latest trace of a batch is."""
+    """The location of the latest trace of a batch."""
 
     offset: int
     length: int
@@ -47,7 +47,10 @@ class _Entry(NamedTuple):
 
 
 class RecentResults:
-    """The files `results-*` of a locked data directory; without a directory nothing is kept.  Raises StorageFailure."""
+    """The `results-*` files in a locked data directory.
+
+    If `data` is None, nothing is stored.  Raises StorageFailure.
+    """
 
     def __init__(self, data: Path | None, interval: int, runtime: Runtime | None) -> None:
         self._data = data
@@ -56,9 +59,11 @@ class RecentResults:
         self._entries: dict[Seq, _Entry] = {}
         self._ends: dict[Seq, int] = {}  # of the sound frames in each file
         self._open: tuple[Seq, int] | None = None  # the file that was written last, and its descriptor
-        self._replayed: list[BatchTrace] | None = []  # that the files lack; None after the replay
+        self._replayed: list[BatchTrace] | None = []  # traces missing from the files; None after the replay
         self._has_failed = False
-        for path in () if data is None else data.glob(f"{_NAME}*"):
+        if data is None:
+            return
+        for path in data.glob(f"{_NAME}*"):
             first = path.name.removeprefix(_NAME)
             if first.isdecimal():
                 self._load(int(first))
@@ -66,20 +71,22 @@ class RecentResults:
     # --- the replay
 
     def on_batch(self, trace: BatchTrace) -> None:
-        """Keep the trace.  Raise ServiceError if the batch gave something else before this start."""
+        """Store a batch's trace.  Raises ServiceError if the batch had a different result before this start."""
         entry = self._entries.get(trace.seq)
         runtime, earlier = self._read(trace.seq) if entry is not None and entry.is_binding else (None, None)
-        if earlier is not None and (step := first_difference(earlier, trace)) is not None:
-            raise ServiceError(self._refusal(trace.seq, step, runtime))
+        if earlier is not None:
+            step = first_difference(earlier, trace)
+            if step is not None:
+                raise ServiceError(self._refusal(trace.seq, step, runtime))
         if entry is not None and entry.digest and (earlier is not None or not trace.is_executed):
-            return  # the trace that is kept tells as much
+            return  # the stored trace contains at least as much information
         if self._replayed is None:
             self._write(trace)
         else:
             self._replayed.append(trace)
 
     def end_replay(self) -> None:
-        """The replica starts: only now do the files change."""
+        """Finish the replay and write its traces.  The files are not modified before this call."""
         replayed = self._replayed or []
         self._replayed = None
         for trace in replayed:
@@ -89,23 +96,23 @@ class RecentResults:
         now = self._runtime
         if before is not None and now is not None and before.code != now.code:
             cause = f"the service's code has changed from {before.code[:_SHOWN_DIGITS]} to {now.code[:_SHOWN_DIGITS]}"
-            way_back = f"the code {before.code[:_SHOWN_DIGITS]} (new rules wait for a new `version`)"
+            way_back = f"the code {before.code[:_SHOWN_DIGITS]} (put new behaviour behind a new `version`)"
         elif before is not None and now is not None and before.python != now.python:
-            cause = f"the Python has changed from {before.python} to {now.python}"
+            cause = f"Python has changed from {before.python} to {now.python}"
             way_back = f"{before.python}, and take a checkpoint with `bft backup --fresh` before the change"
         else:
             cause = "[service_options] or a library has changed, or the service is not deterministic"
             way_back = "the earlier settings and libraries"
         return (
-            f"the start is refused, and nothing was changed: {describe(seq, step)} now returns or writes something "
-            f"else than before, and {cause}; to keep this replica's results, start it with {way_back}; if what is "
-            "installed now is right, give those results up with `bft replica accept-results`"
+            f"refusing to start (nothing was changed): {describe(seq, step)} now produces a different result or "
+            f"different writes than before, and {cause}; to keep this replica's results, start it with {way_back}; "
+            "if the current installation is correct, discard those results with `bft replica accept-results`"
         )
 
     # --- for the doctor
 
     def digests(self) -> dict[Seq, bytes]:
-        """A digest of the trace of each executed batch that is kept."""
+        """Return the digest of the stored trace of each executed batch, keyed by sequence number."""
         return {seq: entry.digest for seq, entry in self._entries.items() if entry.digest}
 
     def trace(self, seq: Seq) -> BatchTrace | None:
@@ -114,14 +121,20 @@ class RecentResults:
     # --- upkeep
 
     def disown(self) -> None:
-        """The state was wrong, so a replay is right to differ from the traces so far.  The doctor still gets them."""
+        """Stop comparing replays with the existing traces, because the state that produced them was wrong.
+
+        The traces remain available to the doctor.
+        """
         self._entries = {seq: entry._replace(is_binding=False) for seq, entry in self._entries.items()}
         for first in list(self._ends):
             self._append(first, _DISOWNED)
         self.close()
 
     def trim(self, saved: Seq) -> None:
-        """Checkpoint `saved` is on disk.  One earlier interval stays, which tells what a repair has corrected."""
+        """Remove old traces now that checkpoint `saved` is on disk.
+
+        One earlier interval is kept, to show what was corrected when a wrong state was replaced.
+        """
         for first in [first for first in self._ends if first + 2 * self._interval <= saved + 1]:
             del self._ends[first]
             with suppress(OSError):
@@ -129,7 +142,7 @@ class RecentResults:
         self._entries = {seq: entry for seq, entry in self._entries.items() if self._first_of(seq) in self._ends}
 
     def close(self) -> None:
-        """Make the traces durable.  The next one opens its file again."""
+        """Close the open file and make the traces durable.  Writing another trace reopens its file."""
         self._close_file()
         for first in self._ends:
             with suppress(OSError), self._path(first).open("rb") as file:
@@ -171,7 +184,10 @@ class RecentResults:
             self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace), is_binding=False)
 
     def _append(self, first: Seq, payload: bytes) -> int | None:
-        """Where the payload is now; None if it was not written.  The replica goes on, because the WAL has the batch."""
+        """Append a frame and return the offset of its payload, or None if the write failed.
+
+        A failure does not stop the replica, because the batch is still in the WAL.
+        """
         if self._data is None:
             return None
         end = self._ends.setdefault(first, 0)
@@ -179,7 +195,7 @@ class RecentResults:
             if self._open is None or self._open[0] != first:
                 self._close_file()
                 self._open = first, os.open(self._path(first), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-                os.ftruncate(self._open[1], end)  # frames behind a torn one are older than the next
+                os.ftruncate(self._open[1], end)  # any frames after a torn one would be older than the new frame
             files.write_at(self._open[1], _HEAD.pack(len(payload), crc32(payload)) + payload, end)
         except OSError as error:
             if not self._has_failed:
@@ -196,7 +212,7 @@ class RecentResults:
 
 
 def read_trace(data: Path, interval: int, seq: Seq) -> BatchTrace | None:
-    """The trace of a batch in the files of a replica, which may be running; None if it cannot be read."""
+    """Read a batch's trace from the files of a replica, which may be running.  Return None if it cannot be read."""
     try:
         return RecentResults(data, interval, None).trace(seq)
     except (StorageFailure, OSError):
@@ -204,22 +220,23 @@ def read_trace(data: Path, interval: int, seq: Seq) -> BatchTrace | None:
 
 
 def forget_results(data: Path) -> None:
-    """Let the next start of a stopped replica accept whatever its replay gives.  Raises OSError."""
+    """Delete a stopped replica's traces, so that its next start accepts any replay result.  Raises OSError."""
     for path in data.glob(f"{_NAME}*"):
         files.remove(path)
 
 
 def describe(seq: Seq, step: Step) -> str:
-    """A step for people, without the arguments."""
+    """Return a human-readable description of a step, omitting the operation's arguments."""
     if not step.client_name:
         return f"a timer or the end of batch {seq}"
     name = name_of(step.operation)
     others = and_others(step.operations)
-    return f"request {step.number} of {step.client_name}{f' ({name}{others})' * bool(name)} in batch {seq}"
+    operation = f" ({name}{others})" if name else ""
+    return f"request {step.number} of {step.client_name}{operation} in batch {seq}"
 
 
 def _frames(content: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield offset and payload of each frame, up to the first one that is not sound."""
+    """Yield the offset and payload of each frame, stopping at the first damaged one."""
     offset = _HEAD.size
     while offset <= len(content):
         length, checksum = _HEAD.unpack_from(content, offset - _HEAD.size)
@@ -231,5 +248,5 @@ def _frames(content: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _digest(trace: BatchTrace) -> bytes:
-    """Includes the batch's digest, so that a short value cannot be looked up."""
+    """Return a short hash of a trace.  It covers the batch's digest, so a short value cannot be found by lookup."""
     return sha256(pack(trace)).digest()[:8] if trace.is_executed else b""

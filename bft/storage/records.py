@@ -1,6 +1,6 @@
-"""Turns the core's records into WAL entries and back.  A record is encoded like the message inside.
+"""Converting the core's records to WAL entries and back.  A record is encoded like the message that it contains.
 
-Signatures are not verified again: the entries come from the replica's own WAL, and the checksums hold.
+Signatures are not verified again, because the entries come from the replica's own WAL and have valid checksums.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -53,7 +53,7 @@ class RecordType(IntEnum):
     ASKED = 11
     SIGNING_RESUMED = 12
     ACCEPTED_AGAIN = 13
-    EPOCH = 14  # the preceding entries are of earlier epochs, and bind the replica no more
+    EPOCH = 14  # the preceding entries belong to earlier epochs and no longer bind the replica
     STOPPED = 15
     FETCHED_BODY = 16
 
@@ -90,13 +90,13 @@ _RECOVERY_TYPES: Final = frozenset(
 
 
 def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
-    """The positions of the entries that are still needed once the state of checkpoint ``truncated`` is saved.
+    """Return the positions of the entries that are still needed once the state of checkpoint ``truncated`` is saved.
 
-    Needed are all entries about later sequence numbers, the stable certificates from ``truncated`` on, the highest view
-    left and the highest entered, all evidence, and the last recovery.  Other entries bind the replica no more: a
-    replica never votes again on a slot at or below a stable checkpoint, nor in a view below a view that it left, and an
-    earlier recovery has ended.  Entries of earlier epochs go first: an earlier epoch's views, which may be higher, say
-    nothing about the views that the replica left since.
+    These are all entries about later sequence numbers, the stable certificates from ``truncated`` onwards, the highest
+    view left and the highest view entered, all evidence, and the last recovery.  Other entries no longer bind the
+    replica: it never votes again on a slot at or below a stable checkpoint, or in a view below one that it has left,
+    and any earlier recovery has ended.  Entries of earlier epochs are dropped first, because their views may be higher
+    but say nothing about the views that the replica has left since.
     """
     begun = max((position for position, (type_, _) in enumerate(heads) if type_ == RecordType.EPOCH), default=0)
     latest = {
@@ -122,22 +122,22 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
 
 
 def still_needed(entries: Sequence[E], truncated: Seq) -> list[E]:
-    """The entries that `retained` keeps."""
+    """Return the entries that `retained` keeps."""
     return [entries[position] for position in retained([(entry.type, entry.seq) for entry in entries], truncated)]
 
 
 def has_noted_loss(entries: Iterable[_Head]) -> bool:
-    """Whether the entries of an epoch tell how far a recovery from a lost disk has come, so that no marker has to."""
+    """Return whether an epoch's entries record the progress of recovery from a lost disk, making LOST unnecessary."""
     return any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries)
 
 
 def epoch_begins(after: Seq) -> WalEntry:
-    """The first entry of an epoch that begins after this checkpoint, in the WAL of the epoch before."""
+    """Return the entry that marks the start of a new epoch after checkpoint `after`, in the existing WAL."""
     return WalEntry(RecordType.EPOCH, after, b"")
 
 
 def of_epoch(entries: Sequence[E], after: Seq) -> Sequence[E] | None:
-    """The entries of the epoch that began after this checkpoint; None if the WAL has nothing of that epoch yet."""
+    """Return the entries of the epoch that began after checkpoint `after`, or None if the WAL has not reached it."""
     begun = max((place for place, entry in enumerate(entries) if entry.type == RecordType.EPOCH), default=None)
     if begun is None:
         return None if after else entries
@@ -145,7 +145,7 @@ def of_epoch(entries: Sequence[E], after: Seq) -> Sequence[E] | None:
 
 
 class BatchIndex:
-    """Which batches above the stable checkpoint the records of one WAL have."""
+    """Tracks which batches above the stable checkpoint are stored in a WAL's records."""
 
     def __init__(self) -> None:
         self._places: set[tuple[Seq, Digest]] = set()
@@ -154,29 +154,33 @@ class BatchIndex:
         return place in self._places
 
     def note(self, record: Record) -> tuple[Seq, Digest] | None:
-        """The next record; returns the sequence number and the digest of its batch, if it has one."""
+        """Index the next record.  If it contains a batch, return the batch's sequence number and digest."""
         if isinstance(record, Stable):
             self._places = {place for place in self._places if place[0] > record.certificate.seq}
         found = batch_in(record)
         if found is None:
             return None
-        self._places.add(place := (found[0], found[1].digest))
+        place = (found[0], found[1].digest)
+        self._places.add(place)
         return place
 
 
 def decode_records(
     entries: Iterable[WalEntry], limits: Limits, *, truncated: Seq, index: BatchIndex | None = None
 ) -> Iterator[Record]:
-    """The records in the entries of a WAL, one at a time, without the records up to `truncated` whose batch is gone.
+    """Decode WAL entries lazily, skipping records up to `truncated` whose batch is no longer stored.
 
-    Raises DataDirectoryError if a later batch is missing, and ForeignDataError as `decode_record`.
+    Raises DataDirectoryError if a later batch is missing, and ForeignDataError if an entry cannot be decoded.
     """
     records = (decode_record(entry, limits) for entry in entries)
     return with_batches(records, truncated=truncated, index=index or BatchIndex())
 
 
 def with_batches(records: Iterable[Record], *, truncated: Seq, index: BatchIndex) -> Iterator[Record]:
-    """The records, without the votes up to `truncated` whose batch is gone.  Raises as `decode_records`."""
+    """Yield the records, skipping votes up to `truncated` whose batch is no longer stored.
+
+    Raises DataDirectoryError if a later batch is missing.
+    """
     for record in records:
         index.note(record)
         if not isinstance(record, AcceptedAgain):
@@ -187,33 +191,33 @@ def with_batches(records: Iterable[Record], *, truncated: Seq, index: BatchIndex
             yield record
         elif header.seq > truncated:  # a replica that forgot the vote could contradict it
             raise DataDirectoryError(
-                f"the WAL is damaged: batch {header.seq} is missing, though a later record refers to it; "
-                "`bft replica repair` sets this replica's data aside and rejoins from its peers"
+                f"the WAL is damaged: batch {header.seq} is missing, but a later record refers to it; "
+                "run `bft replica repair` to set this replica's data aside and rejoin from its peers"
             )
 
 
 def head_of(record: Record) -> tuple[RecordType, int]:
-    """The type and the sequence number of the record's entry."""
+    """Return the type and sequence number of the record's WAL entry."""
     type_, seq_of, _ = _WRITERS[type(record)]
     return type_, seq_of(record)
 
 
 def encode_record(record: Record) -> WalEntry:
-    """The entry that `decode_record` turns into an equal record."""
+    """Encode a record as a WAL entry.  This is the inverse of `decode_record`."""
     type_, seq_of, fields = _WRITERS[type(record)]
     return WalEntry(type_, seq_of(record), fields(record))
 
 
 def decode_record(entry: WalEntry, limits: Limits) -> Record:
-    """The record in an entry with a valid checksum.
+    """Decode the record in a WAL entry whose checksum has been verified.
 
-    Raises ForeignDataError if the entry is unreadable: the bytes are as written, so nothing is damaged.
+    Raises ForeignDataError if the entry cannot be decoded.  This is not damage, because the bytes are as written.
     """
     try:
         return _READERS[entry.type](entry.payload, limits)
     except KeyError as error:
         raise ForeignDataError(
-            f"the WAL holds a record of unknown type {entry.type}: run the newer version that wrote it"
+            f"the WAL contains a record of unknown type {entry.type}: run the newer version of bft that wrote it"
         ) from error
     except InvalidMessage as error:
         raise _unreadable(entry.type, error) from error
@@ -221,14 +225,14 @@ def decode_record(entry: WalEntry, limits: Limits) -> Record:
 
 def _unreadable(type_: int, error: InvalidMessage) -> ForeignDataError:
     return ForeignDataError(
-        f"the WAL holds a record of type {type_} that cannot be read: {error}: run the version that wrote it, with the "
-        "cluster.toml that it had then"
+        f"could not decode a WAL record of type {type_}: {error}: run the version of bft that wrote it, with the "
+        "cluster.toml that was in use at the time"
     )
 
 
 @cache
 def _shapes(n: int, window: int) -> dict[type, Shape]:
-    """Of the records that are not stored as the body of a frame."""
+    """Return the shapes of the records that are not stored as the body of a frame."""
     seqs = array(NATURAL, 0, window)
     votes = {"proposed": seqs, "prepared": seqs, "committed": seqs}
     return {
@@ -277,7 +281,7 @@ def _read_fetched_body(payload: bytes, limits: Limits) -> FetchedBody:
 
 def _only_batch(answer: Batches | Bodies) -> Any:
     if len(answer.batches) != 1:
-        raise InvalidMessage(f"it has {len(answer.batches)} batches instead of one")
+        raise InvalidMessage(f"expected exactly one batch, got {len(answer.batches)}")
     return answer.batches[0]
 
 
@@ -325,7 +329,7 @@ def _read_stopped(payload: bytes, limits: Limits) -> Stopped:
 
 
 def _framed(kind: MessageType, record: Callable[[Any], Record]) -> Callable[[bytes, Limits], Record]:
-    """The reader of a record that is stored as the body of a frame."""
+    """Return a reader for a record that is stored as the body of a frame."""
     return lambda payload, limits: record(decode_body(kind, payload, limits).unverified)
 
 

@@ -1,8 +1,8 @@
-"""The file `release.json` in a data directory: what the replica last knew about the service's releases.
+"""The `release.json` file in a data directory, which stores what the replica last knew about the service's releases.
 
-A start begins at an old checkpoint, whose state may not know yet that the installed release has been approved.  The
-note does.  It also has the declarations in force, so that code which contradicts them is refused before it executes
-anything.  Without the note a replica is still safe: at worst it waits for a newer state.
+A replica starts from an old checkpoint, whose state may predate the approval of the installed release.  This note
+records the approval.  It also contains the declarations in force, so that code that contradicts them is refused before
+it executes anything.  A replica is still safe without the note; at worst it has to wait for a newer state.
 """
 
 from contextlib import suppress
@@ -29,19 +29,22 @@ class Declared(Struct, frozen=True):
     declarations: Declarations
 
     def conflicts_with(self, service: type[StateMachine]) -> list[str]:
-        """See `conflicts_between`.  Code that does not know the version cannot execute by it, and has no conflict."""
+        """Return the conflicts between these declarations and those of `service` (see `conflicts_between`).
+
+        Code that does not know this version cannot execute under it, and so has no conflicts.
+        """
         if service.version < self.version:
             return []
         return conflicts_between(self.declarations, declarations_of(service, self.version), self.version)
 
 
 class ReleaseNote(Struct, frozen=True):
-    """The content of the file."""
+    """The content of `release.json`."""
 
     seq: Seq = 0  # the last executed batch
     approved: tuple[str, ...] = ()  # the release in force and its successors; none if the cluster binds no release
     declared: Declared | None = None
-    override: str = ""  # a release that the operator lets execute, until the release in force changes
+    override: str = ""  # a release that the operator allows to execute until the release in force changes
 
     @classmethod
     def read(cls, data: Path) -> "ReleaseNote":
@@ -56,6 +59,6 @@ class ReleaseNote(Struct, frozen=True):
 
 
 def refusal_for(conflicts: list[str], version: int) -> str:
-    """One line about code that declares the version in force differently than the cluster."""
+    """Return a one-line error message for code whose declarations conflict with the version in force."""
     more = f" (and {len(conflicts) - 1} more: see `bft.testing.check_declarations`)" if len(conflicts) > 1 else ""
     return f"the installed code changes version {version} of the service, which is in force: {conflicts[0]}{more}"

@@ -1,7 +1,7 @@
-"""Examines the data directory of a stopped replica, and sets damaged data aside.
+"""Examining the data directory of a stopped replica, and setting damaged data aside.
 
-Damage cannot be mended: a WAL with a hole has lost an unknown statement that the replica signed.  So the replica joins
-again as after the loss of the disk.
+Damage cannot be fixed in place, because a WAL with a hole has lost some unknown statement that the replica signed.
+The replica therefore rejoins the cluster as if it had lost its disk.
 """
 
 import shutil
@@ -37,7 +37,7 @@ class Finding(NamedTuple):
 
 
 def is_lost(directory: Path) -> bool:
-    """Whether there is no WAL.  Then there is nothing to repair.  Raises EnvironmentFailure."""
+    """Return whether the WAL is missing, in which case there is nothing to repair.  Raises EnvironmentFailure."""
     try:
         return not FileWal.exists(directory)
     except OSError as error:
@@ -45,15 +45,18 @@ def is_lost(directory: Path) -> bool:
 
 
 def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding]:
-    """Read everything.  The caller holds the lock.  Raises ForeignDataError, or StorageFailure if reading fails."""
+    """Read the entire WAL and saved state, and report the condition of each.  The caller must hold the lock.
+
+    Raises ForeignDataError, or StorageFailure if a read fails.
+    """
     try:
-        truncated = 0  # if the WAL cannot be read, any saved state is good
+        truncated = 0  # if the WAL cannot be read, any saved state is acceptable
         try:
             truncated, entries = segments.read(directory, identity)
             present = of_epoch(entries, limits.parameters.begins.seq) or ()
             for _ in decode_records(segments.load(present), limits, truncated=truncated):
                 pass
-            wal = Finding("wal", True, f"{len(present)} records about batches after {truncated}")
+            wal = Finding("wal", True, f"{len(present)} records for batches after {truncated}")
         except ForeignDataError:
             raise
         except DataDirectoryError as error:
@@ -69,15 +72,15 @@ def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding
 
 
 def set_aside(directory: Path) -> Path:
-    """Move the directory's content to a new subdirectory, durably; returns the subdirectory.  Raises StorageFailure.
+    """Durably move the directory's content into a new subdirectory, and return its path.  Raises StorageFailure.
 
-    The WAL's base goes last.  So an interruption leaves either no WAL, or a WAL with missing segments, which no replica
-    starts from.
+    The WAL's base is moved last.  An interruption therefore leaves either no WAL or a WAL with missing segments, and a
+    replica refuses to start from the latter.
     """
     number = 1
     while (aside := directory / f"{ASIDE}{number}").exists():
         number += 1
-    staying = {LOCK, "lost+found"}  # the second is the file system's
+    staying = {LOCK, "lost+found"}  # the latter belongs to the file system
     moving = [path for path in directory.iterdir() if path.name not in staying and not path.name.startswith(ASIDE)]
     try:
         aside.mkdir(mode=0o700)
@@ -103,18 +106,16 @@ def _read_state(directory: Path, identity: Identity, limits: Limits, truncated: 
     state = directory / STATE
     seq = 0
     if (state / INDEX_FILE).exists():
-        if read_all(state) is Reading.DAMAGED:  # first, because a damaged page could end this process
-            raise DataDirectoryError(
-                f"{state}: the saved state is damaged: its head or a block is not what was written"
-            )
+        if read_all(state) is Reading.DAMAGED:  # check this first, because a damaged page could crash this process
+            raise DataDirectoryError(f"{state}: the saved state is damaged: its head or one of its blocks is corrupt")
         with closing(SnapshotStore(directory, identity, limits)) as store:
             saved = store.load()
             if saved is not None:
                 _check_blocks(store, saved)
                 seq = saved.certificate.seq
     if seq < truncated:
-        raise DataDirectoryError(f"{state}: the state of {truncated} or later is lost")
-    return f"checkpoint {seq}, with the certified root" if seq else "none was saved yet"
+        raise DataDirectoryError(f"{state}: the state of checkpoint {truncated} or later is missing")
+    return f"checkpoint {seq}, with the certified root" if seq else "no state has been saved yet"
 
 
 def _check_blocks(store: SnapshotStore, saved: Saved) -> None:

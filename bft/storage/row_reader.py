@@ -1,8 +1,8 @@
-"""Reads rows of a state that its replica may be writing, without a lock and without a write.
+"""Reading rows from a saved state that its replica may be modifying, without locking or writing anything.
 
-The replica does not know of this reader, and so uses pages of the index and places of blocks again at any time.  Such a
-row fails its checksum and counts as absent.  But LMDB trusts its pages, and may end the process that reads a changed or
-damaged page.  Therefore another process reads: this module, run with the state's directory.
+The replica is unaware of this reader, so it may reuse index pages and block positions at any time.  An affected row
+fails its checksum and is treated as absent.  LMDB, however, trusts its pages and may crash on one that has changed or
+is damaged.  The reading is therefore done in a child process, which runs this module with the state's directory.
 
     question, answer    u32 length, then a MessagePack array of names, or of their contents; empty: absent
 """
@@ -24,17 +24,20 @@ _LENGTH_BYTES: Final = 4
 
 
 class RowReader:
-    """Each `read` sees the latest commit."""
+    """Reads rows through a child process.  Each call to `read` sees the latest commit."""
 
     def __init__(self, state: Path) -> None:
-        """Raises OSError if the files cannot be read."""
+        """Check that the state's files can be opened.  Raises OSError if they cannot."""
         for name in (INDEX_FILE, BLOCKS_FILE):
             present_file(state, name).open("rb").close()
         self._state = state
         self._process: subprocess.Popen[bytes] | None = None
 
     def read(self, names: Sequence[bytes]) -> list[bytes] | None:
-        """The contents, empty for a row that is absent or damaged; None if the index could not be read."""
+        """Return the content of each row, or None if the index could not be read.
+
+        The content of a missing or damaged row is empty.
+        """
         process = self._process = self._process or subprocess.Popen(  # noqa: S603 (this very module)
             [sys.executable, "-P", "-m", __name__, str(self._state)],
             stdin=subprocess.PIPE,
@@ -72,7 +75,7 @@ def _receive(pipe: IO[bytes]) -> list[bytes] | None:
 
 
 def _contents(state: Path, names: Sequence[bytes]) -> list[bytes]:
-    """Opens the files each time, because they grow, and a defragmentation replaces them."""
+    """Read the rows, reopening the files each time because they grow and defragmentation replaces them."""
     with suppress(OSError, lmdb.Error), ExitStack() as opened:
         index = str(present_file(state, INDEX_FILE))
         env = opened.enter_context(lmdb.open(index, subdir=False, readonly=True, lock=False, readahead=False))

@@ -1,7 +1,7 @@
-"""Reads every row of a damaged state, and copies the sound blocks to new files.
+"""Reading every row of a damaged state, and copying the intact blocks to new files.
 
-LMDB trusts its pages, so a damaged page may end the process that reads the page.  Therefore another process reads: this
-module, run with the state's directory and, to make a copy, the copy's directory.
+LMDB trusts its pages, so reading a damaged page may crash the process.  The reading is therefore done in a child
+process, which runs this module with the state's directory and, optionally, the directory for the copy.
 """
 
 import os
@@ -24,11 +24,11 @@ from bft.storage.disk_space import DiskFull, DiskSpace
 from bft.storage.gaps import SPACE, Space, are_gaps_sound
 
 _CRASHES: Final = (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
-_COMMIT_BYTES: Final = 8 << 20  # of the copy: a crash loses no more
+_COMMIT_BYTES: Final = 8 << 20  # a crash loses at most this much of the copy
 
 
 class Reading(IntEnum):
-    """How a reading ended; the exit code of the process."""
+    """The outcome of reading a state, which is also the exit code of the child process."""
 
     SOUND = 0
     DAMAGED = 3
@@ -36,12 +36,12 @@ class Reading(IntEnum):
 
 
 def read_all(source: Path, copy: Path | None = None) -> Reading:
-    """Read all rows in `source` and, with `copy`, write the sound rows there durably.
+    """Read all rows in `source`.  If `copy` is given, durably write the intact rows there.
 
-    Raises OSError or EnvironmentFailure if something other than the file's bytes or a full disk hinders the reading.
+    Raises OSError or EnvironmentFailure if reading fails for any reason other than damaged data or a full disk.
     """
     finish_replacing(source)
-    (source / INDEX_FILE).open("rb").close()  # says why, if LMDB could not
+    (source / INDEX_FILE).open("rb").close()  # gives a clearer error than LMDB would
     command = [sys.executable, "-P", "-m", __name__, *[str(path) for path in (source, copy) if path is not None]]
     # The child gets the parent's module path: not every installation is where Python looks by default.
     modules = {"PYTHONPATH": os.pathsep.join(sys.path)}
@@ -50,14 +50,14 @@ def read_all(source: Path, copy: Path | None = None) -> Reading:
         return Reading.DAMAGED
     if done.returncode not in set(Reading):
         reason = done.stderr.strip().rpartition("\n")[2] or f"exit code {done.returncode}"
-        raise EnvironmentFailure(f"{source}: could not be read ({reason}): remove the cause, then try again")
+        raise EnvironmentFailure(f"{source}: could not be read ({reason}): fix the problem, then try again")
     return Reading(done.returncode)
 
 
 def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
-    """Yield the head and then each block's name and content; the content is None where something is damaged.
+    """Yield the head, then the name and content of each block.  The content is None where something is damaged.
 
-    A page that LMDB cannot follow ends a scan, so a second scan comes from the other end.
+    A scan stops at a page that LMDB cannot follow, so in that case a second scan starts from the other end.
     """
     size = (source / INDEX_FILE).stat().st_size
     try:
@@ -68,12 +68,13 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
     except (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError):
         yield HEAD, None
         return
-    blocks = os.open(source / BLOCKS_FILE, os.O_RDONLY | os.O_CREAT, 0o600)  # a lost file has lost all blocks
+    blocks = os.open(source / BLOCKS_FILE, os.O_RDONLY | os.O_CREAT, 0o600)  # a missing file is treated as empty
     for is_forward in (True, False):
         with suppress(lmdb.Error), env.begin() as transaction:
             cursor = transaction.cursor()
-            for name, row in cursor.iternext() if is_forward else cursor.iterprev():
-                # The copy has gaps of its own, and the list of remnants may call a lost block's tree complete.
+            rows = cursor.iternext() if is_forward else cursor.iterprev()
+            for name, row in rows:
+                # Skip the gaps, as the copy has its own, and the remnants, which may list a damaged tree as complete.
                 if name < SPACE and name not in INLINE:
                     content = read_content(blocks, name, row)
                     yield name, content if content is not None and is_sound(name, content) else None

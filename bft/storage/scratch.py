@@ -1,7 +1,8 @@
-"""Directories for a command's temporary files, which may hold a copy of the state, or private keys.
+"""Directories for a command's temporary files, which may include a copy of the state or private keys.
 
-A scratch directory goes when its block ends, and when SIGTERM or SIGHUP ends the process.  After SIGKILL or a power
-loss, the next scratch directory in the same place removes it: a directory that is in use is locked.
+A scratch directory is removed when its `with` block ends, or when the process is terminated by SIGTERM or SIGHUP.
+After SIGKILL or a power loss, it is removed the next time a scratch directory is created in the same place.
+Directories that are still in use are protected by a lock.
 """
 
 import fcntl
@@ -21,7 +22,7 @@ _in_use: Final[set[Path]] = set()
 
 @contextmanager
 def scratch_directory(parent: Path) -> Iterator[Path]:
-    """A new directory in `parent` that only the user can read.  Raises OSError."""
+    """Create a temporary directory in `parent` that only the current user can read.  Raises OSError."""
     _remove_abandoned(parent)
     with ExitStack() as stack:
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -35,14 +36,14 @@ def scratch_directory(parent: Path) -> Iterator[Path]:
 
 
 def _new_locked(parent: Path, stack: ExitStack) -> Path:
-    while True:  # until the lock is taken, another command may take the directory for abandoned
+    while True:  # until it is locked, another command may mistake the directory for an abandoned one
         try:
             path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent.absolute()))
         except OSError as error:
-            raise OSError(error.errno, error.strerror, str(parent)) from error  # a name that the user knows
+            raise OSError(error.errno, error.strerror, str(parent)) from error  # report a path that the user knows
         with suppress(FileNotFoundError):
             descriptor = _open(path, stack)
-            with suppress(OSError):  # some network file systems lock no directories, and then none is abandoned
+            with suppress(OSError):  # some network file systems cannot lock directories; none seems abandoned there
                 fcntl.flock(descriptor, fcntl.LOCK_EX)
             if path.exists():
                 return path

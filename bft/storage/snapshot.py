@@ -1,10 +1,10 @@
-"""The saved state: blocks, and a head that names the snapshot of one stable checkpoint, with the certificate.
+"""The saved state: the blocks, and a head that identifies one stable checkpoint's snapshot and holds its certificate.
 
     head    u32 format version, u64 seq, 40 bytes name of the top block, u32 replica, u32 length of the cluster's name,
             the cluster's name, the certificate as in the WAL
 
 The head is written like a block, after the snapshot's blocks and before any block of the previous snapshot is deleted.
-So after a crash the file has the whole snapshot that its head names.  Integers are big endian.
+After a crash, the file therefore contains the entire snapshot that its head refers to.  Integers are big endian.
 """
 
 import asyncio
@@ -34,11 +34,11 @@ from bft.storage.wal_format import Identity, other_format
 
 FORMAT_VERSION: Final = 8
 STATE: Final = "state"
-DAMAGE_REPORT: Final = "damage"  # beside STATE; if not empty, the next start copies the sound blocks to a new file
-_SALVAGED: Final = "salvaged"  # in STATE: the head's snapshot may lack blocks
+DAMAGE_REPORT: Final = "damage"  # next to STATE; if not empty, the next start copies the intact blocks to a new file
+_SALVAGED: Final = "salvaged"  # in STATE; means that blocks may be missing from the head's snapshot
 _REWRITTEN: Final = "state.tmp"  # new files, until they replace the old files
 _HEAD: Final = struct.Struct(f">IQ{NAME_BYTES}sII")
-_REPAIR: Final = "run `bft replica repair` to discard it and rejoin from the others"
+_REPAIR: Final = "run `bft replica repair` to discard it and rejoin the cluster from the other replicas"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,19 +51,22 @@ class Saved:
 
 
 def report_damage(directory: Path, damage: StateDamage) -> bool:
-    """Have the next start salvage the state.  False if the last salvaged state is not replaced yet.  Raises OSError."""
+    """Record damage so that the next start salvages the state.  Raises OSError.
+
+    Returns False if the state was already salvaged and has not been replaced since.
+    """
     with DiskSpace(directory).reserve_in_use(), (directory / DAMAGE_REPORT).open("a") as report:
         report.write(f"{damage}\n")
     return not (directory / STATE / _SALVAGED).exists()
 
 
 def salvage_if_reported(directory: Path) -> str | None:
-    """If damage was reported, replace the file by a file with the sound blocks, and return the report's first line.
+    """Salvage the intact blocks if damage was reported, and return the first line of the report.
 
-    Without space for the whole copy, a damaged file is replaced by a part, because the peers have the rest.  A sound
-    file stays then: a crash with another cause may have written a report at every replica.
+    If there is no space for a full copy, a damaged file is replaced with a partial copy, because the peers have the
+    rest.  An intact file is kept in that case, because an unrelated crash may have written a report on every replica.
 
-    The caller holds the directory's lock.  Raises OSError or EnvironmentFailure.
+    The caller must hold the directory's lock.  Raises OSError or EnvironmentFailure.
     """
     report = directory / DAMAGE_REPORT
     state = directory / STATE
@@ -85,10 +88,10 @@ def salvage_if_reported(directory: Path) -> str | None:
 
 
 class SnapshotStore:
-    """The saved state in a data directory, for one thread."""
+    """The saved state in a data directory.  It is not thread-safe."""
 
     def __init__(self, directory: Path, identity: Identity, limits: Limits, *, sync: bool = True) -> None:
-        """Open or create.  Raises DataDirectoryError, StorageFailure or EnvironmentFailure."""
+        """Open or create the store.  Raises DataDirectoryError, StorageFailure or EnvironmentFailure."""
         self.path: Final = directory / STATE
         self.limits = limits  # of the epoch whose certificates are read
         self._identity = identity
@@ -98,34 +101,37 @@ class SnapshotStore:
         try:
             self.blocks: Final = BlockFile(self.path, self._disk_space, sync=sync)
         except StateDamage as damage:
-            raise _damaged(self.path, "LMDB cannot open its file") from damage
+            raise _damaged(self.path, "LMDB could not open its index file") from damage
 
     def load(self) -> Saved | None:
-        """The saved state, if there is one; reads no block.  Raises DataDirectoryError."""
+        """Return the saved state, or None if there is none.  No blocks are read.  Raises DataDirectoryError."""
         try:
             head = self.blocks.get(HEAD)
         except StateDamage as damage:
-            raise _damaged(self.path, "its head is not what was written") from damage
+            raise _damaged(self.path, "its head is corrupt") from damage
         return None if head is None else decode_head(head, self.path, self._identity, self.limits)
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
-        """Make the certified snapshot the saved state; durable with the writes so far.  Raises as `BlockFile.put`."""
+        """Make a certified snapshot the saved state.
+
+        The change becomes durable together with the writes so far.  Raises the same errors as `BlockFile.put`.
+        """
         cluster = self._identity.cluster.encode()
         fields = (FORMAT_VERSION, certificate.seq, name, self._identity.replica, len(cluster))
         self.blocks.put(HEAD, _HEAD.pack(*fields) + cluster + encode_record(Stable(certificate)).payload)
 
     async def commit(self) -> None:
-        """Return once all writes so far are durable.  Raises as `BlockFile.flush`."""
+        """Wait until all writes so far are durable.  Raises the same errors as `BlockFile.flush`."""
         blocks = self.blocks
         enough = blocks.commits_until_saved
         while blocks.commits < enough and (commit := blocks.begin_commit()) is not None:
-            with suppress(Exception):  # `end_commit` raises the failure, in our words
+            with suppress(Exception):  # `end_commit` raises the translated failure
                 await asyncio.shield(asyncio.wrap_future(commit))
-            if blocks.is_under_way(commit):  # otherwise a write has ended the commit meanwhile
+            if blocks.is_under_way(commit):  # otherwise a write has already finished the commit
                 blocks.end_commit()
 
     def on_durable(self) -> None:
-        """A saved state is durable.  Raises StorageFailure."""
+        """Clear the salvage marker and restore the reserve once a saved state is durable.  Raises StorageFailure."""
         try:
             if (self.path / _SALVAGED).exists():
                 remove(self.path / _SALVAGED)
@@ -134,7 +140,10 @@ class SnapshotStore:
             raise StorageFailure.of_file(self.path, error) from error
 
     def disk_use(self, *, unstored_bytes: int = 0) -> DiskUse:
-        """The disk's numbers; `unstored_bytes` are not blocks yet.  Raises StorageFailure or StateDamage."""
+        """Return the current disk usage.  Raises StorageFailure or StateDamage.
+
+        `unstored_bytes` is the amount of data that has not been written as blocks yet.
+        """
         try:
             self.blocks.is_committing()  # so that a finished commit does not count twice
             size, used, slivers = self.blocks.sizes
@@ -145,12 +154,12 @@ class SnapshotStore:
         return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes, slivers, free_files)
 
     async def defragment(self) -> None:
-        """Give the gaps back to the file system.  Raises as `bft.storage.defragmentation.defragment`."""
+        """Return unused space to the file system.  See `bft.storage.defragmentation.defragment` for the errors."""
         lacking = lacking_for_copy(self.disk_use())
         if lacking > 0:
             raise NotDefragmented(
-                f"a copy of the state needs {(lacking >> 20) + 1} MiB more than the disk has left: delete more data, "
-                "or enlarge the disk"
+                f"not enough disk space for a copy of the state, which needs {(lacking >> 20) + 1} MiB more: "
+                "delete more data or enlarge the disk"
             )
         await defragment(self.blocks, self._scratch, self._disk_space)
         self._disk_space.keep_reserve()
@@ -171,25 +180,25 @@ def _fields(row: bytes, path: Path) -> tuple[int, Seq, bytes, int, int]:
 
 
 def seq_in(row: bytes, path: Path) -> Seq:
-    """The checkpoint in the head of the state at `path`.  Raises ForeignDataError."""
+    """Return the checkpoint's sequence number from the head of the state at `path`.  Raises ForeignDataError."""
     return _fields(row, path)[1]
 
 
 def top_name_in(row: bytes, path: Path) -> bytes:
-    """The name of the top block in the head of the state at `path`.  Raises ForeignDataError."""
+    """Return the name of the top block from the head of the state at `path`.  Raises ForeignDataError."""
     return _fields(row, path)[2]
 
 
 def decode_head(row: bytes, path: Path, identity: Identity, limits: Limits) -> Saved:
-    """Read the head of the state at `path`.  Raises DataDirectoryError."""
+    """Decode the head of the state at `path`.  Raises DataDirectoryError."""
     _, seq, name, replica, cluster_bytes = _fields(row, path)
     certificate_at = _HEAD.size + cluster_bytes
     cluster = row[_HEAD.size : certificate_at].decode("utf-8", "replace")
     if (cluster, replica) != (identity.cluster, identity.replica):
         raise ForeignDataError(  # the WAL was read before, and is this replica's
             f"{path}: belongs to replica {replica} of cluster {cluster}, not to replica "
-            f"{identity.replica} of {identity.cluster}, whose WAL is beside it: put its own state "
-            "back, or run `bft replica repair --force` to set both aside and rejoin from the others"
+            f"{identity.replica} of {identity.cluster}, whose WAL is in the same directory: restore this replica's "
+            "own state, or run `bft replica repair --force` to set both aside and rejoin from the other replicas"
         )
     root = name[GENERATION_BYTES:]
     is_salvaged = (path / _SALVAGED).exists()
@@ -197,5 +206,5 @@ def decode_head(row: bytes, path: Path, identity: Identity, limits: Limits) -> S
         return Saved(CheckpointCertificate((), Beginning(seq, root)), name, is_salvaged)
     record = decode_record(WalEntry(RecordType.STABLE, seq, row[certificate_at:]), limits)
     if not isinstance(record, Stable) or (record.certificate.seq, record.certificate.root) != (seq, root):
-        raise _damaged(path, "its certificate is of another state")
+        raise _damaged(path, "its certificate belongs to a different state")
     return Saved(record.certificate, name, is_salvaged)

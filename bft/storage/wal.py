@@ -1,11 +1,11 @@
-"""The write-ahead log (WAL): all waiting entries are written together and synced once (group commit).
+"""The write-ahead log (WAL).  All pending entries are written together and synced once (group commit).
 
-A writer thread commits.  But two thread switches cost more than a sync on a fast disk, so a caller that has time to
-spare may write inline, while the writer thread is idle.  Only one thread at a time writes the files.
+Commits normally happen in a writer thread.  On a fast disk, however, two thread switches cost more than a sync, so a
+caller with time to spare may write inline while the writer thread is idle.  Only one thread writes at a time.
 
-The WAL is a sequence of segments of equal size.  Each segment is filled with zeros on disk before use, so that a commit
-only overwrites: no file grows, and a sync has no metadata to write.  Once a saved state covers most of the oldest
-segments, the entries that are still needed go into a base, and the segments are recycled (`bft.storage.wal_segments`).
+The WAL is a sequence of equally sized segments.  Each segment is filled with zeros on disk before use, so a commit only
+overwrites: no file grows, and a sync has no metadata to write.  Once a saved state covers most of the oldest segments,
+the entries that are still needed are copied to a base and the segments are recycled (`bft.storage.wal_segments`).
 """
 
 import asyncio
@@ -27,14 +27,14 @@ from bft.storage.wal_format import GroupKind, Identity, WalPosition
 from bft.storage.wal_segments import Base, SegmentPool, StoredEntry, WalContent, WalSegment
 
 SEGMENT_BYTES: Final = 4 << 20
-# A seal is an empty group, and shows that the preceding group was on disk; without a seal, damage to that group would
-# look like a torn write.  The WAL writes a seal after so long without another group.  An operation takes less time, so
-# the seal costs nothing under load, even with a single caller.
+# A seal is an empty group that shows that the preceding group reached the disk.  Without it, damage to that group would
+# look like a torn write.  The WAL writes a seal after being idle for this long.  An operation takes less time than
+# this, so seals cost nothing under load, even with a single caller.
 SEAL_AFTER_S: Final = 0.05
 CLOSED_MIN: Final = 3  # full segments; with fewer, truncation is worth the work only on a disk that is short of space
 SYNC_EXPECTED_NS: Final = 1_000_000  # the estimate before the first sync
 # The estimate rises by this fraction of a sync's excess time: in the writer thread, much of the time was spent waiting
-# for the interpreter.
+# for the GIL.
 _RISE: Final = 16
 
 T = TypeVar("T")
@@ -42,37 +42,38 @@ Retention: TypeAlias = Callable[[Sequence[tuple[int, int]], int], list[int]]
 
 
 class Wal(Protocol):
-    """Takes the records of a round before any message of the round is sent."""
+    """A log that stores the records of a round before any message of that round is sent."""
 
     syncs: int  # group commits so far
     sync_ns: int  # total time of the group commits
     bytes_written: int
-    failed: "asyncio.Future[StorageFailure]"  # done once the WAL cannot be written any more
+    failed: "asyncio.Future[StorageFailure]"  # completes when the WAL can no longer be written
 
     @property
     def waiting_ns(self) -> int:
-        """How long the current write has taken so far; 0 if there is none.  Any thread may ask."""
+        """How long the current write has taken so far, or 0 if there is none.  Safe to read from any thread."""
         ...
 
     def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
-        """Write the entries.  The future is done when the entries are as durable as promised, in call order.
+        """Write the entries, and return a future that completes once they are as durable as configured.
 
-        If a sync is likely to take less than `spare_ns`, the caller's thread writes, and the future is done on return.
-        After a StorageFailure every later call fails too, because the content of the disk is unknown.
+        Futures complete in call order.  If a sync is expected to take less than `spare_ns`, the write happens in the
+        calling thread and the future is already done on return.  After a StorageFailure every later call fails too,
+        because the content of the disk is unknown.
         """
         ...
 
     def truncate(self, seq: int) -> None:
-        """Allow the WAL to drop the entries that `retained` gives up at `seq`."""
+        """Allow the WAL to drop the entries that `retained` no longer keeps at `seq`."""
         ...
 
     async def close(self) -> None:
-        """Write the entries that wait, and stop."""
+        """Write any pending entries and stop."""
         ...
 
 
 class MemoryWal:
-    """The WAL of `durability = "memory"`, which keeps nothing."""
+    """A WAL that stores nothing, used with `durability = "memory"`."""
 
     syncs = 0
     sync_ns = 0
@@ -106,7 +107,7 @@ class _Job:
 
 
 class FileWal:
-    """A WAL in a directory.  `open` also returns the entries."""
+    """A WAL that is stored in a directory.  Create it with `open`, which also returns the existing entries."""
 
     def __init__(
         self, found: WalContent, pool: SegmentPool, identity: Identity, retention: Retention, *, sync: bool
@@ -114,7 +115,7 @@ class FileWal:
         self._base = found.base
         self._closed = found.closed
         self._active = found.active
-        self._files_lock = threading.Lock()  # to change which files the WAL consists of, and to search them
+        self._files_lock = threading.Lock()  # held while changing or searching the set of WAL files
         self._pool = pool
         self._next = pool.have(found.following) if found.following else pool.prepare(found.active.number + 1)
         self._checked: object = None  # the latest `_next` that ended without a failure of the disk
@@ -149,9 +150,9 @@ class FileWal:
         sync: bool = True,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> "tuple[FileWal, list[StoredEntry]]":
-        """Open the WAL in `directory`, or begin a new WAL, and return the entries.  A torn tail is cut off.
+        """Open or create the WAL in `directory`, and return it with its entries.  A torn tail is discarded.
 
-        Raises DataDirectoryError for a damaged or foreign file, StorageFailure when the disk fails.
+        Raises DataDirectoryError if a file is damaged or foreign, and StorageFailure if the disk fails.
         """
         try:
             found = segments.find(directory, identity, segment_bytes, sync=sync)
@@ -167,7 +168,7 @@ class FileWal:
 
     @staticmethod
     def exists(directory: Path) -> bool:
-        """Whether `directory` holds a WAL, or parts of a WAL."""
+        """Return whether `directory` contains a WAL or any part of one."""
         return any(segments.numbered(directory, prefix) for prefix in (segments.BASE, segments.SEGMENT))
 
     def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
@@ -187,7 +188,10 @@ class FileWal:
             self._enqueue(_Job(truncated=seq))
 
     def search(self, types: Container[int], seq: int, match: Callable[[WalEntry], T | None]) -> T | None:
-        """What `match` makes of the newest written entry about `seq` that it takes.  Raises StorageFailure."""
+        """Call `match` on the written entries for `seq`, newest first, and return the first result that is not None.
+
+        Only entries whose type is in `types` are considered.  Raises StorageFailure.
+        """
         with self._files_lock:
             parts: list[Base | WalSegment] = [self._base, *self._closed, self._active]
             for part in reversed(parts):
@@ -212,7 +216,7 @@ class FileWal:
         self._jobs.put(job)
 
     def _may_write_inline(self, entries: Sequence[WalEntry]) -> bool:
-        """Whether no job is pending and the entries fit the active segment: the next segment may not be ready."""
+        """Return whether no job is pending and the entries fit in the active segment (the next may not be ready)."""
         return not self._pending_jobs and self._active.fitting(entries) == len(entries)
 
     def _write_inline(self, entries: Sequence[WalEntry]) -> "asyncio.Future[None]":
@@ -277,7 +281,7 @@ class FileWal:
             os.close(self._next.result().descriptor)
 
     def _take_jobs(self) -> list[_Job]:
-        """Wait for a job, then take all that are there."""
+        """Wait for a job, then return all queued jobs."""
         jobs = [self._jobs.get()]
         try:
             while True:
@@ -286,7 +290,7 @@ class FileWal:
             return jobs
 
     def _failure(self, error: OSError) -> StorageFailure:
-        """The failure that ends the WAL.  There is no retry: after a failed sync the disk's content is unknown."""
+        """Return the failure that ends the WAL.  There is no retry: after a failed sync the disk's state is unknown."""
         return StorageFailure.of_file(self._active.path, error)
 
     def _commit(self, entries: Sequence[WalEntry]) -> None:
@@ -329,20 +333,20 @@ class FileWal:
         self._next = self._pool.prepare(following.number + 1)
 
     def _truncate(self, seq: int | None) -> None:
-        """Drop the oldest segments if at most half of the bytes is still needed; a new base takes that half.
+        """Drop the oldest segments if at most half of their bytes are still needed, copying those to a new base.
 
-        The base passes through memory, so it takes no more than a segment's size: further segments wait for a later
-        checkpoint, at which they are no longer needed.
+        The base is built in memory, so it is limited to the size of one segment.  Any further segments wait for a later
+        checkpoint, by which time they are no longer needed.
 
-        The rule decides on each segment separately.  So an entry may be carried over although a later entry supersedes
-        it.  That is safe, and a checkpoint looks at the oldest segments only, not at the whole WAL.
+        The retention rule is applied to each segment separately, so an entry may be carried over even though a later
+        entry supersedes it.  This is safe, and lets a checkpoint examine only the oldest segments, not the whole WAL.
         """
         if seq is None or not self._closed or (len(self._closed) < CLOSED_MIN and self._pool.has_ample_space):
             return
         kept = [self._kept(self._base.positions, seq)]
         needed = _length(kept[0])
         held = 0
-        for segment in self._closed:  # sequence numbers grow: no segment after a needed one can go
+        for segment in self._closed:  # sequence numbers grow, so no segment after a needed one can be dropped
             positions = self._kept(segment.positions, seq)
             needed += _length(positions)
             held += segment.size
@@ -358,8 +362,9 @@ class FileWal:
         entries = [entry for path, part in zip(paths, kept, strict=True) for entry in segments.read_entries(path, part)]
         following = (*self._closed, self._active)[count]
         base = segments.make_base(old.path.parent, self._identity, following.number, seq, entries)
-        with self._files_lock:  # not earlier: now the new base is durable
-            self._base, self._closed = base, self._closed[count:]
+        with self._files_lock:  # only now, because the new base must be durable first
+            self._base = base
+            self._closed = self._closed[count:]
         files.unlink(old.path)
         self._pool.recycle(paths[1:])
         if self._next.done() and self._next.exception() is not None:
@@ -375,7 +380,7 @@ class FileWal:
             try:
                 self._loop.call_soon_threadsafe(self._resolve, done, failure, finished)
             except RuntimeError:
-                return  # the loop is closed, and nobody waits
+                return  # the loop is closed, so nobody is waiting
 
     # --- in the loop's thread again
 

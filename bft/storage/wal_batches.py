@@ -1,4 +1,4 @@
-"""Reads a batch back from the WAL, for a core that has evicted the batch (`bft.core.held_batches`)."""
+"""Reading a batch back from the WAL after the core has evicted it from memory (`bft.core.held_batches`)."""
 
 from contextlib import suppress
 from functools import partial
@@ -21,11 +21,11 @@ class WalBatches:
         self._wal: Final = wal
         self._limits: Final = limits
         self.index: Final = BatchIndex()
-        # The entries on their way to the file.  Whatever carries an entry there holds it until the entry is written.
+        # Entries that are still on their way to the file.  The code that writes an entry keeps it alive until then.
         self._unwritten: Final[WeakValueDictionary[tuple[Seq, Digest], WalEntry]] = WeakValueDictionary()
 
     def note(self, record: Record, entry: WalEntry) -> None:
-        """The record's entry will be appended to the WAL."""
+        """Register a record whose entry is about to be appended to the WAL."""
         place = self.index.note(record)
         if place is not None:
             self._unwritten[place] = entry
@@ -34,12 +34,15 @@ class WalBatches:
         return (seq, digest) in self.index
 
     def read(self, seq: Seq, digest: Digest) -> Batch:
-        """Raises StorageFailure, or DataDirectoryError if no entry has the batch: the digest is the checksum."""
+        """Read a batch from the WAL, using its digest as the checksum.
+
+        Raises StorageFailure if the read fails, or DataDirectoryError if no entry contains the batch.
+        """
         match = partial(self._batch_with, digest)
         entry = self._unwritten.get((seq, digest))
         batch = self._wal.search(BATCH_TYPES, seq, match) if entry is None else match(entry)
         if batch is None:
-            raise DataDirectoryError(f"the WAL is damaged: batch {seq} is not what was written; {REPAIR}")
+            raise DataDirectoryError(f"the WAL is damaged: batch {seq} does not match its digest; {REPAIR}")
         return batch
 
     def _batch_with(self, digest: Digest, entry: WalEntry) -> Batch | None:

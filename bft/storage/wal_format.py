@@ -8,10 +8,10 @@ r"""The format of the WAL's files: a header page, then groups on separate pages 
 
 Integers are big endian; CRC is CRC-32C.  Each commit writes a group.  The group's checksums begin with the checksum of
 the file's header, and the group's head repeats the header's salt, which is drawn at random for each use of a segment.
-So no bytes that a client chose, and none from an earlier use, look like a group.
+As a result, neither bytes chosen by a client nor bytes left from an earlier use can be mistaken for a group.
 
-A group is written only after the preceding group is on disk, and the two share no page.  So a power loss can tear only
-the last group.  A bad group without a later group is a torn write; otherwise the file is damaged.
+A group is written only after the preceding group is on disk, and the two never share a page, so a power loss can tear
+only the last group.  A bad group is a torn write if no group follows it; otherwise the file is damaged.
 """
 
 import struct
@@ -27,7 +27,7 @@ from msgspec import Struct
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import WalEntry
 
-# A start and a repair check this before they touch the state's files, so it also rises when their layout changes.
+# Startup and repair check this before touching the state's files, so also increase it when their layout changes.
 FORMAT_VERSION: Final = 12
 PAGE: Final = 4096  # no write to a page can harm another page
 _PADDING: Final = memoryview(bytes(PAGE))
@@ -36,75 +36,75 @@ _HEADER: Final = struct.Struct(">8sIIIIIQQQ")
 _CHECKED_FROM: Final = 12  # the header's checksum covers the bytes from here on
 _GROUP: Final = struct.Struct(">IIIIQQ")
 _RECORD: Final = struct.Struct(">IBQ")
-REPAIR: Final = "`bft replica repair` sets this replica's data aside and rejoins from its peers"
+REPAIR: Final = "run `bft replica repair` to set this replica's data aside and rejoin from its peers"
 
 
 def damaged(path: Path, offset: int, what: str) -> DataDirectoryError:
-    """The error for a damaged file."""
+    """Return the error to raise for a damaged WAL file."""
     return DataDirectoryError(f"{path}: damaged at byte {offset}: {what}; {REPAIR}")
 
 
 def other_format(path: Path, found: int, readable: int) -> str:
-    """The error line for a sound file in a format that this version does not read."""
+    """Return the error message for an intact file in a format that this version cannot read."""
     age = "an older" if found < readable else "a newer"
     return (
-        f"{path}: the data has {age} format ({found}; this bft reads {readable}) and stays as it is: "
-        "run the bft that wrote it, or make a new cluster with `bft cluster init`"
+        f"{path}: the data has {age} format ({found}; this bft reads {readable}) and was left unchanged: "
+        "run the version of bft that wrote it, or create a new cluster with `bft cluster init`"
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The replica that files belong to."""
+    """Identifies the replica that a set of files belongs to."""
 
     cluster: str
     replica: int
 
     def check(self, version: int, cluster: str, replica: int, path: Path) -> None:
-        """Raises ForeignDataError if a file's header names another replica, or another format version."""
+        """Raise ForeignDataError if a file's header specifies a different replica or format version."""
         if version != FORMAT_VERSION:
             raise ForeignDataError(other_format(path, version, FORMAT_VERSION))
         if (cluster, replica) != (self.cluster, self.replica):
             raise ForeignDataError(
                 f"{path}: belongs to replica {replica} of cluster {cluster}, not to replica {self.replica} of "
-                f"{self.cluster}: put its own data back or correct `data` in replica.toml; if its own is lost, "
-                "`bft replica repair --force` sets this aside and rejoins from its peers"
+                f"{self.cluster}: restore this replica's own data or correct `data` in replica.toml; if its data is "
+                "lost, run `bft replica repair --force` to set these files aside and rejoin from its peers"
             )
 
 
 class FileKind(IntEnum):
-    """The kind of a file."""
+    """The kind of a WAL file."""
 
     SEGMENT = 1  # groups in commit order
     BASE = 2  # the entries of earlier segments that are still needed
 
 
 class GroupKind(IntEnum):
-    """The kind of a group."""
+    """The kind of a group in a WAL file."""
 
     DATA = 1
     SEAL = 2  # the preceding groups are on disk
-    END = 3  # as SEAL, and the WAL continues in the next segment
+    END = 3  # like SEAL, and the WAL continues in the next segment
 
 
 class Key(NamedTuple):
-    """Binds groups to one use of one file."""
+    """The values that bind a group to one particular use of one file."""
 
     salt: int
     seed: int  # the checksum of the file's header
 
 
 class Header(NamedTuple):
-    """The header of a file, and the key of the file's groups."""
+    """The header of a WAL file, including the key for its groups."""
 
     kind: FileKind
     number: int  # of the segment; for a base, of the first segment that follows
-    extent: int  # of a segment the size; of a base the sequence number up to which entries may be missing
+    extent: int  # for a segment, its size; for a base, the sequence number up to which entries may be missing
     key: Key
 
 
 class WalPosition(Struct, frozen=True, gc=False):
-    """The place of an entry's payload in a file."""
+    """The position of an entry's payload in a WAL file."""
 
     type: int
     seq: int
@@ -113,27 +113,27 @@ class WalPosition(Struct, frozen=True, gc=False):
 
 
 def pages(size: int) -> int:
-    """`size` rounded up to whole pages."""
+    """Round `size` up to a multiple of the page size."""
     return -(-size // PAGE) * PAGE
 
 
 def size_of(entry: WalEntry) -> int:
-    """The bytes of an entry in a group."""
+    """Return the number of bytes that an entry occupies in a group."""
     return _RECORD.size + len(entry.payload)
 
 
 def entry_capacity(size: int) -> int:
-    """The bytes that entries may take in a group of at most `size` bytes."""
+    """Return the number of bytes available for entries in a group of at most `size` bytes."""
     return size // PAGE * PAGE - _GROUP.size
 
 
 def group_size(records: int) -> int:
-    """The bytes of a group whose entries take `records` bytes."""
+    """Return the size of a group whose entries occupy `records` bytes."""
     return pages(_GROUP.size + records)
 
 
 def encode_header(identity: Identity, kind: FileKind, number: int, salt: int, extent: int) -> tuple[bytes, Key]:
-    """The first page of a file, and the key of the file's groups."""
+    """Return the first page of a file, and the key for the file's groups."""
     cluster = identity.cluster.encode()
     length = _HEADER.size + len(cluster)
     fields = (length, FORMAT_VERSION, identity.replica, kind, number, salt, extent)
@@ -145,7 +145,7 @@ def encode_header(identity: Identity, kind: FileKind, number: int, salt: int, ex
 def encode_group(
     key: Key, kind: GroupKind, number: int, entries: Iterable[WalEntry], offset: int
 ) -> tuple[bytes, list[WalPosition]]:
-    """The pages of a group that will stand at `offset`, and the positions of the entries."""
+    """Encode a group that will be written at `offset`.  Return its pages and the positions of its entries."""
     parts: list[bytes] = []
     positions = []
     at = offset + _GROUP.size
@@ -161,7 +161,7 @@ def encode_group(
 
 
 class Content(NamedTuple):
-    """The content of a file."""
+    """The parsed content of a WAL file."""
 
     header: Header
     positions: list[WalPosition]
@@ -172,7 +172,7 @@ class Content(NamedTuple):
 
 
 def read_content(data: bytes, path: Path, identity: Identity) -> Content:
-    """Read a whole file.  Raises DataDirectoryError if the file is damaged or belongs to another replica."""
+    """Parse a whole WAL file.  Raises DataDirectoryError if it is damaged or belongs to another replica."""
     header = _read_header(data, path, identity)
     positions: list[WalPosition] = []
     number = 0
@@ -204,7 +204,7 @@ class _Head(NamedTuple):
 
 
 def _read_head(data: bytes, offset: int, key: Key) -> _Head | None:
-    """The head of a group at `offset`; None if there is none of this use of the file."""
+    """Return the head of the group at `offset`, or None if the current use of the file wrote no group there."""
     if offset + _GROUP.size > len(data):
         return None
     head_checksum, checksum, kind, length, number, salt = _GROUP.unpack_from(data, offset)
@@ -214,10 +214,10 @@ def _read_head(data: bytes, offset: int, key: Key) -> _Head | None:
 
 
 def _refuse_later_groups(data: bytes, offset: int, path: Path, key: Key) -> None:
-    """Raise if a later group exists: then the bad group at `offset` was on disk once, and is no torn write."""
+    """Raise an error if a later group exists, which shows that the bad group at `offset` is not a torn write."""
     for later in range(offset + PAGE, len(data), PAGE):
         if _read_head(data, later, key) is not None:
-            raise damaged(path, offset, f"a group of records is not what was written, and good ones follow at {later}")
+            raise damaged(path, offset, f"a group of records is corrupt, but valid groups follow at byte {later}")
 
 
 def _read_header(data: bytes, path: Path, identity: Identity) -> Header:
@@ -225,10 +225,10 @@ def _read_header(data: bytes, path: Path, identity: Identity) -> Header:
         raise damaged(path, len(data), "the file ends within its header")
     magic, seed, length, version, replica, kind, number, salt, extent = _HEADER.unpack_from(data)
     if magic != _MAGIC or not _HEADER.size <= length <= PAGE or crc32c.value(data[_CHECKED_FROM:length]) != seed:
-        raise damaged(path, 0, "not a WAL file, or its header is not what was written")
+        raise damaged(path, 0, "not a WAL file, or its header is corrupt")
     identity.check(version, data[_HEADER.size : length].decode("utf-8", "replace"), replica, path)
     if kind == FileKind.SEGMENT and len(data) < extent:
-        raise damaged(path, len(data), f"the file ends here, not at {extent}")
+        raise damaged(path, len(data), f"the file is truncated (expected {extent} bytes)")
     return Header(FileKind(kind), number, extent, Key(salt, seed))
 
 
@@ -247,7 +247,8 @@ def _read_records(data: bytes, offset: int, length: int, path: Path) -> Iterator
 
 def _unreadable(path: Path, offset: int) -> ForeignDataError:
     return ForeignDataError(
-        f"{path}: the group at byte {offset} is what was written and cannot be read: run the version that wrote it"
+        f"{path}: the group at byte {offset} has a valid checksum but cannot be read: "
+        "run the version of bft that wrote it"
     )
 
 

@@ -1,12 +1,12 @@
-"""The files of a WAL: creation, reading and recycling.
+"""Creating, reading and recycling the files of a WAL.
 
-    log-N    segment N; named only after the file is on disk in full size, as zeros
-    base-N   the entries of earlier segments that are still needed; named only when complete and synced
-    spare-N  a segment to be used again
+    log-N    segment N; gets this name only after it is on disk at full size, filled with zeros
+    base-N   the entries of earlier segments that are still needed; gets this name only when complete and synced
+    spare-N  a segment that is waiting to be reused
     *.tmp    unfinished; removed at the next start
 
-At every instant the WAL is the base with the highest number N and the segments from N on.  A new base holds copies of
-all entries that are needed, and the old files go only after the new base is durable.
+At any moment, the WAL consists of the base with the highest number N and the segments from N onwards.  A new base holds
+copies of all entries that are still needed, and the old files are removed only after the new base is durable.
 """
 
 import os
@@ -45,7 +45,7 @@ SEGMENT: Final = "log-"
 BASE: Final = "base-"
 _SPARE: Final = "spare-"
 _TEMPORARY: Final = ".tmp"
-_ZEROS: Final = bytes(1 << 16)  # at once: 4 MB would stay in the memory of the process
+_ZEROS: Final = bytes(1 << 16)  # written in pieces, because a 4 MB buffer would stay in the process's memory
 SPARES_MAX: Final = 16
 _AMPLE: Final = 8  # spares are kept while the disk has space for this many times as many
 _log = structlog.get_logger()
@@ -53,7 +53,7 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class WalSegment:
-    """A segment and the write position."""
+    """A WAL segment and its current write position."""
 
     path: Path
     number: int
@@ -65,9 +65,9 @@ class WalSegment:
     positions: list[WalPosition] = field(default_factory=list)
 
     def fitting(self, entries: Sequence[WalEntry]) -> int:
-        """How many of the first entries fit into one group, with space left for a seal and an end.
+        """Return how many of the leading entries fit in one group, leaving space for a seal and an end marker.
 
-        An empty segment takes one entry at least, however large.
+        An empty segment always accepts at least one entry, however large.
         """
         available = entry_capacity(self.capacity - self.size - 2 * PAGE)
         for count, entry in enumerate(entries):
@@ -77,7 +77,7 @@ class WalSegment:
         return len(entries)
 
     def write(self, kind: GroupKind, entries: Sequence[WalEntry] = (), *, sync: bool) -> int:
-        """Write one group, durably with `sync`.  Returns the group's size; raises OSError."""
+        """Write one group and return its size.  If `sync` is true, it is durable on return.  Raises OSError."""
         data, positions = encode_group(self.key, kind, self.groups, entries, self.size)
         files.write_at(self.descriptor, data, self.size)
         if sync:
@@ -98,7 +98,7 @@ class Base(NamedTuple):
 
 
 class StoredEntry(NamedTuple):
-    """An entry whose payload is still in its file, because a WAL may be larger than the memory."""
+    """An entry whose payload is left in its file, because a WAL may not fit in memory."""
 
     type: int
     seq: int
@@ -113,17 +113,17 @@ class WalContent:
     base: Base
     closed: list[WalSegment]  # the descriptors are closed too
     active: WalSegment
-    following: WalSegment | None  # the next segment, if already made
+    following: WalSegment | None  # the next segment, if it already exists
     entries: list[StoredEntry]  # of the base and all segments, in the order of writing
 
 
 def name(directory: Path, prefix: str, number: int) -> Path:
-    """The path of a WAL file."""
+    """Return the path of a WAL file."""
     return directory / f"{prefix}{number:010}"
 
 
 def numbered(directory: Path, prefix: str) -> list[tuple[int, Path]]:
-    """The files of one kind, in ascending order."""
+    """Return the number and path of each WAL file with the given prefix, in ascending order."""
     return sorted(
         (int(path.name.removeprefix(prefix)), path)
         for path in directory.iterdir()  # not glob, which hides a missing permission
@@ -132,7 +132,7 @@ def numbered(directory: Path, prefix: str) -> list[tuple[int, Path]]:
 
 
 def read_entries(path: Path, positions: Iterable[WalPosition]) -> Iterator[WalEntry]:
-    """The entries at these positions of a file, in order."""
+    """Yield the entries at the given positions in a file, in order."""
     with path.open("rb") as reader:
         for position in positions:
             reader.seek(position.offset)
@@ -140,7 +140,7 @@ def read_entries(path: Path, positions: Iterable[WalPosition]) -> Iterator[WalEn
 
 
 def load(stored: Iterable[StoredEntry]) -> Iterator[WalEntry]:
-    """Read the entries one at a time, before the next truncation.  Raises StorageFailure."""
+    """Read the entries one at a time.  This must finish before the next truncation.  Raises StorageFailure."""
     for path, of_file in groupby(stored, key=attrgetter("path")):
         try:
             yield from read_entries(path, (entry.position for entry in of_file))
@@ -167,9 +167,9 @@ def make_base(directory: Path, identity: Identity, number: int, truncated: int, 
 
 
 def make_segment(directory: Path, identity: Identity, number: int, capacity: int, spare: Path | None) -> WalSegment:
-    """Make an empty segment, fully allocated on disk and durable on return.
+    """Create an empty segment that is fully allocated on disk and durable on return.
 
-    A `spare` segment may be reused.  The spare's old groups have another salt, and so do not count.
+    If `spare` is given, that file is reused.  Its old groups have a different salt and are therefore ignored.
     """
     path = name(directory, SEGMENT, number)
     header, key = encode_header(identity, FileKind.SEGMENT, number, _salt(), capacity)
@@ -195,7 +195,7 @@ def make_segment(directory: Path, identity: Identity, number: int, capacity: int
 
 
 class SegmentPool:
-    """Makes the next segment ahead of time, in a separate thread, from a spare segment if there is any."""
+    """Prepares the next segment ahead of time in a separate thread, reusing a spare segment if there is one."""
 
     def __init__(self, directory: Path, identity: Identity, capacity: int) -> None:
         self._directory = directory
@@ -205,27 +205,27 @@ class SegmentPool:
         self._spares = [path for _, path in numbered(directory, _SPARE)]
 
     def prepare(self, number: int) -> "Future[WalSegment]":
-        """Begin to make segment `number`.  The future may fail with OSError."""
+        """Start creating segment `number` in the background.  The future may fail with OSError."""
         return self._worker.submit(self._prepare, number)
 
     @staticmethod
     def have(segment: WalSegment) -> "Future[WalSegment]":
-        """The same for a segment that is there already."""
+        """Return a completed future for a segment that already exists."""
         future: Future[WalSegment] = Future()
         future.set_result(segment)
         return future
 
     def recycle(self, superseded: Sequence[Path]) -> None:
-        """Recycle segments that no base needs any more."""
+        """Recycle segments that have been superseded by a new base."""
         self._worker.submit(self._recycle, superseded)
 
     def close(self) -> None:
-        """Finish the work that was begun."""
+        """Wait for the background work to finish."""
         self._worker.shutdown(wait=True)
 
     @property
     def has_ample_space(self) -> bool:
-        """Whether the disk can afford segments that are of no use any more."""
+        """Whether the disk has enough space to keep segments that are no longer needed."""
         return DiskSpace(self._directory).free_bytes >= _AMPLE * SPARES_MAX * self._capacity
 
     def _prepare(self, number: int) -> WalSegment:
@@ -260,9 +260,9 @@ class SegmentPool:
 
 
 def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> WalContent:
-    """Read the WAL in `directory`, or begin a new WAL.  A torn tail is cut off; all that is returned is durable.
+    """Read the WAL in `directory`, or create a new one.  A torn tail is discarded; everything returned is durable.
 
-    Raises DataDirectoryError for a damaged or foreign file, OSError when the disk fails.
+    Raises DataDirectoryError if a file is damaged or foreign, and OSError if the disk fails.
     """
     bases = numbered(directory, BASE)
     base = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays untouched
@@ -289,9 +289,9 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> W
 
 
 def read(directory: Path, identity: Identity) -> tuple[int, list[StoredEntry]]:
-    """Read the WAL in `directory` and change nothing: the sequence number of the truncation, and the entries.
+    """Read the WAL in `directory` without modifying it.  Return the truncation's sequence number and the entries.
 
-    Raises as `find`.
+    Raises DataDirectoryError if a file is damaged or foreign, and OSError if the disk fails.
     """
     bases = numbered(directory, BASE)
     if not bases:
@@ -305,7 +305,7 @@ def read(directory: Path, identity: Identity) -> tuple[int, list[StoredEntry]]:
 def _read_base(number: int, path: Path, identity: Identity) -> Base:
     content = read_content(path.read_bytes(), path, identity)
     if not content.ended or (content.header.kind, content.header.number) != (FileKind.BASE, number):
-        raise damaged(path, content.size, "its end is missing, or it is another file under this name")
+        raise damaged(path, content.size, "its end marker is missing, or its header does not match its name")
     return Base(path, number, content.header.extent, content.positions)
 
 
@@ -334,43 +334,43 @@ def _read_segments(directory: Path, identity: Identity, first: int) -> list[_Rea
             continue
         if number != expected:
             raise DataDirectoryError(
-                f"{name(directory, SEGMENT, expected)}: missing, though later ones are here; {REPAIR}"
+                f"{name(directory, SEGMENT, expected)}: missing, although later segments exist; {REPAIR}"
             )
         data = path.read_bytes()
         content = read_content(data, path, identity)
         if (content.header.kind, content.header.number) != (FileKind.SEGMENT, number):
-            raise damaged(path, 0, f"this is segment {content.header.number} under another name")
+            raise damaged(path, 0, f"its header (segment {content.header.number}) does not match its name")
         if content.groups and found:
             found[-1].last_group = b""
         found.append(_Read(path, content, data[content.last : content.size]))
         expected += 1
     if not found or (found[-1].content.ended):
         raise DataDirectoryError(
-            f"{name(directory, SEGMENT, expected)}: missing, though the WAL continues in it; {REPAIR}"
+            f"{name(directory, SEGMENT, expected)}: missing, although the WAL continues in this segment; {REPAIR}"
         )
     return found
 
 
 def _active(found: Sequence[_Read]) -> int:
-    """The index of the segment that is written next.
+    """Return the index of the segment to write to next.
 
-    Raises DataDirectoryError if a segment has no end although the next one has groups.
+    Raises DataDirectoryError if a segment has no end marker even though a later one contains groups.
     """
     last = max((index for index, each in enumerate(found) if each.content.groups), default=0)
     for each in found[:last]:
         if not each.content.ended:
             raise damaged(
-                each.path, each.content.size, "its end is not what was written, and the WAL continues in the next"
+                each.path, each.content.size, "its end marker is corrupt, but the WAL continues in the next segment"
             )
     return last + int(found[last].content.ended)
 
 
 def _make_durable(found: Sequence[_Read]) -> None:
-    """Make sure that the entries read are on disk, before the replica acts on them.
+    """Ensure that the entries just read are on disk before the replica acts on them.
 
-    After `kill -9` the entries may be in the page cache only.  For the last group a sync is not enough: after a failed
-    sync the system calls the group's pages clean although the pages never reached the disk.  So the last group is
-    written again.  The earlier groups were on disk before the last group was written.
+    After `kill -9` the entries may exist only in the page cache.  For the last group a sync is not enough, because
+    after a failed sync the kernel marks the pages as clean even though they never reached the disk.  The last group is
+    therefore written again.  The earlier groups were on disk before the last group was written.
     """
     last = max((index for index, each in enumerate(found) if each.content.groups), default=None)
     for index, each in enumerate(found):
@@ -385,7 +385,7 @@ def _make_durable(found: Sequence[_Read]) -> None:
 
 
 def _begin(directory: Path, identity: Identity, capacity: int) -> WalContent:
-    """Begin a WAL.  The WAL exists from the moment that the base has a name."""
+    """Create a new WAL.  It exists from the moment that the base gets its final name."""
     _refuse_records_without_base(directory, identity)
     for _, path in numbered(directory, SEGMENT):
         files.unlink(path)
@@ -396,7 +396,7 @@ def _begin(directory: Path, identity: Identity, capacity: int) -> WalContent:
 def _refuse_records_without_base(directory: Path, identity: Identity) -> None:
     for _, path in numbered(directory, SEGMENT):
         if read_content(path.read_bytes(), path, identity).groups:
-            raise DataDirectoryError(f"{name(directory, BASE, 1)}: missing, though {path.name} is here; {REPAIR}")
+            raise DataDirectoryError(f"{name(directory, BASE, 1)}: missing, although {path.name} exists; {REPAIR}")
 
 
 def _salt() -> int:

@@ -1,1 +1,1 @@
-"""Turns committed batches into results: sessions, the agreed time, the service and the service's state.  Pure."""
+"""Turning committed batches into results: sessions, agreed time, the service and its state.  Performs no I/O."""

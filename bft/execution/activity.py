@@ -1,4 +1,4 @@
-"""What a service is doing, for the message of a replica that stops or hangs there."""
+"""Describing what a service is doing, for the error message if a replica stops or hangs in the service's code."""
 
 from typing import Literal, TypeAlias
 
@@ -11,22 +11,22 @@ _SHOWN_MAX = 100
 
 
 class Activity(Struct, frozen=True, array_like=True, gc=False):
-    """The service's code is running."""
+    """The call, query or timer that the service's code is currently running."""
 
     occasion: Occasion
     seq: int  # of the batch, or of the last batch
     client_name: str = ""
     number: int = 0  # of the request in its session; 0: nothing was ordered
-    operation: bytes = b""  # the request's first
+    operation: bytes = b""  # the request's first operation
     operations: int = 0
 
     @property
     def is_ordered(self) -> bool:
-        """Whether every start of the replica executes this again."""
+        """Whether the replica will execute this again every time it starts."""
         return self.occasion == "timer" or self.number > 0
 
     def describe(self) -> str:
-        """For people; shows no argument, because logs and the admin port show no stored data."""
+        """Return a readable description.  Arguments are omitted, as logs and the admin port never show stored data."""
         if not self.client_name:
             return f"a timer in batch {self.seq}"
         what = (name_of(self.operation) or f"{len(self.operation)} bytes") + and_others(self.operations)
@@ -36,11 +36,15 @@ class Activity(Struct, frozen=True, array_like=True, gc=False):
 
 
 def and_others(operations: int) -> str:
-    """Follows the first of a request's operations, which need not be the one to blame."""
-    return f" and {operations - 1} more operation{'s' * (operations > 2)}" if operations > 1 else ""
+    """Return a suffix such as " and 2 more operations", since a request's first one may not be the one at fault."""
+    if operations <= 1:
+        return ""
+    if operations == 2:
+        return " and 1 more operation"
+    return f" and {operations - 1} more operations"
 
 
 def name_of(operation: bytes) -> str:
-    """The name of a typed call, of which the first bytes suffice; "" for other bytes."""
+    """Return the name of a typed call, given at least its first bytes, or "" if `operation` is not a typed call."""
     call = readable_call(operation[:_SHOWN_MAX].partition(b",")[0] + b",{}]")
     return "" if call is None else call.removesuffix("()")

@@ -1,8 +1,8 @@
-"""Gives a service the same depth of recursion wherever it is called from, so that RecursionError is a refusal.
+"""Giving a service the same recursion depth wherever it is called from, so that RecursionError can be a refusal.
 
-Python counts the depth from the bottom of the stack, and execution, dry run and replay reach the service at different
-depths.  So the limit is set anew at each entry.  The store's own calls do not count, because their depth depends on the
-caches of one replica.  docs/coding/own-services.md says where the depth still differs.
+Python counts depth from the bottom of the stack, but execution, dry runs and replays reach the service at different
+depths, so the limit is reset on every entry.  The store's own calls are not counted, because their depth depends on
+each replica's caches.  docs/coding/own-services.md lists the cases in which the depth can still differ.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,7 +21,7 @@ _STORE_DEPTH: Final = 200  # more than the store ever needs
 
 
 def within_depth(function: Callable[..., T], *arguments: Any) -> T:
-    """Call into a service, which gets RecursionError `CALL_DEPTH_MAX` calls below this one."""
+    """Call into a service, allowing it `CALL_DEPTH_MAX` levels of calls before it gets RecursionError."""
     limit = getrecursionlimit()
     setrecursionlimit(_depth() + CALL_DEPTH_MAX)
     try:
@@ -31,7 +31,7 @@ def within_depth(function: Callable[..., T], *arguments: Any) -> T:
 
 
 def _depth() -> int:
-    """The depth as the interpreter counts it, which on 3.11 includes calls in C.  Only this error tells it."""
+    """Return the interpreter's recursion depth, which on 3.11 includes C calls.  Only this error reveals it."""
     try:
         setrecursionlimit(1)
     except RecursionError as error:
@@ -41,12 +41,12 @@ def _depth() -> int:
 
 @cache
 def _depth_in(message: str) -> int:
-    """The message is "cannot set the recursion limit to 1 at the recursion depth 12: ..."."""
+    """Extract the depth from the message "cannot set the recursion limit to 1 at the recursion depth 12: ..."."""
     return int(message.partition(":")[0].rpartition(" ")[2])
 
 
 def uncounted(function: Callable[P, T]) -> Callable[P, T]:
-    """A function of the framework for a service to call: it raises RecursionError at once, or not at all."""
+    """Wrap a framework function for use by a service, so that it raises RecursionError immediately or not at all."""
 
     def call(*arguments: P.args, **named: P.kwargs) -> T:
         limit = getrecursionlimit()
@@ -61,7 +61,7 @@ def uncounted(function: Callable[P, T]) -> Callable[P, T]:
 
 
 class UncountedStore:
-    """A `ReadWriteStore` whose calls are `uncounted`."""
+    """A `ReadWriteStore` whose internal calls do not count towards the service's recursion limit."""
 
     def __init__(self, store: ReadWriteStore) -> None:
         self._store: Final = store
@@ -71,7 +71,7 @@ class UncountedStore:
         self.peek: Final = uncounted(store.peek)
         self.count: Final = uncounted(store.count)
         self.charge: Final = uncounted(store.charge)
-        self.surcharge: Final = store.surcharge  # it stays within the depth of the calls beside it
+        self.surcharge: Final = store.surcharge  # needs no more depth than the calls that it accompanies
         self.put: Final = uncounted(store.put)
         self.delete: Final = uncounted(store.delete)
         self.defer: Final = uncounted(store.defer)

@@ -1,4 +1,4 @@
-"""The checkpoints of the replicated state: taken, held for peers and proofs, saved, and adopted."""
+"""Taking, saving and adopting checkpoints of the replicated state, and holding them for peers and proofs."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,8 +14,8 @@ from bft.state.transfer import answer_for
 class HeldCheckpoints:
     """The checkpoints that peers may still ask for, and the blocks that they consist of.
 
-    `record_position` writes into the store what execution keeps only in memory, and `adopt` makes execution continue
-    from a snapshot, which it holds as a checkpoint.  As with `ReplicatedState`, every method may raise StateDamage.
+    `record_position` must write to the store whatever execution keeps only in memory.  `adopt` must make execution
+    continue from a snapshot and hold it as a checkpoint.  Any method may raise StateDamage.
     """
 
     def __init__(
@@ -28,9 +28,9 @@ class HeldCheckpoints:
         self._batches_left: int | None = None  # until the next checkpoint, after the last batch
 
     def take(self, seq: int) -> bytes:
-        """Return the root of the state now; the state stays readable as checkpoint `seq` until released.
+        """Take checkpoint `seq` and return its root.  The checkpoint stays readable until it is released.
 
-        Later roots depend on the call, so all replicas take the same checkpoints.
+        This affects later roots, so all replicas must take the same checkpoints.
         """
         self._record_position()
         self._store.pinned[seq] = snapshot = self._store.checkpoint()
@@ -45,7 +45,7 @@ class HeldCheckpoints:
 
     @contextmanager
     def replaying(self) -> Iterator[None]:
-        """Hash ahead only at the end of the block.  No client waits for a batch, and so no node is hashed twice."""
+        """Postpone hashing until the `with` block ends.  No client is waiting, and it avoids hashing a node twice."""
         self._is_replaying = True
         try:
             yield
@@ -55,7 +55,7 @@ class HeldCheckpoints:
             self._store.hash_ahead(self._batches_left)
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
-        """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
+        """Release the checkpoints before `seq`, except those in `keep`."""
         pinned = self._store.pinned
         self._store.pinned = {held: snapshot for held, snapshot in pinned.items() if held >= seq or held in keep}
 
@@ -64,14 +64,17 @@ class HeldCheckpoints:
         return None if snapshot is None else snapshot.root
 
     def snapshot_at(self, seq: int) -> Snapshot | None:
-        """Return the held checkpoint `seq`, whose keys have prefixes (`bft.state.store`); readable until released."""
+        """Return the snapshot of checkpoint `seq`, or None if it is not held.
+
+        The snapshot is readable until it is released.  Its keys include their prefixes (see `bft.state.store`).
+        """
         return self._store.pinned.get(seq)
 
     def read_nodes(self, seq: int, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
-        """Return (name, block) for nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
+        """Return (name, block) pairs from checkpoint `seq`, in the order requested, up to about `bytes_max` in total.
 
-        At least one node if any of `names` exists; unknown names are left out; None if the checkpoint is not held.  A
-        peer chooses `names`, so a name may be any bytes.  The caller limits the number of names.
+        Unknown names are skipped, but at least one node is returned if any of `names` exists.  Returns None if the
+        checkpoint is not held.  The names come from a peer and may be arbitrary bytes; the caller limits their number.
         """
         snapshot = self.snapshot_at(seq)
         if snapshot is None:
@@ -89,9 +92,9 @@ class HeldCheckpoints:
         return nodes
 
     def restore(self, seq: int, exported: Iterable[bytes]) -> bytes:
-        """Adopt the blocks of a `Snapshot.export` as checkpoint `seq`, and return the root for the caller to compare.
+        """Adopt the output of `Snapshot.export` as checkpoint `seq`, and return the root for the caller to verify.
 
-        Raises ValueError, and changes nothing, if the blocks are not of a snapshot.
+        Raises ValueError and changes nothing if the blocks do not form a snapshot.
         """
         snapshot = Snapshot.from_export(self._store.blocks, exported)
         self._adopt(seq, snapshot)
@@ -100,24 +103,24 @@ class HeldCheckpoints:
     # --- the blocks
 
     def keep_blocks_in(self, blocks: BlockStore) -> None:
-        """Use `blocks` instead of memory.  To be called before anything is executed, hashed or adopted."""
+        """Store blocks in `blocks` instead of in memory.  Call this before anything is executed, hashed or adopted."""
         self._store.blocks.store = blocks
         self._store.remnants.load()
 
     def save(self, seq: int) -> bytes:
-        """Return the name of the held checkpoint `seq`, for `open`.  The blocks are kept until the next `save`."""
+        """Mark checkpoint `seq` as saved and return its name for `open`.  Its blocks are kept until the next `save`."""
         self._store.saved = snapshot = self._store.pinned[seq]
         return snapshot.name
 
     def open(self, seq: int, name: bytes) -> bytes:
-        """Adopt a saved checkpoint, and return the root for the caller to compare.  Raises ValueError as `restore`."""
+        """Adopt a saved checkpoint and return the root for the caller to verify.  Raises ValueError if malformed."""
         snapshot = Snapshot(self._store.blocks, name)
         self._adopt(seq, snapshot)
         self._store.saved = snapshot
         return snapshot.root
 
     def open_salvaged(self, seq: int, name: bytes) -> bytes | None:
-        """As `open`, after damaged blocks were dropped; None if the checkpoint lacks a block."""
+        """Adopt a saved checkpoint after damaged blocks were dropped.  Return its root, or None if it is incomplete."""
         is_complete = Snapshot(self._store.blocks, name).is_complete()
         if not is_complete:
             self._store.remnants.add(name)
@@ -125,9 +128,9 @@ class HeldCheckpoints:
         return self.open(seq, name) if is_complete else None
 
     def collect_garbage(self) -> bool:
-        """Delete some unused blocks; return whether a state transfer may have left more."""
+        """Delete some unused blocks, and return whether a state transfer may have left more."""
         return self._store.collect_garbage()
 
     def scrub(self) -> Scrub:
-        """Begin to look for damaged blocks."""
+        """Start a pass that checks for damaged blocks."""
         return self._store.scrub()

@@ -1,6 +1,6 @@
-"""The replicas that the agreed history proves faulty, in the replicated state.
+"""The part of the replicated state that lists the replicas that the agreed history proves faulty.
 
-Every change happens while a batch executes, so all correct replicas have the same convictions, under the Merkle root.
+Convictions only change while a batch executes, so they are the same on all correct replicas, under the Merkle root.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from bft.state.system_records import SystemRecord, SystemRecords
 
 
 class Convictions(Mapping[ReplicaId, Seq]):
-    """The sequence number at which the first proof against each replica was executed; later proofs are no-ops."""
+    """Maps each convicted replica to the sequence number of the first proof against it.  Later proofs are no-ops."""
 
     def __init__(self) -> None:
-        self._at: dict[ReplicaId, Seq] = {}  # at most one a replica
+        self._at: dict[ReplicaId, Seq] = {}  # at most one per replica
 
     def __getitem__(self, replica: ReplicaId) -> Seq:
         return self._at[replica]
@@ -28,7 +28,7 @@ class Convictions(Mapping[ReplicaId, Seq]):
         return len(self._at)
 
     def record(self, evidence: Evidence, *, seq: Seq, records: SystemRecords) -> bool:
-        """Execute one piece of evidence; True for the first against a replica."""
+        """Execute one piece of evidence.  Return True if it is the first against that replica."""
         if evidence.accused in self._at:
             return False
         self._at[evidence.accused] = seq
@@ -37,7 +37,7 @@ class Convictions(Mapping[ReplicaId, Seq]):
         return True
 
     def renumber(self, previous: Sequence[ReplicaId | None], records: SystemRecords) -> None:
-        """Begin an epoch (`Beginning.previous`): a conviction follows its replica, and ends when the replica leaves."""
+        """Carry the convictions into a new epoch (see `Beginning.previous`), dropping those of replicas that left."""
         before = {
             replica: (seq, records.get(SystemRecord.CONVICTION, replica.to_bytes(8))) for replica, seq in self.items()
         }
@@ -52,7 +52,8 @@ class Convictions(Mapping[ReplicaId, Seq]):
     def load(self, records: SystemRecords) -> None:
         """Load the convictions from the replicated state.
 
-        A quorum certified the state, so the records are as good as the proofs, which STATUS brings (``EvidenceBook``).
+        A quorum certified the state, so its records are as trustworthy as the proofs themselves, which arrive with
+        STATUS (see ``EvidenceBook``).
         """
         found = records.items(SystemRecord.CONVICTION)
         self._at = {int.from_bytes(replica): unpack(record)[0] for replica, record in found}

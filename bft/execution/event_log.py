@@ -1,9 +1,9 @@
-"""The events that the service has emitted, in the replicated state.
+"""The log of events that the service has emitted, which is part of the replicated state.
 
-Time alone removes an event, so no tenant shortens the retention of another tenant's events.  A tenant that holds too
-much is refused instead, which bounds the log on the disk.
+Events are only removed by age, so one tenant cannot shorten the retention of another's events.  Instead, a tenant that
+holds too many is refused, which bounds the size of the log on disk.
 
-Each event has an offset of its own: an operation that emits three events uses up three offsets.  So a subscriber can
+Each event has its own offset, so an operation that emits three events uses up three offsets.  This lets a subscriber
 resume after any event.
 """
 
@@ -30,25 +30,25 @@ from bft.service.store_hooks import Changes, Poll, Quiet
 from bft.state.keyspace import KeySpace
 from bft.state.store import event_key
 
-# --- the keys; a key never holds a topic, because a proof of absence shows the neighbouring keys
+# --- the keys, which never contain a topic because a proof of absence reveals the neighbouring keys
 _FLOOR: Final = b"f"  # the offset after the last event that was removed
-_EVENT: Final = b"l"  # and the offset: when the event goes, tenant, topic, data
+_EVENT: Final = b"l"  # followed by the offset; holds the expiry time, tenant, topic and data
 _EVENTS_END: Final = b"m"
-_HELD: Final = b"t"  # and a tenant: the bytes that the tenant's events count as
+_HELD: Final = b"t"  # followed by a tenant; holds the accounted size of its events
 _NUMBER: Final = struct.Struct(">Q")
 
-_MATCHED_BYTES: Final = 32 * EVENT_STEP_BYTES  # likewise, read for `topics`: about as many as a batch can emit
+_MATCHED_BYTES: Final = 32 * EVENT_STEP_BYTES  # how much `topics` reads at a time: about as much as a batch can emit
 
 _read_record: Final = typed_reader(tuple[int, str, bytes, bytes])
 
 
 def is_event(tree_key: bytes) -> bool:
-    """Whether this key of the tree holds an event, and not the log's bookkeeping."""
+    """Return whether this tree key holds an event, as opposed to the log's bookkeeping."""
     return tree_key.startswith(event_key(_EVENT))
 
 
 def readable_event(record: bytes) -> bytes:
-    """Topic and data of a stored event; any other bytes as they are."""
+    """Return the topic and data of a stored event.  Anything that is not an event is returned unchanged."""
     try:
         return b" ".join(_read_record(record)[2:])
     except ValueError:
@@ -56,32 +56,32 @@ def readable_event(record: bytes) -> bytes:
 
 
 class EventLog:
-    """The events in a key space that the service cannot reach.  An operation's events wait here until `end`."""
+    """The events, stored in a key space that the service cannot access.  New events are buffered until `end`."""
 
     def __init__(self, calls: ServiceCalls, keys: KeySpace) -> None:
         self._calls: Final = calls
         self._keys: Final = keys
         self._context: Context | None = None  # of the operation that may emit
         self._pending: list[tuple[bytes, bytes, bytes]] = []  # record, topic, data
-        self._held: dict[str, int] = {}  # with the pending events, by the tenants of those events
-        self.kept: list[
-            tuple[int, int, bytes, bytes]
-        ] = []  # offset, operation, topic, data; until the journal has them
+        self._held: dict[str, int] = {}  # bytes held by each tenant that has pending events, including those events
+        # The offset, operation, topic and data of each event, until the journal has them.
+        self.kept: list[tuple[int, int, bytes, bytes]] = []
         self.due_ns: int | None = None  # when `remove_due` has something to do
 
     def load(self) -> None:
-        """Continue with the events that the key space has now."""
+        """Recompute the next expiry time from the events currently in the key space."""
         oldest = next(self._keys.range(_EVENT, _EVENTS_END), None)
         self.due_ns = None if oldest is None else _read_record(oldest[1])[0] + EVENT_SLACK_NS
 
     # --- emitting
 
     def begin(self, context: Context) -> None:
-        """Let the operation with this context emit."""
+        """Allow the operation with this context to emit events."""
         self._context = context
 
     def emit(self, topic: bytes, data: bytes, *, tenant: str | None = None) -> None:
-        """See `bft.service.events.Emit`."""
+        """Emit an event.  See `bft.service.events.Emit`."""
+        # A service can catch the errors below and store their text, so the text must not change.
         context = self._context
         if context is None:
             raise RuntimeError("events are emitted during `apply` and `on_due` only")
@@ -110,19 +110,19 @@ class EventLog:
         self._pending.append((record, topic, data))
 
     def savepoint(self) -> tuple[int, dict[str, int]]:
-        """Return the present place in the operation, for `return_to`."""
+        """Return a savepoint within the current operation, for use with `return_to`."""
         return len(self._pending), dict(self._held)
 
     def return_to(self, savepoint: tuple[int, dict[str, int]]) -> None:
-        """Forget the events since the savepoint."""
+        """Discard the events emitted since the savepoint."""
         count, held = savepoint
         del self._pending[count:]
         self._held = dict(held)
 
     def end(self, *, is_kept: bool, operation: int = 0) -> int:
-        """Store or forget the operation's events; return how many offsets they use up after the operation's own.
+        """Store or discard the operation's events, and return how many offsets they use beyond the operation's own.
 
-        `operation` is the place of the operation in its request.
+        `operation` is the index of the operation within its request.
         """
         context = self._context
         self._context = None
@@ -147,7 +147,7 @@ class EventLog:
     # --- retention
 
     def remove_due(self, time_ns: int) -> None:
-        """Remove some of the events whose time is over, the oldest first."""
+        """Remove some of the expired events, oldest first."""
         if self.due_ns is None or self.due_ns > time_ns:
             return
         released: Counter[str] = Counter()
@@ -164,10 +164,11 @@ class EventLog:
         self.load()
 
     def nearly_full(self, version: int) -> Iterator[tuple[str, str, int, int]]:
-        """As `StoreHooks.nearly_full`: the tenants that hold more than half of the allowed bytes."""
+        """Yield the tenants that use more than half of their allowed bytes, in the form of `StoreHooks.nearly_full`."""
         bytes_max = self._calls.service.event_retention(version).tenant_bytes_max
         for key, value in self._keys.range(_HELD):
-            if 2 * (held := int.from_bytes(value)) > bytes_max:
+            held = int.from_bytes(value)
+            if 2 * held > bytes_max:
                 yield key[len(_HELD) :].decode() or "the service", "bytes of events", held, bytes_max
 
     def _held_by(self, tenant: str) -> int:
@@ -207,7 +208,7 @@ class EventLog:
         return Poll(encode_answer(EventPage(tuple(events), following)), quiet)
 
     def topics(self, since: int, *, next_offset: int) -> Changes | None:
-        """As `StoreHooks.changes`: the topics of the events from `since` on."""
+        """Return the topics of the events from offset `since` onwards, in the form of `StoreHooks.changes`."""
         if not int.from_bytes(self._keys.get(_FLOOR) or b"") <= since <= next_offset:
             return None
         topics: list[tuple[int, bytes]] = []
@@ -219,7 +220,7 @@ class EventLog:
         return Changes(topics, topics[-1][0] + 1 if has_more else next_offset, has_more)
 
     def _step(self, since: int, bytes_max: int = EVENT_STEP_BYTES) -> Iterator[tuple[int, bytes]]:
-        """Yield offset and record of the events from `since` on, until the events count as `bytes_max`."""
+        """Yield the offset and stored form of each event from `since` onwards, until they add up to `bytes_max`."""
         size = 0
         for key, record in self._keys.range(_EVENT + _NUMBER.pack(since), _EVENTS_END):
             yield int.from_bytes(key[len(_EVENT) :]), record

@@ -1,7 +1,7 @@
-"""The only path by which batches reach the service: in sequence order, each batch once (OSDI'99 §4.2).
+"""The only path by which batches reach the service: in sequence order, and exactly once each (OSDI'99 §4.2).
 
-Ordering, catch-up and replay all execute here.  The outcome of a request depends on the agreed state and the request
-alone, so every correct replica computes the same outcome.
+Ordering, catch-up and replay all execute batches here.  The outcome of a request depends only on the agreed state and
+the request itself, so every correct replica computes the same outcome.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ from bft.scheduling.disk_guard import DiskCost
 from bft.service.typed import queries_among
 from bft.state.system_records import SystemRecord
 
-_REFUSAL_BYTES = 100  # about the result of an admin command that is refused
-_READS = RequestKind.REGISTER, RequestKind.OFFSET, RequestKind.QUERY  # all that a client sends which only reads
+_REFUSAL_BYTES = 100  # the approximate size of the result of a refused admin command
+_READS = RequestKind.REGISTER, RequestKind.OFFSET, RequestKind.QUERY  # everything that a read-only client sends
 
 _Tally = tuple[int, int, int]  # see `Store.tally`
 
 
 class BatchExecutor:
-    """The replicated state machine: agreed clock, sessions, admin commands, service.  The core's `Executor`."""
+    """The core's `Executor`: the replicated state machine with its clock, sessions, admin commands and service."""
 
     def __init__(self, parameters: Parameters, member_keys: MemberKeys, state: ReplicatedState) -> None:
         self._parameters = parameters
@@ -66,7 +66,7 @@ class BatchExecutor:
         self.admin_commands = AdminCommands(member_keys, state.in_force, parameters)
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
-        self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
+        self.wall_ns = 0  # the wall clock of the latest batch's primary, used to check certificates and registrations
         self._work = 0  # of the latest request
         self._disk_costs: list[tuple[Authenticated[Request], DiskCost]] | None = None  # of the batch, if wanted
         self._logged_bytes = 0  # of requests and results, since the last checkpoint
@@ -75,16 +75,16 @@ class BatchExecutor:
         self._repeats = Repeats()
 
     def trace(self, tracer: Tracer) -> None:
-        """From now on let `tracer` see what each request returns and writes."""
+        """Report the results and writes of every later request to `tracer`."""
         self._tracer = tracer
         self.state.trace_writes(tracer.written)
 
     def execute(self, batch: Batch, *, with_disk_costs: bool = False) -> BatchOutcomes:
         """Execute the batch that committed at ``last_executed + 1``.
 
-        Once the requests have cost ``batch_cost_max``, each tenant gets only as much as one small request may cost, and
-        other requests are left out.  So a batch takes a bounded time, and no tenant's request keeps out a small request
-        of another tenant.
+        Once the requests have cost ``batch_cost_max``, each tenant may only use as much as one small request costs, and
+        other requests are skipped.  This bounds the time that a batch takes, while ensuring that one tenant cannot
+        crowd out another tenant's small request.
         """
         seq = self.last_executed + 1
         self.time_ns, self.wall_ns = self._times_of(batch)
@@ -162,10 +162,11 @@ class BatchExecutor:
         )
 
     def _first_run(self, request: Request) -> tuple[Sequence[bytes], bool]:
-        """The operations of a request for the service that are executed, and whether they are unrecorded queries.
+        """Return the operations of a service request that will be executed, and whether they are unrecorded queries.
 
         See `bft.execution.query_answers`.  A client may send a typed service's query as a call.  The request then ends
-        where calls and queries alternate, and the client sends the rest again, as when a request's budget is used up.
+        at the first switch between calls and queries, and the client resends the rest, as it does when a request's
+        budget runs out.
         """
         in_force = self.state.in_force
         if in_force.rules.records_queries:
@@ -199,7 +200,7 @@ class BatchExecutor:
         return answers
 
     def _answer(self, request: Authenticated[Request], name: str, *, only_small: bool) -> tuple[Outcome | None, int]:
-        """The answer to a query from the present state, or None if the query proved not to be small; and the work."""
+        """Answer a query from the current state.  Return the answer (None if it was not small enough) and the work."""
         message = request.message
         result_bytes_max = self._parameters.result_bytes_max
         results, work = self.state.reads.query_within(
@@ -213,18 +214,18 @@ class BatchExecutor:
         return self._outcome(request, ReplyStatus.EXECUTED, tuple(results), name) if results else None, work
 
     def _times_of(self, batch: Batch) -> tuple[int, int]:
-        """The agreed clock and the wall clock while the next batch is executed."""
+        """Return the agreed clock and the wall clock for executing the next batch."""
         return max(self.time_ns + 1, batch.clock_ns), batch.time_ns or self.wall_ns
 
     def _now_with(self, wall_ns: int) -> int:
-        """The calendar's time in a batch with this wall clock.  Version 1 of execution has no record for it."""
+        """Return the calendar time for a batch with this wall clock.  Version 1 of execution does not store it."""
         return max(self.state.position.now_ns, wall_ns) if self.state.in_force.rules.has_calendar else wall_ns
 
     def dry_run(self, batch: Batch) -> tuple[Outcome, ...]:
-        """The first outcomes that `execute` would return now; changes nothing.
+        """Return the leading outcomes that `execute` would produce now, without changing anything.
 
-        The dry run ends before the first request that is not a fresh, small request for the service.  No tenant pays
-        for the dry run, which costs no more than a few small requests, whatever the batch holds.
+        The dry run stops before the first request that is not a fresh, small request for the service.  No tenant is
+        charged for it, but it never costs more than a few small requests, whatever the batch contains.
         """
         seq = self.last_executed + 1
         time_ns, wall_ns = self._times_of(batch)
@@ -273,7 +274,7 @@ class BatchExecutor:
         return tuple(outcomes)
 
     def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
-        """About the disk cost that a fresh request would have now; None without its session.  Changes nothing."""
+        """Estimate a fresh request's disk cost without changing anything.  Return None if its session is unknown."""
         m = request.message
         session = self.sessions.find(m)
         if _is_exempt(m, session):
@@ -301,16 +302,16 @@ class BatchExecutor:
 
     @property
     def transient_bytes(self) -> int:
-        """About the disk space that the next checkpoint frees."""
+        """The approximate disk space that the next checkpoint will free."""
         return self._logged_bytes + self.state.operations.tally[1]
 
     def upgrade_in(self, request: Request) -> Upgrade | None:
-        """The verdict on the request's upgrade; None for any other request.
+        """Return the verdict on the upgrade in a request, or None if the request does not contain one.
 
-        An upgrade takes a quorum of replicas that run its code and know its version, because no other replica votes for
-        it.  So two groups of replicas never execute by different rules, and no upgrade leaves a cluster that cannot
-        run.  A replica takes an upgrade only from an authorised client, because the upgrade costs a view while the
-        primary knows the version and a quorum does not.
+        An upgrade requires a quorum of replicas that run its code and know its version, because no other replica votes
+        for it.  Two groups of replicas therefore never execute under different rules, and an upgrade never leaves a
+        cluster unable to run.  A replica only accepts an upgrade from an authorised client, because it costs a view
+        change if the primary knows the version but a quorum does not.
         """
         upgrade = self.admin_commands.proposals.upgrade_in(request)
         if upgrade is None:
@@ -322,7 +323,7 @@ class BatchExecutor:
 
     @property
     def parameters(self) -> Parameters:
-        """With the timeouts in force; the same object until the settings change."""
+        """The parameters, with the timeouts currently in force.  This is the same object until the settings change."""
         settings = self.state.in_force.settings
         if settings is not self._in_force[0]:
             self._in_force = settings, with_timeouts(self._parameters, settings)
@@ -330,12 +331,12 @@ class BatchExecutor:
 
     @property
     def may_execute(self) -> bool:
-        """Whether the replica's release may execute the next batch: see `bft.governance.releases`."""
+        """Whether the replica's release is allowed to execute the next batch.  See `bft.governance.releases`."""
         return self.state.in_force.may_execute
 
     @property
     def epoch_end(self) -> Seq | None:
-        """The last sequence number of this epoch; None while no reconfiguration is under way."""
+        """The last sequence number of this epoch, or None if no reconfiguration is in progress."""
         return self.admin_commands.reconfiguration.last_seq
 
     @property
@@ -347,7 +348,7 @@ class BatchExecutor:
         return self.sessions.outcome_bytes
 
     def tenant_of(self, request: Request) -> Tenant | None:
-        """The tenant whose session the request names; None if the request's client has no such session."""
+        """Return the tenant that owns the request's session, or None if the client has no such session."""
         session = self._session_of(request)
         return None if session is None else session.tenant
 
@@ -355,16 +356,16 @@ class BatchExecutor:
         return None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
 
     def due_ns_at(self, lead_ns: int) -> int | None:
-        """See `ServiceTimers.due_ns_at`."""
+        """Return when the next timer or expiry is due on the agreed clock.  See `ServiceTimers.due_ns_at`."""
         return self.state.timers.due_ns_at(lead_ns)
 
     @property
     def journal_due_ns(self) -> int | None:
-        """See `JournalTree.checkpoint_due_ns`."""
+        """The time at which the journal next needs a checkpoint.  See `JournalTree.checkpoint_due_ns`."""
         return self.journal.checkpoint_due_ns
 
     def checkpoint(self) -> Digest:
-        """Root of the state after ``last_executed``, held for state transfer until released."""
+        """Take a checkpoint after ``last_executed`` and return its root.  It is held for peers until released."""
         self._flush()
         self.sessions.recorded_bytes = self._logged_bytes = 0
         root = self.state.checkpoints.take(self.last_executed)
@@ -372,7 +373,7 @@ class BatchExecutor:
         return root
 
     def root(self) -> Digest:
-        """A hash of the state after ``last_executed``; right after a checkpoint, the root."""
+        """Return a hash of the state after ``last_executed``.  Right after a checkpoint, this is its root."""
         self._flush()
         return self.state.root()
 
@@ -386,12 +387,13 @@ class BatchExecutor:
         self.state.records.put(SystemRecord.AGREED_CLOCK, self.time_ns.to_bytes(8, "big"))
 
     def adopt(self, seq: Seq) -> None:
-        """The state is now the state of checkpoint ``seq``: continue from there."""
+        """Continue from checkpoint ``seq``, whose state has just been loaded."""
         self.last_executed = seq
         self._logged_bytes = 0
         wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
         clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
-        self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
+        self.time_ns = int.from_bytes(clock, "big")
+        self.wall_ns = int.from_bytes(wall, "big")
         latest = self.state.records.get(SystemRecord.LATEST_WALL_CLOCK)
         self.state.position.now_ns = int.from_bytes(latest or wall)
         self.sessions.load(self.state.records)
@@ -400,7 +402,7 @@ class BatchExecutor:
         self.journal.load(self.state.records)
         self.journal.on_checkpoint(seq, self.state.checkpoints.root_at(seq) or b"", clock_ns=self.time_ns if seq else 0)
         begins = self._parameters.begins
-        if seq == begins.seq and begins.previous:  # before the first batch, so at every replica alike
+        if seq == begins.seq and begins.previous:  # before the epoch's first batch, so all replicas do the same
             self.convictions.renumber(begins.previous, self.state.records)
             self.state.in_force.releases.on_new_epoch()
             self.sessions.close(lambda certified: not self._member_keys.has_authority(certified.authority))
@@ -408,7 +410,7 @@ class BatchExecutor:
     def _execute_request(
         self, request: Authenticated[Request], session: Session | None, *, position: int, only_small: bool
     ) -> tuple[Outcome | None, int]:
-        """The outcome, None if the request proved not to be small; and the operations executed for the first time."""
+        """Return the outcome (None if the request was not small enough) and the number of newly executed operations."""
         message = request.message
         if session is None:
             if message.kind is RequestKind.REGISTER:
@@ -455,7 +457,7 @@ class BatchExecutor:
         position: int,
         before: _Tally | None,
     ) -> None:
-        """Cache the outcome, and note the request's disk cost."""
+        """Cache the outcome and note the request's disk cost."""
         message = request.message
         held = session.stored_bytes
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
@@ -468,7 +470,7 @@ class BatchExecutor:
             )
 
     def _apply_admin_command(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
-        """Only the first operation is executed, as if that operation's result had used up the request's budget."""
+        """Execute only the request's first operation, as if its result had used up the request's budget."""
         message = request.message
         lists = self.admin_commands.revocations.lists
         at = BatchTime(self.last_executed, self.time_ns, self.wall_ns)
@@ -476,7 +478,7 @@ class BatchExecutor:
         self._work = done.work
         outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,), session.name)
         self._record(request, session, outcome, position=position, before=self.state.operations.tally)
-        # Only after the answer is on record, because the issuer's own session may end.
+        # Do this only after the outcome is recorded, because the issuer's own session may be closed.
         if self.admin_commands.revocations.lists is not lists:
             self._work += self.state.in_force.rules.prices.session * len(self.sessions)
             self.sessions.close(self._is_revoked)
@@ -492,7 +494,7 @@ class BatchExecutor:
             again = known.outcomes.get(0)
             return again or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0
         if self.sessions.was_evicted(message):
-            return self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0  # the client registers anew
+            return self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0  # the client registers again
         certificate = message.operations[0] if len(message.operations) == 1 else b""
         admitted = self._member_keys.admit(certificate, client=message.client, time_ns=self.wall_ns)
         if admitted is None:
@@ -507,7 +509,7 @@ class BatchExecutor:
         return outcome, 1
 
     def _no_op_outcome(self, request: Authenticated[Request], disposition: Disposition) -> Outcome:
-        """A deterministic no-op: the cached outcome, or why there is none."""
+        """Return the outcome of a deterministic no-op: either the cached outcome or the reason why there is none."""
         if disposition is Disposition.EXECUTED:
             return self._cached(request) or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ())
         if disposition is Disposition.OUTSIDE_WINDOW:
@@ -515,7 +517,7 @@ class BatchExecutor:
         return self._outcome(request, ReplyStatus.UNKNOWN_SESSION, ())
 
     def _cached(self, request: Authenticated[Request]) -> Outcome | None:
-        """The outcome cached for the request's id: the outcome of the first request that was ordered with that id."""
+        """Return the cached outcome of the first request that was ordered with this request's id."""
         message = request.message
         if message.kind == RequestKind.REGISTER:
             session = self.sessions.registered(message)
@@ -524,10 +526,10 @@ class BatchExecutor:
         return None if session is None else session.outcomes.get(message.number)
 
     def last_reply(self, request: Authenticated[Request]) -> Outcome:
-        """The cached outcome of an executed request or, if the outcome is gone, an answer without a sequence number.
+        """Return the cached outcome of an executed request, or a reply without a sequence number if it was discarded.
 
-        All replicas that executed the request say the same, so a client that lost the first replies does not ask for
-        ever.  A query whose answer no state keeps is answered again, from the present state.
+        All replicas that executed the request give the same reply, so a client that missed the first replies does not
+        retry forever.  A query whose answer is not stored is answered again from the current state.
         """
         m = request.message
         cached = self._cached(request)
@@ -539,9 +541,10 @@ class BatchExecutor:
         return cached
 
     def judge(self, request: Request) -> Disposition:
-        """The outcome that executing the request would have now.
+        """Return the disposition that the request would have if it were executed now.
 
-        An unknown session says little: this replica may merely be behind, so the verdict has to be ordered.
+        An unknown session is not conclusive, because this replica may simply be behind, so that verdict must be
+        ordered.
         """
         if request.kind != RequestKind.REGISTER:
             return self.sessions.judge(request)
@@ -557,12 +560,12 @@ class BatchExecutor:
 
 
 def _is_unanswered(outcome: Outcome | None) -> bool:
-    """Whether this is what the state records of a query.  Any other discarded result has no client's name."""
+    """Return whether this is the placeholder stored for a query.  Other discarded results have no client name."""
     return outcome is not None and outcome.status is ReplyStatus.RESULT_DISCARDED and bool(outcome.name)
 
 
 def _is_exempt(request: Request, session: Session | None) -> bool:
-    """Whether a low disk must not hinder the request.  The limits on sessions and results bound what a client adds."""
+    """Return whether the request is allowed even on a low disk.  Session and result limits bound what it can add."""
     if request.kind is RequestKind.REGISTER or (request.kind, request.operations) == NO_OP:
         return True
     if request.kind is RequestKind.READY:

@@ -1,4 +1,4 @@
-"""What the members have decided, and execution obeys: the policy, the settings, the versions and the releases."""
+"""The members' decisions that execution must obey: the policy, the settings, the versions and the releases."""
 
 from collections.abc import Callable, Mapping
 from functools import cache
@@ -21,7 +21,7 @@ from bft.state.system_records import SystemRecord, SystemRecords
 
 
 class InForce:
-    """The `GovernedState` of the admin commands.  A new state has the newest versions that this code knows."""
+    """The `GovernedState` that admin commands modify.  A new state uses the newest versions that this code knows."""
 
     def __init__(self, store: Store, position: Position, calls: ServiceCalls) -> None:
         self._keys: Final = store.application
@@ -31,12 +31,12 @@ class InForce:
         self.records: Final = SystemRecords(store.system)
         self.policy = Policy()
         self.limit_bounds: Final = calls.hooks.limit_bounds
-        self.settings: Mapping[str, int] = {}  # that admin commands have set; replaced, never changed
+        self.settings: Mapping[str, int] = {}  # values set by admin commands; replaced, never modified in place
         self._pending_settings: Mapping[str, int] | None = None  # in force after this batch
         self.known_versions = Versions(NEWEST, calls.service.version)  # by this code
         self.own = OwnRelease()
         self.releases: Final = Releases(self.records)
-        self.may_execute = True  # with the own release; changes only between batches
+        self.may_execute = True  # whether this replica's release may execute; only changes between batches
         self.on_release_change: Callable[[], None] = lambda: None  # after a batch, or when a state was adopted
         self._judged: object = None
         self.versions = self.known_versions
@@ -52,7 +52,7 @@ class InForce:
         return self._position.next_offset
 
     def load(self, policy: Policy, settings: Mapping[str, int], versions: Versions) -> None:
-        """Continue with the decisions of an adopted state.  Raises UnknownVersion."""
+        """Load the decisions of an adopted state.  Raises UnknownVersion."""
         self._enforce(policy)
         self._use_settings(settings)
         self.releases.load()
@@ -61,7 +61,7 @@ class InForce:
     # --- the policy
 
     def set_policy(self, policy: Policy) -> None:
-        """Enforce the policy from the next operation on, until an adopted state brings another."""
+        """Enforce the policy from the next operation onwards, until it is replaced or another state is adopted."""
         self.records.put(SystemRecord.POLICY, policy.record)
         self._enforce(policy)
 
@@ -73,12 +73,12 @@ class InForce:
     # --- the settings
 
     def change_settings(self, change: Mapping[str, int]) -> None:
-        """Use these values after this batch, so that a whole batch is executed within the same limits."""
+        """Change settings with effect from the next batch, so that a whole batch runs under the same limits."""
         self._pending_settings = {**(self._pending_settings or self.settings), **change}
         self.records.put(SystemRecord.SETTINGS, encode_settings(self._pending_settings))
 
     def use_pending_settings(self) -> bool:
-        """Put the settings of the batch that has just ended in force; return False if it changed none."""
+        """Apply the settings changed by the batch that just ended.  Return False if there were none."""
         if self._pending_settings is None:
             return False
         self._use_settings(self._pending_settings)
@@ -92,9 +92,9 @@ class InForce:
     # --- the versions
 
     def upgrade(self, command: UpgradeCommand) -> None:
-        """Execute by the next versions after this batch, so that older code can still finish the batch.
+        """Switch to new versions after this batch, so that older code can still finish the batch.
 
-        Raises ApplicationError for a second upgrade in the batch, which would undo the first.
+        Raises ApplicationError if the batch already contains an upgrade, which this one would undo.
         """
         if self._pending_versions is not None:
             raise RefusalKind.UPGRADE_PENDING.error(versions=str(self._pending_versions))
@@ -106,16 +106,16 @@ class InForce:
         return self._pending_versions is not None
 
     def use_pending_versions(self) -> None:
-        """Put the upgrade of the batch that has just ended in force, if there was one.  Raises UnknownVersion."""
+        """Apply the upgrade from the batch that just ended, if there was one.  Raises UnknownVersion."""
         if self._pending_versions is not None:
             self.use_versions(self._pending_versions)
         elif self.own.code:
             self._judge_release()
 
     def use_versions(self, versions: Versions) -> None:
-        """Execute by `versions` from now on.  Raises UnknownVersion, after which nothing may be executed.
+        """Execute under `versions` from now on.  Raises UnknownVersion, after which nothing may be executed.
 
-        If the cluster binds its release, a replica with an older service stays up, but executes nothing.
+        If the cluster binds its release, a replica with an older service keeps running but executes nothing.
         """
         self.versions = versions
         self._pending_versions = None
@@ -127,7 +127,10 @@ class InForce:
         self._judge_release()
 
     def knows(self, command: bytes) -> bool:
-        """Whether the upgrade names this very code, and versions that it knows; a malformed command changes nothing."""
+        """Return whether an upgrade specifies exactly this code, and versions that it knows.
+
+        A malformed command also returns True, because executing it changes nothing.
+        """
         try:
             versions, code = UpgradeCommand.decode(command)
         except ValueError:
@@ -142,7 +145,7 @@ class InForce:
 
     @property
     def approved_code(self) -> str:
-        """The digest of the release in force; "" if neither the founding nor an upgrade has named one."""
+        """The digest of the release in force, or "" if none was specified at founding or in an upgrade."""
         return (self.records.get(SystemRecord.APPROVED_CODE) or b"").decode()
 
     @property
@@ -152,11 +155,11 @@ class InForce:
 
     @property
     def is_bound(self) -> bool:
-        """Whether this is a replica that needs an approval for its release."""
+        """Whether this replica's release must be approved before it may execute."""
         return self.rules.binds_release and self.own != OwnRelease() and bool(self.approved_code)
 
     def use_release(self, own: OwnRelease) -> None:
-        """Judge from now on whether this release may execute."""
+        """Set the release that this replica runs, and check whether it may execute."""
         self.own = own
         self._judge_release()
 
@@ -175,11 +178,11 @@ class InForce:
             self.on_release_change()
 
     def encoded_declarations(self, version: int) -> bytes:
-        """What the own release declares for a version of the service, as JSON."""
+        """Return the declarations of this replica's release for a version of the service, as JSON."""
         return _encoded_declarations(type(self._calls.service), version)
 
     def statement_due(self, key: bytes) -> bytes | None:
-        """The subject of the READY that the replica with this key owes about its release; None if it owes none."""
+        """Return the subject of the READY that the replica with this key should send about its release, or None."""
         own = self.own
         if not (own.code and self.may_execute and self.is_bound):
             return None
@@ -191,15 +194,15 @@ class InForce:
         return successor.release.encode()
 
     def obstacle_to(self, successor: Successor) -> str:
-        """Why the own release, which is this successor, cannot take effect as it was approved; "" if it can."""
+        """Return why this replica's release cannot take effect as the approved `successor`, or "" if it can."""
         versions = successor.release.versions
         if not self.known_versions.includes(versions):
-            return f"the release was approved for version {versions}, and this replica knows {self.known_versions}"
+            return f"the release was approved for version {versions}, but this replica only knows {self.known_versions}"
         if sha256(self.encoded_declarations(versions.service)).digest() != successor.declarations_digest:
-            return "the release declares other operations, tables or defaults here than its proposal showed"
+            return "the operations, tables or defaults that the release declares here differ from its proposal"
         return ""
 
 
-@cache  # any client may ask, and pays only for the bytes
+@cache  # any client may request this, and is only charged for the bytes
 def _encoded_declarations(service: type[StateMachine], version: int) -> bytes:
     return encode_declarations(declarations_of(service, version))

@@ -1,4 +1,4 @@
-"""Executes the operations of one request."""
+"""Executing the operations of one request."""
 
 import sys
 from collections.abc import Iterable, Sequence
@@ -29,16 +29,16 @@ _KEEP, _UNDO, _UNDO_FOR_SPACE = _Verdict
 
 
 class Operations:
-    """Each operation is a transaction of its own: its writes and events last only if the service returns."""
+    """Runs each operation as a separate transaction, whose writes and events are kept only if the service returns."""
 
     def __init__(self, workspace: Workspace, *, is_dry_run: bool = False) -> None:
-        self._is_dry_run: Final = is_dry_run  # then it reports no bugs, because the real execution will
+        self._is_dry_run: Final = is_dry_run  # a dry run reports no bugs, because the real execution will
         self._workspace: Final = workspace
         self._calls: Final = workspace.calls
         self._keys: Final = workspace.keys
 
     def scratch(self, now_ns: int | None = None) -> Self:
-        """Return the operations of a dry run at this date, whose changes reach neither this state nor the disk."""
+        """Return a copy for a dry run at calendar time `now_ns`.  It changes neither this state nor the disk."""
         workspace = self._workspace.scratch()
         if now_ns is not None:
             workspace.position.now_ns = now_ns
@@ -46,12 +46,12 @@ class Operations:
 
     @property
     def is_exact(self) -> bool:
-        """In a dry run: whether the results so far are those of the real state, with any higher limit on work."""
+        """Whether a dry run's results so far match what the real state would give, even with a higher work limit."""
         return self._keys.is_exact
 
     @property
     def tally(self) -> tuple[int, int, int]:
-        """See `Store.tally`."""
+        """The counters from which a request's disk cost is computed.  See `Store.tally`."""
         return self._workspace.store.tally
 
     def apply_all(
@@ -67,15 +67,16 @@ class Operations:
         is_query: bool = False,
         number: int = 0,
     ) -> tuple[list[bytes], int]:
-        """Execute the operations of the request `number` in order, until the results or the work exhaust `budget`.
+        """Execute the operations of request `number` in order, until their results or work exhaust `budget`.
 
-        Returns the encoded results (refusals where the service refused or failed) and the work.  That work, `budget`
-        and `work_max` are in the units of a request's cost: see `RequestBudget`.  An operation that the budget
-        postpones is undone and has no result, and ends the request; without `work_max` there is at least one result.
-        With `is_query` the operations go to the service's `query`: they change nothing and use up no offset.
+        Returns the encoded results, with a refusal wherever the service refused or failed, and the work done.  That
+        work, `budget` and `work_max` are in units of request cost (see `RequestBudget`).  An operation that is
+        postponed for lack of budget is undone, has no result and ends the request.  Without `work_max` there is always
+        at least one result.  If `is_query` is true, the operations are passed to the service's `query`, so they change
+        nothing and use no offsets.
 
-        Raises nothing that an operation can cause.  MemoryError comes from the host's condition: other replicas may
-        have continued, so this replica has to stop in order not to diverge.
+        No exception caused by an operation is propagated.  MemoryError is, because it depends on the host: other
+        replicas may have continued, so this one must stop to avoid diverging.
         """
         workspace = self._workspace
         keys = self._keys
@@ -97,7 +98,7 @@ class Operations:
             operation = operations[len(results)]
             if together and may_apply_many(operation):
                 done = self._apply_many(context, operations, len(results), allowed.left)
-                # Not after a failure: otherwise a client could have operations executed and undone many times.
+                # Stop after a failure, or a client could cause operations to be executed and undone many times.
                 together = done is not None
                 if done:
                     allowed.spend(keys.work, operations[len(results) :][: len(done)], sum(map(len, done)))
@@ -118,7 +119,8 @@ class Operations:
             if verdict is _UNDO_FOR_SPACE:
                 workspace.note_refusal()
             allowed.spend(keys.work, (operation,), len(result))
-            position.offset += not is_query
+            if not is_query:
+                position.offset += 1
             results.append(result)
         if not self._is_dry_run:
             self._calls.count(operations, results)
@@ -136,9 +138,9 @@ class Operations:
         workspace.position.offset += workspace.events.end(is_kept=is_kept, operation=index)
 
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
-        """Let the service execute several operations together, no more than would fit separately.
+        """Let the service execute several operations together, but no more than would fit if executed separately.
 
-        On failure returns None and changes nothing: the caller then has to execute the operations separately.
+        On failure this returns None and changes nothing; the caller must then execute the operations separately.
         """
         keys = self._keys
         keys.begin()
@@ -186,7 +188,7 @@ class Operations:
         return result, _KEEP
 
     def _query_one(self, context: Context, operation: bytes) -> bytes:
-        """Answer an ordered query.  Its work counts as an operation's does, and so is the same at all replicas."""
+        """Answer an ordered query.  Its work is counted like an operation's, so it is the same on all replicas."""
         read_only = self._workspace.read_context(context.client, context.client_name)
         return self._calls.guarded(
             self._calls.service.query,
@@ -197,7 +199,7 @@ class Operations:
         )
 
     def _kept_result(self, value: object) -> bytes:
-        """Encode what the service returned, and charge for keeping its writes.  Raises as the service's calls do."""
+        """Encode what the service returned and charge for keeping its writes.  May raise, like the service itself."""
         result = checked_result(value)
         self._keys.surcharge(self._keys.keeping_work)
         return result
@@ -215,7 +217,7 @@ class Operations:
     # --- the end of a batch; an exception here stops the replica, because the operations have their results by now
 
     def write_deferred(self) -> None:
-        """Let the service write what the batch's operations have deferred."""
+        """Let the service perform the writes that the batch's operations deferred."""
         keys = self._keys
         keys.begin()
         keys.work_max = sys.maxsize
@@ -226,7 +228,7 @@ class Operations:
         keys.forget_deferred()
 
     def on_new_settings(self) -> None:
-        """Let the service write what follows from a change of its limits."""
+        """Let the service update its data after a change to its limits."""
         self._keys.begin()
         self._calls.hooks.on_new_limits(self._workspace.context())
         self._keys.commit()

@@ -9,17 +9,17 @@ from bft.service.declarations import Declarations
 
 
 class OwnRelease(NamedTuple):
-    """The default is for the built-in service, and for a state outside a replica."""
+    """The release that this replica runs.  The defaults suit the built-in service and states outside a replica."""
 
     code: str = ""  # the digest of all its files
-    source_code: str = ""  # of its Python source alone, by which version 1 of execution names it
+    source_code: str = ""  # the digest of its Python source only, which identifies it in version 1 of execution
     objections: tuple[str, ...] = ()  # why version 2 of execution refuses it
-    # The state after this batch approves it, by the word of an earlier process of this replica, or of f + 1 peers.
-    # So it may execute the batches up to there, although their states may not know the approval yet.
+    # According to an earlier run of this replica, or to f + 1 peers, the state after this batch approves the release.
+    # It may therefore execute the batches up to this one, even if their states do not contain the approval yet.
     approved_at: Seq = 0
-    overridden_since: Seq | None = None  # the operator has it execute the batches after this one, approved or not
+    overridden_since: Seq | None = None  # the operator allows it to execute later batches, whether approved or not
 
 
 def encode_declarations(declarations: Declarations) -> bytes:
-    """Return the JSON that a `ReleaseCommand` contains, compressed, and names by its digest."""
+    """Encode declarations as JSON.  A `ReleaseCommand` contains this JSON in compressed form, and its digest."""
     return msgspec.json.encode(declarations)

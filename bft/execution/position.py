@@ -1,4 +1,4 @@
-"""How far a state has come, and where a restored cluster continues."""
+"""A state's position in the total order, and the position from which a restored cluster continues."""
 
 import struct
 import sys
@@ -22,7 +22,7 @@ _LOST_OFFSETS: Final = struct.Struct(">QQ")
 
 @dataclass(slots=True)
 class Position:
-    """The place of the last operation in the total order."""
+    """The position of the last operation in the total order."""
 
     offset: int = 0  # counts the executed operations, and each further event of an operation
     seq: int = 0
@@ -32,11 +32,11 @@ class Position:
 
     @property
     def next_offset(self) -> int:
-        """Every later operation and event has at least this offset, and every earlier one has a lower offset."""
+        """The offset of the next operation or event.  All earlier ones have lower offsets."""
         return self.offset + 1
 
     def record(self, versions: Versions) -> bytes:
-        """Return the system record `POSITION`."""
+        """Encode the position as the system record `POSITION`."""
         return _POSITION.pack(self.offset, self.seq, self.time_ns, *versions)
 
     def move_to(self, other: "Position") -> None:
@@ -48,7 +48,7 @@ class Position:
 
 
 def position_in(snapshot: Snapshot) -> tuple[Position, Versions]:
-    """Return a state's position and versions; a state without a record is at the beginning.  Raises ValueError."""
+    """Return a state's position and versions, or the initial ones if it has none stored.  Raises ValueError."""
     restored = snapshot.get(SystemRecord.LOST_OFFSETS.tree_key())
     lost_offsets = range(*_LOST_OFFSETS.unpack(restored)) if restored else range(0)
     record = snapshot.get(SystemRecord.POSITION.tree_key())
@@ -63,24 +63,28 @@ def position_in(snapshot: Snapshot) -> tuple[Position, Versions]:
 def restored_state(
     backup: Snapshot, *, now_ns: int, amend: Callable[[SystemRecords], None] = lambda _: None
 ) -> Snapshot:
-    """Return the initial state of a cluster that is restored from a backup, in the backup's blocks.
+    """Return the initial state of a cluster that is restored from a backup, stored in the backup's blocks.
 
-    The state has the service's keys and events, the backup's versions of execution, and the system records that survive
-    a restore (`SystemRecord`).  Raises ValueError for an unknown system record, and OverflowError if offsets would
-    begin too near to 10^14.  The key-value store's revisions jump as far.  `amend` writes further system records.
+    The state contains the service's keys and events, the backup's versions of execution, and the system records that
+    survive a restore (see `SystemRecord`).  `amend` may write additional system records.
 
-    Clients may remember offsets that the old cluster gave out after the backup.  So that no offset gets a second
-    meaning, the new cluster begins to count at the present time, in steps of 20 microseconds since 2020.  Neither the
-    old cluster nor an earlier restored cluster got so far, provided that the wall clock is right at each restore and
-    that no cluster averages 50,000 offsets a second over its life.
+    Clients may remember offsets that the old cluster issued after the backup.  To avoid reusing any of them, the new
+    cluster starts counting from the current time, in steps of 20 microseconds since 2020.  The key-value store's
+    revisions jump by the same amount.  Neither the old cluster nor an earlier restored one can have reached that
+    offset, provided that the wall clock is correct at each restore and that no cluster averages 50,000 offsets per
+    second over its lifetime.
+
+    Raises ValueError for an unknown system record, and OverflowError if the offsets would start too close to 10^14.
     """
     position, versions = position_in(backup)
     by_clock = (now_ns - RESTORED_FROM_NS) // RESTORED_STEP_NS
     if by_clock > RESTORED_OFFSET_MAX:
-        raise OverflowError("this machine's clock shows 2077 or later, and offsets begin at the time: set the clock")
+        raise OverflowError(
+            "this machine's clock shows 2077 or later, which is too late to derive new offsets from: set the clock"
+        )
     last = max(by_clock, position.offset + RESTORED_OFFSETS_APART)
     if last > RESTORED_OFFSET_MAX:
-        raise OverflowError("the backup's offsets are too near to 10^14: copy the keys into a new cluster instead")
+        raise OverflowError("the backup's offsets are too close to 10^14: copy the keys into a new cluster instead")
     system_keys = [leaf.keys[at] for leaf, places in backup.runs(system_key(b""), None) for at in places]
     tree = WorkingTree(backup.blocks, backup)
     for key in system_keys:

@@ -1,9 +1,9 @@
 """The answers to ordered queries, which from version 2 of execution on are not part of the state or the journal.
 
-A query may be nondeterministic without any write showing it, as with ``list(a_set)``.  So the state records only that
-the request was ordered.  Each replica computes the answer for itself after the batch, and signs it apart from the
-batch's results.  If the batch has no time left for that, or the reply is lost, the client repeats the request.  The
-replica then answers from its state at that time, at the cost of the client's tenant.
+A query may be nondeterministic without any write revealing it, for example if it returns ``list(a_set)``.  The state
+therefore only records that the request was ordered.  Each replica computes the answer itself after the batch and signs
+it separately from the batch's results.  If there is no time left for that, or the reply is lost, the client repeats the
+request, and the replica answers from its state at that time, charging the client's tenant.
 """
 
 from typing import Final
@@ -21,9 +21,9 @@ _COUNT_BYTES: Final = 256
 
 
 class QueryBudget:
-    """Bounds the time that the queries of one batch take, without any effect on the batch's other requests.
+    """Limits the time spent on the queries of one batch, without affecting the batch's other requests.
 
-    The rule is that of the operations: once the budget is spent, each tenant still gets an answer to a small query.
+    The rule is the same as for operations: once the budget is spent, each tenant can still get a small query answered.
     """
 
     def __init__(self, batch_cost_max: int) -> None:
@@ -38,7 +38,7 @@ class QueryBudget:
         return not self.is_spent or self._spent.get(tenant, 0) < _SMALL_QUERY
 
     def keeps(self, result_bytes: int) -> bool:
-        """Whether an answer that was computed may stay in memory until the batch ends."""
+        """Return whether a computed answer of this size may be kept in memory until the batch ends."""
         return not self.is_spent or result_bytes * RESULT_BYTE_COST <= _SMALL_QUERY
 
     def spend(self, tenant: Tenant, surplus: int) -> None:
@@ -47,17 +47,17 @@ class QueryBudget:
 
 
 class Repeats:
-    """Counts how often the latest queries were answered again.
+    """Counts how many times each recent query has been answered again.
 
-    After a few times the client is told that the result is gone, on which replicas agree even if their answers differ.
-    Otherwise the client would repeat such a request for ever.
+    After a few repeats the client is told that the result is gone, which the replicas agree on even if their answers
+    differ.  Otherwise the client would repeat such a request forever.
     """
 
     def __init__(self) -> None:
         self._counts: dict[Digest, int] = {}
 
     def allows_another(self, request_digest: Digest) -> bool:
-        """Count a repetition, and return whether it gets an answer."""
+        """Count a repeated query and return whether it should be answered."""
         count = self._counts.pop(request_digest, 0) + 1
         self._counts[request_digest] = count
         if len(self._counts) > _COUNTED_MAX:
@@ -70,7 +70,7 @@ def _budget_of(batch_cost_max: int) -> int:
 
 
 def query_bytes_max(limits: Parameters, tenants: int) -> int:
-    """The most memory that the answers of one batch and the counts of repetitions take."""
+    """Return the maximum memory used by one batch's answers and the repeat counters."""
     within_budget = _budget_of(limits.batch_cost_max) // RESULT_BYTE_COST + limits.result_bytes_max + RESULT_BYTES_MAX
     beyond = min(tenants, limits.batch_requests_max) * 2 * _SMALL_QUERY // RESULT_BYTE_COST
     return within_budget + beyond + _COUNTED_MAX * _COUNT_BYTES

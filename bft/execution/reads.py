@@ -1,4 +1,4 @@
-"""Everything that one replica answers without ordering.  Nothing here changes the replicated state."""
+"""Reads that a single replica answers without ordering.  Nothing here changes the replicated state."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -26,7 +26,7 @@ _NEARLY_FULL_MAX: Final = 100
 
 
 class Reads:
-    """Reads the state after the last executed operation.  No exception of the service leaves these methods."""
+    """Reads the state as of the last executed operation.  Exceptions raised by the service are never propagated."""
 
     def __init__(self, workspace: Workspace) -> None:
         self._workspace: Final = workspace
@@ -41,7 +41,7 @@ class Reads:
         return self.query_all((operation,), client=client, client_name=client_name, budget=1)[0]
 
     def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
-        """Answer reads in order, as many as a request with this `budget` would hold; there is at least one result."""
+        """Answer as many reads as fit in a request with this `budget`, in order.  At least one is always answered."""
         return self.query_within(operations, client=client, client_name=client_name, budget=budget)[0]
 
     def query_within(
@@ -54,7 +54,10 @@ class Reads:
         work_max: int | None = None,
         number: int = 0,
     ) -> tuple[list[bytes], int]:
-        """As `query_all`, with the limits and the result of `Operations.apply_all`.  `number` is an ordered query's."""
+        """Answer reads in order, returning the results and the work under the same limits as `Operations.apply_all`.
+
+        `number` is the request number if the query was ordered.
+        """
         keys = self._workspace.keys
         context = self._workspace.read_context(client, client_name)
         allowed = RequestBudget(keys.rules.prices, budget, work_max)
@@ -75,12 +78,14 @@ class Reads:
         return results, allowed.cost + keys.rules.prices.declared_operation * len(results)
 
     def answer(self, context: ReadContext, operation: bytes) -> bytes:
-        """Return the encoded answer to one read of `query_all`.  A Byzantine replica overrides this."""
+        """Return the encoded answer to a single read.  A Byzantine replica overrides this method."""
         self._workspace.store.begin_query()
+        if operation.startswith(WITH_OFFSET):
+            query: Callable[..., bytes] = self._with_offset
+        else:
+            query = self._own_queries.get(operation, self._calls.service.query)
         return self._calls.guarded(
-            self._with_offset
-            if operation.startswith(WITH_OFFSET)
-            else self._own_queries.get(operation, self._calls.service.query),
+            query,
             (context, operation),
             check=checked_result,
             on_failure=self._failure_result,
@@ -88,12 +93,12 @@ class Reads:
         )
 
     def _describe(self, context: ReadContext, _: bytes) -> bytes:
-        """With the docstrings, which a recorded query must not show: they may differ between replicas."""
+        """Describe the service with its docstrings, which a recorded query must omit because replicas may differ."""
         service = self._calls.service
         return service.describe(context.version, documented=True) if isinstance(service, Service) else b"null"
 
     def _with_offset(self, context: ReadContext, operation: bytes) -> bytes:
-        """A typed query's result, with the offset of the first event that the result does not reflect."""
+        """Return a typed query's result, together with the offset of the first event that it does not reflect."""
         service = self._calls.service
         if not isinstance(service, Service) or self._in_force.rules.records_queries:
             return service.query(context, operation)
@@ -112,13 +117,13 @@ class Reads:
         self._workspace.store.begin_query()
         try:
             return migrations_of(self._calls.service, self._workspace.read_view, self._in_force.versions.service)
-        except StateDamage:  # the next batch meets it again, and starts the repair
+        except StateDamage:  # the next batch will hit the damage too, and start the recovery
             return []
 
     # --- watches and subscriptions
 
     def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
-        """Answer a read whose client is willing to wait: see `StoreHooks.poll`."""
+        """Answer a read whose client is willing to wait for a change.  See `StoreHooks.poll`."""
         service = self._calls.service
         hooks = self._calls.hooks
 
@@ -128,13 +133,13 @@ class Reads:
         return self._poll(ask, client, client_name, operation)
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
-        """Answer a subscriber of the service's events, who is willing to wait."""
+        """Answer an event subscriber that is willing to wait for new events."""
         workspace = self._workspace
         ask = partial(workspace.events.poll, question=question, since=since, next_offset=workspace.position.next_offset)
         return self._poll(ask, client, client_name, question)
 
     def may_subscribe(self, topic_prefix: bytes, *, client: bytes, client_name: str) -> bool:
-        """Whether the service would let the client subscribe now; False if the service fails."""
+        """Return whether the service would let the client subscribe now, or False if the service fails."""
 
         def ask(context: ReadContext) -> Poll:
             return Poll(bytes([self._calls.service.may_subscribe(context, topic_prefix) is True]))
@@ -150,27 +155,30 @@ class Reads:
         return poll
 
     def changes(self, since: int) -> Changes | None:
-        """Return the keys that changed from revision `since` on: see `StoreHooks.changes`."""
+        """Return the keys that have changed from revision `since` onwards.  See `StoreHooks.changes`."""
         return self._reporting_bugs(self._calls.hooks.changes, (self._begin(b"", ""), since), default=None)
 
     def emitted(self, since: int) -> Changes | None:
-        """Return the topics of the service's events from offset `since` on, in the form of `changes`."""
+        """Return the topics of the service's events from offset `since` onwards, in the same form as `changes`."""
         return self._workspace.events.topics(since, next_offset=self._workspace.position.next_offset)
 
-    # --- who may see what
+    # --- access control
 
     def may_read_all_state(self, client_name: str) -> bool:
-        """Whether the name may see the whole state, as in a backup or in the hashes of a proof."""
+        """Return whether the client may see the entire state, as a backup or the hashes in a proof would reveal it."""
         grants = self._in_force.policy.of(client_name)
         return grants is None or grants.may("read", b"", None)
 
     def may_read_journal(self, client_name: str, *, is_administrator: bool) -> bool:
-        """Whether the name may see all that ever happened: if the policy names it, or is off for an administrator."""
+        """Return whether the client may read the journal.
+
+        With access control enabled the policy must grant this explicitly; otherwise only administrators may.
+        """
         policy = self._in_force.policy
         return policy.may_read_journal(client_name) if policy.enabled else is_administrator
 
     def may_read(self, tree_key: bytes, *, client_name: str) -> bool:
-        """Whether the policy lets the name see the value under a key of the tree."""
+        """Return whether the policy allows the client to read the value under a tree key."""
         grants = self._in_force.policy.of(client_name)
         key = tree_key.removeprefix(application_key(self._calls.hooks.quota_prefix))
         is_granted = grants is not None and key != tree_key and grants.may("read", key, key + b"\0")
@@ -179,10 +187,10 @@ class Reads:
     # --- proofs
 
     def provable(self, key: bytes, *, client_name: str) -> bool:
-        """Whether a client may have proofs about `key`, which may be any bytes.
+        """Return whether a client may request proofs about `key`, which may be arbitrary bytes.
 
-        A proof has hashes of other records, from which a short value can be guessed, and a proof of absence has the
-        neighbouring keys.  So the client needs the right to read every key.
+        A proof contains hashes of other entries, from which a short value could be guessed, and a proof of absence
+        reveals the neighbouring keys.  The client therefore needs permission to read every key.
         """
         if not (self._in_force.may_execute and self.may_read_all_state(client_name)):
             return False
@@ -190,7 +198,7 @@ class Reads:
         return self._calls.guarded(provable, (key,), check=bool, on_failure=lambda _: False, is_ordered=False)
 
     def referred_key(self, key: bytes, value: bytes) -> bytes | None:
-        """See `StoreHooks.referred_key`."""
+        """Return the other key that a stored entry refers to, if any.  See `StoreHooks.referred_key`."""
         referred: bytes | None = self._calls.guarded(
             self._calls.hooks.referred_key, (key, value), check=unchecked, on_failure=lambda _: None, is_ordered=False
         )
@@ -216,7 +224,7 @@ class Reads:
 
     @property
     def nearly_full(self) -> list[tuple[str, str, int, int]]:
-        """The first hundred limits that are half used up: see `StoreHooks.nearly_full`."""
+        """The first hundred limits that are more than half used.  See `StoreHooks.nearly_full`."""
         workspace = self._workspace
         if not self._in_force.may_execute:
             return []

@@ -25,16 +25,17 @@ from bft.state.system_records import SystemRecord
 
 
 class ReplicatedState:
-    """A service with its store.  A batch is `pass_time`, `apply_all` for each request, and `finish_batch`.
+    """A service together with its store.
 
-    `operations`, `timers` and `in_force` decide what is replicated, and `reads` decides nothing.  All of them reach the
-    service through `calls`.  `checkpoints` keeps earlier states of the store, and `fetch` brings a peer's state.
+    To execute a batch, call `pass_time`, then `apply_all` for each request, and finally `finish_batch`.
 
-    Everything that can influence a later result is in the store, hence under the root.  So a replica that restarted, or
-    adopted a peer's state, continues exactly as the other replicas do.
+    `operations`, `timers` and `in_force` modify the replicated state, while `reads` never does.  All of them reach the
+    service through `calls`.  `checkpoints` keeps earlier states of the store, and `fetch` downloads a peer's state.
 
-    Every method that reads the state, here and in the parts, may raise StateDamage.  The object is of no further use
-    then.
+    Everything that can affect a later result is in the store and therefore covered by the root.  A replica that has
+    restarted or adopted a peer's state thus continues exactly like the others.
+
+    Any method that reads the state, here or in the components, may raise StateDamage, which leaves the object unusable.
     """
 
     def __init__(self, service: StateMachine) -> None:
@@ -53,25 +54,25 @@ class ReplicatedState:
     # --- the initial state, which holds until another state is adopted
 
     def set_policy(self, policy: Policy) -> None:
-        """Begin with this policy."""
+        """Set the initial policy."""
         self.in_force.set_policy(policy)
 
     def set_initial_versions(self, versions: Versions, release: str = "") -> None:
-        """Begin with these versions instead of the newest, and with this digest in force.  Raises UnknownVersion."""
+        """Set the initial versions (by default the newest) and the digest of the release.  Raises UnknownVersion."""
         if release:
             self.records.put(SystemRecord.APPROVED_CODE, release.encode())
         self.in_force.use_versions(versions)
 
     def trace_writes(self, written: list[Write]) -> None:
-        """From now on add the service's writes and events to `written`, when they are kept."""
+        """Append the service's writes and events to `written` from now on, whenever they are committed."""
         self._store.application.written = self._store.events.written = written
 
     # --- a batch
 
     def pass_time(self, *, seq: int, time_ns: int, now_ns: int | None = None) -> None:
-        """Begin a batch: readers see the new time, and the service does the work that is due.
+        """Start a batch: advance the time that readers see, and let the service do any work that is due.
 
-        `time_ns` is the agreed clock, and `now_ns` the calendar's time, by default the same.
+        `time_ns` is the agreed clock.  `now_ns` is the calendar time, which defaults to `time_ns`.
         """
         self.position.now_ns = time_ns if now_ns is None else now_ns
         self.position.seq = seq
@@ -92,7 +93,7 @@ class ReplicatedState:
         is_query: bool = False,
         number: int = 0,
     ) -> tuple[list[bytes], int]:
-        """Execute the operations of one request: see `Operations.apply_all`."""
+        """Execute the operations of one request.  See `Operations.apply_all`."""
         self.timers.on_state_changed()
         return self.operations.apply_all(
             operations,
@@ -107,14 +108,14 @@ class ReplicatedState:
         )
 
     def take_events(self, request: int) -> list[Emitted]:
-        """Return the events since the last call or the batch's beginning, as those of the request at this place."""
+        """Return the events emitted since the last call or the start of the batch, attributed to index `request`."""
         kept = self._workspace.events.kept
         emitted = [(offset, request, operation, topic, data) for offset, operation, topic, data in kept] if kept else []
         kept.clear()
         return emitted
 
     def finish_batch(self) -> None:
-        """End a batch: the service writes what it has deferred, and new settings and an upgrade take effect.
+        """End a batch: perform the service's deferred writes, and apply any new settings or upgrade.
 
         Raises UnknownVersion.
         """
@@ -138,18 +139,18 @@ class ReplicatedState:
     # --- the root, and checkpoints
 
     def root(self) -> bytes:
-        """Return a hash of the state now, which right after a checkpoint is its root.  Nothing depends on the call."""
+        """Return a hash of the current state, without affecting later roots.  After a checkpoint it is the root."""
         self._record_position()
         return self._store.digest()
 
     def commit_records(self) -> None:
-        """Give the system records to the tree early.  As with a checkpoint, all replicas call at the same points."""
+        """Apply the system records to the tree early.  All replicas must call this at the same points."""
         self._record_position()
         self._store.commit_system()
 
     @property
     def unstored_bytes(self) -> int:
-        """About the disk space that the changes in memory will take."""
+        """The approximate disk space that the changes in memory will need."""
         return self._store.unstored_bytes
 
     def next_offset_at(self, seq: int) -> int:
@@ -163,7 +164,7 @@ class ReplicatedState:
         self.records.put(SystemRecord.LONG_KEYS, bytes_of(self._store.long_keys) if self._store.long_keys else None)
 
     def _adopt(self, seq: int, snapshot: Snapshot) -> None:
-        """Raises ValueError before anything has changed, or UnknownVersion once the state is adopted."""
+        """Continue from a snapshot.  Raises ValueError before changing anything, or UnknownVersion afterwards."""
         position, versions = position_in(snapshot)
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         policy = snapshot.get(SystemRecord.POLICY.tree_key())

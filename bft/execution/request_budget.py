@@ -1,4 +1,4 @@
-"""Decides where a request ends, so that its results and its work are bounded."""
+"""Deciding where a request ends, so that its results and its work are bounded."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -8,13 +8,16 @@ from bft.rules.prices import Prices
 
 
 class RequestBudget:
-    """Each operation uses up its result's length or its cost, whichever is more.  The last one may overdraw.
+    """Tracks how much of a request's budget is left.
 
-    From version 2 on, the budget stretches over several times its amount in cost, so that a full bundle of ordinary
-    calls fits one request.  What the stretch adds is taken from the limit of the following operations.  So a request
-    never costs more than the budget and one operation.
+    Each operation uses up the length of its result or its cost, whichever is greater.  The last one may overdraw.
 
-    `work_max`, in units of cost, is a lower limit for each operation and each result.  Then nothing is stretched.
+    From version 2 onwards, the budget stretches to cover several times its amount in cost, so that a full bundle of
+    ordinary calls fits in one request.  The extra cost is deducted from the work limit of the following operations, so
+    a request never costs more than the budget plus one operation.
+
+    If `work_max` is given, in units of cost, it is a stricter limit on each operation and each result, and the budget
+    is not stretched.
     """
 
     __slots__ = ("_amount", "_prices", "_stretch", "_work_max", "cost", "left", "operation_work_max")
@@ -30,7 +33,7 @@ class RequestBudget:
         self.operation_work_max = OPERATION_WORK_MAX if work_max is None else work_max * prices.work_per_cost_unit
 
     def spend(self, work: int, operations: Iterable[bytes], result_bytes: int) -> None:
-        """Count one operation, or several that were executed together."""
+        """Charge the budget for one operation, or for several that were executed together."""
         cost = self._prices.cost_of(work, operations)
         self.cost += cost
         self.left -= max(result_bytes, cost // self._stretch)
@@ -38,7 +41,7 @@ class RequestBudget:
             self.operation_work_max = OPERATION_WORK_MAX - (self.cost - self._amount) * self._prices.work_per_cost_unit
 
     def postpone_if_too_much(self, work: int, result: bytes) -> bool:
-        """Return whether an operation exceeded a limit that a later request may not have, and so has to be undone."""
+        """Return whether an operation must be undone because it exceeded a limit that a later request may not have."""
         if self._work_max is not None:
             return work > self.operation_work_max or len(result) > self._work_max
         if self.cost <= self._amount or work <= self.operation_work_max:

@@ -1,4 +1,4 @@
-"""The only way into a service's code, which may raise anything."""
+"""The single entry point into a service's code, which may raise any exception."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class ServiceCalls:
-    """Calls a service, and distinguishes the service's own failures from failures of this machine."""
+    """Calls a service, distinguishing the service's own failures from failures of this machine."""
 
     def __init__(self, service: StateMachine, store: Store) -> None:
         self.service = service  # a replay replaces it where another release took effect
@@ -32,9 +32,9 @@ class ServiceCalls:
         self.hooks: Final = hooks_of(service)
         # Receives the service's exceptions, which clients never see.
         self.on_bug: Callable[[BaseException], None] = lambda _: None
-        # Is called before the service's code runs, and with None afterwards unless the replica has to stop.
+        # Called before the service's code runs, and with None afterwards unless the replica has to stop.
         self.on_activity: Callable[[Activity | None], None] = lambda _: None
-        # The exceptions that signals cause in this process.  A replica has none, because its event loop takes signals.
+        # The exceptions that signals raise in this process.  A replica has none, as its event loop handles signals.
         self.interrupts: tuple[type[BaseException], ...] = ()
         self.counts: Final[Counter[tuple[str, bool]]] = Counter()  # by typed operation, and whether it succeeded
         self._blocks: Final = store.blocks
@@ -49,11 +49,11 @@ class ServiceCalls:
         on_failure: Callable[[BaseException], T],
         is_ordered: bool,
     ) -> T:
-        """Return `check` of the function's result, or `on_failure` of the exception that either of them raises.
+        """Call `function` and return `check(result)`, or `on_failure(error)` if either of them raises.
 
-        An exception that only passed through the service's frames is raised again: damage, a failure of the disk, or an
-        interrupt.  So is MemoryError if the call `is_ordered` and thus decides the state, because the other replicas
-        may not have run out of memory.
+        Exceptions that merely passed through the service's frames are re-raised: damage, disk failures and interrupts.
+        So is MemoryError if the call `is_ordered` and therefore affects the state, because the other replicas may not
+        have run out of memory.
         """
         try:
             if self.has_hooks:
@@ -70,18 +70,21 @@ class ServiceCalls:
 
     def count(self, operations: Sequence[bytes], results: Sequence[bytes]) -> None:
         """Count the calls or queries that have a result, for the status."""
-        if not self.has_hooks and (names := operation_names(self.service, operations)):
+        if self.has_hooks:
+            return
+        names = operation_names(self.service, operations)
+        if names:
             self.counts.update(compress(zip(names, map(is_ok, results), strict=False), names))
 
     def require_intact(self) -> None:
-        """Raise the error that interrupted a read or a write of the blocks, even if a service has caught it."""
+        """Raise any error that interrupted a block read or write, even if the service caught it."""
         if self._blocks.failure is not None:
             raise self._blocks.failure
 
     def failure_result(self, error: BaseException, rules: Rules, *, is_reported: bool = True) -> bytes:
         """Return the encoded result for a service's refusal or bug.
 
-        The result of a bug does not name the exception's class, which depends on libraries and on Python's version.
+        The result for a bug omits the exception's class, because that depends on libraries and the Python version.
         """
         if isinstance(error, RecursionError):
             return encode_refusal(RefusalKind.TOO_DEEP.error(depth_max=CALL_DEPTH_MAX), rules)
@@ -103,12 +106,12 @@ def hooks_of(service: StateMachine) -> StoreHooks:
 def checked_result(value: object) -> bytes:
     """Encode what a service returned.  Raises TypeError, or ApplicationError if the value is too long."""
     if type(value) is not bytes:
-        raise TypeError("a service returns bytes")
+        raise TypeError("a service must return its result as bytes")
     if len(value) > RESULT_BYTES_MAX:
         raise RefusalKind.RESULT_TOO_LARGE.error(bytes_max=RESULT_BYTES_MAX)
     return encode_ok(value)
 
 
 def unchecked(value: Any) -> Any:
-    """The `check` for a result that needs none."""
+    """Return `value` unchanged.  Pass this as `check` when a result needs no checking."""
     return value

@@ -1,8 +1,8 @@
 """The client table: the requests that were executed, and their results (OSDI'99 §4.1).
 
-The table is part of the replicated state.  Every change happens while a batch executes, so all correct replicas have
-the same table, and ``flush`` writes the table under the state's Merkle root, at the latest before each checkpoint.
-Each cached result is a record of its own, and so is written only once.
+The table is part of the replicated state.  It only changes while a batch executes, so it is the same on all correct
+replicas, and ``flush`` writes it under the state's Merkle root before each checkpoint at the latest.  Each cached
+result is a separate system record, so it is written only once.
 """
 
 from __future__ import annotations
@@ -21,12 +21,16 @@ from bft.rules.limits import RECORDED_OVERHEAD_BYTES
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.names import tenant_of
 
-_STORED_BYTES = 128  # of an outcome on disk, besides the results
+_STORED_BYTES = 128  # the size of an outcome on disk, excluding its results
 
 
 @dataclass(slots=True)
 class Session:
-    """One client's session.  Executed: every number <= contiguous, and contiguous + 1 + i for each bit i of window."""
+    """One client's session.
+
+    A request number has been executed if it is at most ``contiguous``, or if it is ``contiguous + 1 + i`` and bit ``i``
+    of ``window`` is set.
+    """
 
     id: SessionId
     client: ClientKey
@@ -37,7 +41,7 @@ class Session:
     last_used: int = 0  # position of the last executed request in the total order: the eviction order
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
     outcome_bytes: int = 0  # their footprint
-    stored_bytes: int = 0  # about their space on disk
+    stored_bytes: int = 0  # their approximate size on disk
     flushed: set[int] = field(default_factory=set, compare=False)  # the numbers whose outcomes have records
     name: str = field(init=False)
     tenant: str = field(init=False)
@@ -47,11 +51,11 @@ class Session:
         self.tenant = tenant_of(self.name)
 
     def prefix_given(self, request: Request) -> int:
-        """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
+        """Return ``contiguous`` after applying the request's ``acked``, which abandons all numbers up to it."""
         return max(self.contiguous, min(request.acked, request.number - 1))
 
     def judge(self, request: Request, window_size: int) -> Disposition:
-        """Whether the request's number is executed, fresh, or too far ahead."""
+        """Return whether the request's number is already executed, fresh, or too far ahead."""
         number = request.number
         contiguous = self.contiguous
         if number <= contiguous or self.window >> (number - contiguous - 1) & 1:
@@ -61,7 +65,7 @@ class Session:
         return Disposition.FRESH
 
     def mark(self, number: int, acked: int) -> None:
-        """Number, not executed and inside the window, is executed; results up to ``acked`` are no longer needed."""
+        """Mark a fresh ``number`` within the window as executed, and drop the cached results up to ``acked``."""
         # Skip first: ``number`` may be any 64-bit value whose distance is small only from the new prefix.
         if acked > self.contiguous:
             skipped = min(acked, number - 1) - self.contiguous
@@ -76,19 +80,19 @@ class Session:
                 self._forget(kept)
 
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
-        """Cache a result; the lowest numbers are evicted when the session's results grow too many or too large."""
+        """Cache a result, evicting the lowest numbers if the session has too many results or they are too large."""
         self.add(number, outcome)
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
 
     def add(self, number: int, outcome: Outcome) -> None:
-        """Cache a result, and evict none."""
+        """Cache a result without evicting any others."""
         self.outcomes[number] = outcome
         self.outcome_bytes += footprint.of_outcome(outcome)
         self.stored_bytes += _STORED_BYTES + outcome.result_bytes
 
     def stored_bytes_after(self, acked: int, result_bytes: int) -> int:
-        """``stored_bytes`` after a request with such results, at most."""
+        """Return an upper bound on ``stored_bytes`` after a request with this ``acked`` and result size."""
         kept = [outcome.result_bytes for number, outcome in self.outcomes.items() if number > acked]
         return _STORED_BYTES * (len(kept) + 1) + sum(kept) + result_bytes
 
@@ -104,9 +108,9 @@ class Session:
 
 
 class Sessions:
-    """All sessions, least recently used first, bounded in all and for each client.
+    """All sessions, least recently used first, with a limit on the total and on the number per client.
 
-    When the table is full, the tenant with the most sessions loses a session, however many names and keys it has.
+    When the table is full, the tenant with the most sessions loses one, no matter how many names and keys it uses.
     """
 
     def __init__(self, parameters: Parameters) -> None:
@@ -117,44 +121,44 @@ class Sessions:
         # For each client that has a session: the highest nonces of the client's closed sessions, ascending.
         self._evicted: dict[ClientKey, tuple[int, ...]] = {}
         self._dirty: dict[SessionId, Session] = {}  # changed or evicted since the last flush
-        self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_evicted`
+        self._dirty_clients: dict[ClientKey, None] = {}  # the keys of `_evicted` that changed since the last flush
         self.outcome_bytes = 0  # the footprint of all cached outcomes
-        self.recorded_bytes = 0  # of all outcomes since the caller set 0: at least the work of the next flush
+        self.recorded_bytes = 0  # of all outcomes since the caller reset it; an upper bound on the next flush's work
         self._outcome_bytes_of: Counter[str] = Counter()  # of each tenant that has any
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     def find(self, request: Request) -> Session | None:
-        """The request's session, if the session belongs to the request's client."""
+        """Return the request's session, or None if it does not exist or belongs to a different client."""
         session = self._by_id.get(request.session)
         return session if session is not None and session.client == request.client else None
 
     def registered(self, request: Request) -> Session | None:
-        """The session that the same REGISTER opened before."""
+        """Return the session that this same REGISTER opened earlier, if any."""
         for session_id in self._of_client.get(request.client, ()):
             if self._by_id[session_id].nonce == request.number:
                 return self._by_id[session_id]
         return None
 
     def was_evicted(self, request: Request) -> bool:
-        """Whether the same REGISTER opened a session that is now closed, as far as the table remembers."""
+        """Return whether this same REGISTER opened a session that is now closed, as far as the table remembers."""
         return request.number in self._evicted.get(request.client, ())
 
     def judge(self, request: Request) -> Disposition:
-        """The outcome that executing the request (not a REGISTER) would have now; changes nothing."""
+        """Return the disposition that a request other than REGISTER would have now, without changing anything."""
         session = self.find(request)
         if session is None:
             return Disposition.UNKNOWN_SESSION
         return session.judge(request, self._parameters.session_window)
 
     def open(self, request: Request, certified: CertifiedClient, *, position: int, time_ns: int) -> Session | None:
-        """A session for a REGISTER at ``position`` of the total order; another session is evicted if the table is full.
+        """Open a session for the REGISTER at ``position`` in the total order, evicting another if the table is full.
 
-        None if the REGISTER is refused.  Any observer can replay a REGISTER.  So no REGISTER opens a closed session
-        again, and an old REGISTER evicts no session of another client and no newer session of the same client.  The
-        nonce is the client's clock, ``time_ns`` the latest primary's clock.  A client with too many sessions loses the
-        least recently used session, because short-lived programs leave sessions behind.
+        Returns None if the REGISTER is refused.  Because any observer can replay a REGISTER, it never reopens a closed
+        session, and an old one never evicts another client's session or a newer session of the same client.  The nonce
+        is the client's clock, and ``time_ns`` is the latest primary's clock.  A client with too many sessions loses its
+        least recently used one, because short-lived programs leave sessions behind.
         """
         nonce = request.number
         limits = self._parameters
@@ -182,7 +186,7 @@ class Sessions:
         return session
 
     def record(self, session: Session, number: int, outcome: Outcome, *, acked: int, position: int) -> None:
-        """Request ``number`` was executed at ``position`` of the total order; 0 stands for the registration."""
+        """Record that request ``number`` was executed at ``position`` in the total order.  0 means the registration."""
         before = session.outcome_bytes
         limits = self._parameters
         if number:
@@ -201,7 +205,7 @@ class Sessions:
             self._forget_outcomes(largest_tenant, most=most - excess)
 
     def close(self, is_void: Callable[[CertifiedClient], bool]) -> None:
-        """End every session that was opened with a certificate that counts no more."""
+        """Close every session that was opened with a certificate for which ``is_void`` returns True."""
         for session in [s for s in self._by_id.values() if is_void(s.certified)]:
             self._evict(session)
 
@@ -265,7 +269,7 @@ class Sessions:
         self._of_client.setdefault(session.client, []).append(session.id)
 
     def _eviction_victim(self) -> Session:
-        """The least recently used session of the tenants that hold most, and of their keys that hold most."""
+        """Return the least recently used session among the largest tenants' keys that have the most sessions."""
         held = {tenant: (keys.total(), max(keys.values())) for tenant, keys in self._of_tenant.items()}
         most = max(held.values())
         largest = {tenant: self._of_tenant[tenant] for tenant, counts in held.items() if counts == most}
@@ -295,7 +299,7 @@ class Sessions:
 
 
 def session_bytes_max(limits: Parameters) -> int:
-    """The memory of a session without its outcomes, and of the nonces that are remembered for the session's client."""
+    """Return the maximum memory of a session, excluding its outcomes but including its client's remembered nonces."""
     return 2048 + 40 * limits.sessions_per_client_max
 
 
@@ -323,11 +327,11 @@ def _encode_outcome(o: Outcome) -> bytes:
 
 
 def _decode_outcome(owner: Session, value: bytes) -> Outcome:
-    """Only an executed request has a record, so client and name are those of the session."""
+    """Decode a stored outcome.  Only executed requests are stored, so the client and name come from the session."""
     session, number, digest, seq, status, results, time_ns = unpack(value)
     return Outcome(owner.client, session, number, digest, seq, ReplyStatus(status), tuple(results), owner.name, time_ns)
 
 
 def seq_position(seq: Seq, index: int) -> int:
-    """The place of a batch's ``index``-th request (< 2**16) in the total order; also names sessions uniquely."""
+    """Return the position of request ``index`` (< 2**16) of a batch in the total order.  Also used as a session id."""
     return (seq << 16) | index

@@ -1,4 +1,4 @@
-"""The receiving side of a state transfer: collect a certified state, and put it in place of an old or a wrong one."""
+"""The receiving side of a state transfer, which fetches a certified state to replace an outdated or wrong one."""
 
 from collections.abc import Callable, Iterable
 from hashlib import sha256
@@ -12,9 +12,9 @@ from bft.state.transfer import StateSync
 
 
 class StateFetch:
-    """At most one state transfer or repair.  `bft.core.recovery.state_transfer` decides whom to ask, and when.
+    """Runs at most one state transfer at a time.  `bft.core.recovery.state_transfer` decides whom to ask and when.
 
-    `adopt` is as for `HeldCheckpoints`.  As with `ReplicatedState`, every method may raise StateDamage.
+    `adopt` has the same meaning as for `HeldCheckpoints`.  Any method may raise StateDamage.
     """
 
     def __init__(self, store: Store, adopt: Callable[[int, Snapshot], None]) -> None:
@@ -27,18 +27,22 @@ class StateFetch:
         return self._sync is not None
 
     def begin_sync(self, seq: int, root: bytes) -> None:
-        """Start to fetch checkpoint `seq` with the certified `root`; the local state is unchanged meanwhile.
+        """Start fetching checkpoint `seq` with the certified `root`.  The local state is unchanged in the meantime.
 
-        During a sync the call changes the target and keeps the nodes that were received.
+        If a sync is already in progress, this changes its target and keeps the nodes received so far.
         """
         if self._sync is None:
             self._store.retire()
-        self._sync = seq, StateSync(root, self._store.remnants) if self._sync is None else self._sync[1].towards(root)
+            sync = StateSync(root, self._store.remnants)
+        else:
+            sync = self._sync[1].towards(root)
+        self._sync = seq, sync
 
     def begin_repair(self, seq: int, root: bytes) -> bytes:
-        """As `begin_sync`, for a wrong local state; return the root of the local state, zeros without a state.
+        """Start fetching checkpoint `seq` to replace a wrong local state.
 
-        Forgets the checkpoints from `seq` on, because they may be wrong too.
+        Returns the root of the local state, or zeros if there is none.  The checkpoints from `seq` onwards are
+        released, because they may be wrong too.
         """
         store = self._store
         store.retire()
@@ -49,11 +53,14 @@ class StateFetch:
         return bytes(HASH_BYTES) if store.suspect is None else store.suspect.root
 
     def differences(self, limit: int) -> list[tuple[bytes, bytes | None, bytes | None]]:
-        """Right after a repair, return the first keys whose value was wrong, with SHA-256 of the wrong and right value.
+        """Return the first keys whose values were wrong, each with the SHA-256 of the wrong and the correct value.
 
-        Returns nothing if there was no local state, and on a second call.
+        Call this right after a wrong state has been replaced.  The list is empty if there was no local state, and on
+        any later call.
         """
-        suspect, self._store.suspect, repaired = self._store.suspect, None, self._store.latest
+        suspect = self._store.suspect
+        self._store.suspect = None
+        repaired = self._store.latest
         if suspect is None or repaired is None:
             return []
         keys = {
@@ -63,14 +70,14 @@ class StateFetch:
         return [(key, _digest(suspect.get(key)), _digest(repaired.get(key))) for key in sorted(keys)[:limit]]
 
     def missing_nodes(self, limit: int, bytes_max: int) -> dict[bytes, int]:
-        """See `StateSync.missing`."""
+        """Return the names of the next nodes to request.  See `StateSync.missing`."""
         return {} if self._sync is None else self._sync[1].missing(limit, bytes_max)
 
     def wants_node(self, name: bytes) -> bool:
         return self._sync is not None and self._sync[1].wants(name)
 
     def accept_node(self, name: bytes, block: bytes) -> bool:
-        """Take a node from a peer; False, and nothing changed, if the node's hash does not match the root."""
+        """Store a node from a peer.  Return False, changing nothing, if its hash does not match the certified tree."""
         return self._sync is not None and self._sync[1].accept(name, block)
 
     def requeue_nodes(self, names: Iterable[bytes]) -> None:
@@ -85,11 +92,11 @@ class StateFetch:
         return self._sync is not None and self._sync[1].complete
 
     def sync_progress(self) -> tuple[int, int]:
-        """Return how many nodes were received and how many are known to be missing; (0, 0) without a sync."""
+        """Return the number of nodes received and the number known to be missing, or (0, 0) if not syncing."""
         return (0, 0) if self._sync is None else self._sync[1].progress
 
     def finish_sync(self) -> None:
-        """Adopt the fetched state, pinned as a checkpoint; RuntimeError unless `sync_complete`."""
+        """Adopt the fetched state and hold it as a checkpoint.  Raises RuntimeError if the sync is not complete."""
         if self._sync is None:
             raise RuntimeError("no state is being fetched")
         seq, sync = self._sync

@@ -1,4 +1,4 @@
-"""The work that time alone causes: the service's timers, and the removal of old events."""
+"""Work that is triggered by the passage of time: the service's timers and the removal of old events."""
 
 import struct
 from collections.abc import Callable
@@ -11,13 +11,13 @@ from bft.service import Context
 from bft.service.state_machine import DueTimes
 from bft.state.system_records import SystemRecord
 
-_PAUSE: Final = struct.Struct(">BQ")  # the failures in a row, and the end of the pause
+_PAUSE: Final = struct.Struct(">BQ")  # the number of consecutive failures, and the end of the pause
 _NO_PAUSE: Final = 0, 0
 _FAILED: Final = object()
 
 
 class ServiceTimers:
-    """Runs at the beginning of each batch, at no tenant's cost.  After a failure, all timers pause."""
+    """Runs due timers at the start of each batch, without charging any tenant.  After a failure, all timers pause."""
 
     def __init__(self, workspace: Workspace) -> None:
         self._workspace: Final = workspace
@@ -27,24 +27,24 @@ class ServiceTimers:
         self._pause = _NO_PAUSE
 
     def load(self, record: bytes | None) -> None:
-        """Continue with an adopted state, which has this `TIMER_PAUSE` record."""
+        """Load the `TIMER_PAUSE` record of an adopted state."""
         self._pause = _PAUSE.unpack(record) if record else _NO_PAUSE
         self._is_stale = True
 
     def on_state_changed(self) -> None:
-        """Ask the service again before the next use of `due_ns`."""
+        """Invalidate the cached due time, so that the service is asked again the next time it is needed."""
         self._is_stale = True
 
     @property
     def due_ns(self) -> int | None:
-        """As `due_ns_at`, if the two clocks keep the distance that they had in the last batch."""
+        """The next due time on the agreed clock, assuming the wall clock's lead is the same as in the last batch."""
         position = self._workspace.position
         return self.due_ns_at(position.now_ns - position.time_ns)
 
     def due_ns_at(self, lead_ns: int) -> int | None:
-        """When time alone changes the state, on the agreed clock; None if it never does.
+        """Return the agreed time at which a timer or expiry next changes the state, or None if nothing is scheduled.
 
-        `lead_ns` is how far the wall clock is ahead of the agreed clock, which grows with each outage.
+        `lead_ns` is how far the wall clock is ahead of the agreed clock.  The lead grows with every outage.
         """
         if not self._workspace.in_force.may_execute:
             return None
@@ -86,7 +86,7 @@ class ServiceTimers:
         return due
 
     def run_due(self) -> None:
-        """Do the work that is due at the time of the batch that begins."""
+        """Do the work that is due at the start of the current batch."""
         workspace = self._workspace
         service = self._calls.service
         time_ns = workspace.position.time_ns
@@ -109,7 +109,7 @@ class ServiceTimers:
                 self._set_pause(failures, time_ns + TIMER_PAUSES_S[failures - 1] * 10**9)
 
     def _without_client(self, method: Callable[[Context], object]) -> object:
-        """Call a method for timers as an operation of its own; return its result, or `_FAILED`."""
+        """Call a timer method as a separate operation, and return its result or `_FAILED`."""
         workspace = self._workspace
         calls = self._calls
         context = workspace.context()
@@ -127,7 +127,7 @@ class ServiceTimers:
         return result
 
     def _kept(self, result: object) -> object:
-        """Charge for keeping the writes, as for an operation.  Raises as the service's calls do."""
+        """Charge for keeping the writes, as for an operation.  May raise, like the service itself."""
         keys = self._workspace.keys
         keys.surcharge(keys.keeping_work)
         return result
@@ -150,7 +150,7 @@ def _checked_times(times: tuple[object, object]) -> DueTimes:
     due_ns, date_ns = times
     if (due_ns is None or type(due_ns) is int) and (date_ns is None or type(date_ns) is int):
         return DueTimes(due_ns, date_ns)
-    raise TypeError("`due_ns` returns an int or None")
+    raise TypeError("`due_ns` must return an int or None")
 
 
 def _earlier(one_ns: int | None, other_ns: int | None) -> int | None:

@@ -1,7 +1,7 @@
 """Digests of what each request returned and wrote.
 
-A replica compares them with its own replay, and `bft doctor` compares them between replicas.  They are no part of the
-replicated state, and guard against mistakes only: a faulty replica may report anything.
+A replica compares them with its own replay, and `bft doctor` compares them between replicas.  They are not part of the
+replicated state and only guard against mistakes, since a faulty replica can report anything.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,7 +13,7 @@ from bft.protocol.messages import Authenticated, Outcome, Request, Seq
 
 Write: TypeAlias = tuple[bytes, tuple[bytes, int] | tuple[None, None]]  # a key of the tree; its value and size
 OPERATION_BYTES: Final = 100
-ALIAS: Final = b"?"  # no key of the tree begins so, only what stands for a key in the doctor's questions
+ALIAS: Final = b"?"  # no tree key starts with this; it marks a stand-in for a key in the doctor's questions
 _DIGEST_BYTES: Final = 8
 _LISTED_BYTES_MAX: Final = 64 << 10  # of the keys of one batch
 _KEY_OVERHEAD_BYTES: Final = 8
@@ -21,14 +21,14 @@ _DELETED: Final = 1 << 32  # above every CRC
 
 
 class Step(NamedTuple):
-    """A request or, without a client, the writes before the first request (timers) or after the last one."""
+    """One request in a trace.  Without a client, the writes before the first request (timers) or after the last."""
 
     client_name: str
     number: int  # of the request in its session
-    operation: bytes  # the beginning of the first one
+    operation: bytes  # the beginning of the request's first operation
     results: bytes  # a digest
     writes: int | None  # a checksum; None: not known, after a dry run
-    keys: tuple[tuple[bytes, int], ...]  # that were written, each with a checksum of its value; may be incomplete
+    keys: tuple[tuple[bytes, int], ...]  # the written keys, each with a checksum of its value; may be incomplete
     operations: int = 0  # how many the request has: the SDK sends concurrent calls together
 
 
@@ -42,7 +42,7 @@ class BatchTrace(NamedTuple):
 
 
 def first_difference(earlier: BatchTrace, later: BatchTrace) -> Step | None:
-    """The first step of the same batch that returned or wrote something else, as far as both traces tell."""
+    """Return the first step whose results or writes differ between two traces of the same batch, or None."""
     if (earlier.seq, earlier.batch) != (later.seq, later.batch):
         return None
     if earlier.is_executed and later.is_executed:
@@ -55,10 +55,10 @@ def first_difference(earlier: BatchTrace, later: BatchTrace) -> Step | None:
 
 
 class Tracer:
-    """Makes the trace of each batch, and passes it to `on_batch` before any reply to the batch leaves."""
+    """Builds the trace of each batch and passes it to `on_batch` before any reply for the batch is sent."""
 
     def __init__(self, on_batch: Callable[[BatchTrace], None], *, has_details: bool) -> None:
-        """Without details the steps have no operation and no keys, which are of no use for the built-in service."""
+        """Create a tracer.  Without `has_details`, steps omit the operation and keys, as for the built-in service."""
         self._on_batch = on_batch
         self._has_details = has_details
         self._steps: list[Step] = []
@@ -88,7 +88,7 @@ class Tracer:
         self._on_batch(BatchTrace(seq, digest, True, steps))
 
     def foretell(self, seq: Seq, digest: bytes, answered: Iterable[tuple[Authenticated[Request], Outcome]]) -> None:
-        """After a dry run."""
+        """Report the trace of a dry run, which contains results but no writes."""
         if steps := tuple([self._step(request, outcome, None, ()) for request, outcome in answered]):
             self._on_batch(BatchTrace(seq, digest, False, steps))
 

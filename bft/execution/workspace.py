@@ -1,4 +1,4 @@
-"""What a service works on: its keys, its events and the contexts through which it sees them."""
+"""The data that a service works on: its keys, its events, and the contexts through which it accesses them."""
 
 from typing import Final
 
@@ -15,7 +15,7 @@ from bft.state.system_records import SystemRecord, SystemRecords
 
 
 class _Atomic:
-    """See `Context.atomic`.  A timer is a record in the store, so it is undone with the writes."""
+    """The implementation of `Context.atomic`.  Timers are kept in the store, so they are undone with the writes."""
 
     def __init__(self, keys: KeySpace, events: EventLog) -> None:
         self._keys: Final = keys
@@ -34,7 +34,7 @@ class _Atomic:
 
 
 class Workspace:
-    """The state that operations, timers and reads share.  A dry run has a workspace of its own."""
+    """The state shared by operations, timers and reads.  A dry run has its own workspace."""
 
     def __init__(self, store: Store, position: Position, in_force: InForce, calls: ServiceCalls) -> None:
         self.store: Final = store
@@ -51,7 +51,7 @@ class Workspace:
         self.read_view: Final = ReadView(self._lent_keys)
 
     def scratch(self) -> "Workspace":
-        """Return a workspace whose changes reach neither this one nor the disk.  Not during a batch."""
+        """Return a copy whose changes affect neither this workspace nor the disk.  Do not call it during a batch."""
         position = Position()
         position.move_to(self.position)
         scratch = Workspace(self.store.scratch(), position, self.in_force, self.calls)
@@ -107,7 +107,7 @@ class Workspace:
     # --- the store's limit
 
     def exceeds_limit(self) -> bool:
-        """Whether the current operation makes the store larger, and larger than its limit."""
+        """Return whether the current operation has grown the store and left it above its size limit."""
         return self.keys.size > self.in_force.policy.store_bytes_max and self.keys.growth > 0
 
     def note_refusal(self) -> None:

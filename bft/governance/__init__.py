@@ -1,1 +1,1 @@
-"""What the members decide together: proposals, the policy, changes of members; revocation; the audit trail.  Pure."""
+"""The members' joint decisions: proposals, policy, membership, revocation and the audit trail.  Performs no I/O."""

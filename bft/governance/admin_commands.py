@@ -1,10 +1,10 @@
 """The only place where admin commands are applied.
 
-A change of the policy, of the members or of the versions is proposed, and is applied when as many members have approved
-as the threshold demands.  With a threshold of 1 that is at once.  A change of the members then waits for its roll
-call.  A member revokes its own clients without asking.
+A change to the policy, the members or the versions is first proposed, and is applied once the threshold number of
+members has approved it.  With a threshold of 1, that happens immediately.  A change of members then also waits for its
+roll call.  A member can revoke its own clients without any approval.
 
-The result depends on the agreed state and the request alone.
+The result depends only on the agreed state and the request.
 """
 
 from __future__ import annotations
@@ -35,19 +35,19 @@ from bft_crypto.names import member_of
 
 
 class CommandResult(NamedTuple):
-    """The result of a request about governance."""
+    """The result of a governance request, and the work that it took."""
 
-    result: bytes  # encoded, as of an operation of the service
+    result: bytes  # encoded like the result of a service operation
     work: int
 
 
 class AdminCommands:
-    """Applies admin commands, and holds their effects outside the service's state."""
+    """Applies admin commands, and keeps their effects separate from the service's state."""
 
     def __init__(self, member_keys: MemberKeys, state: GovernedState, parameters: Parameters) -> None:
         self._member_keys = member_keys
         self._state = state
-        self._work = 0  # of the present request
+        self._work = 0  # of the current request
         self.revocations = Revocations(member_keys, state.records)
         self.reconfiguration = Reconfiguration(parameters, state.records)
         self.trail = AuditTrail()
@@ -76,7 +76,7 @@ class AdminCommands:
     def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
         kind = request.kind
         operation = request.operations[0]
-        if kind in (RequestKind.NO_OP, RequestKind.READY):  # in a session, the latter is no replica's
+        if kind in (RequestKind.NO_OP, RequestKind.READY):  # a READY within a session is not from a replica
             return b""
         if kind is RequestKind.REVOKE:
             return self._revoke(operation, by, at)
@@ -93,11 +93,11 @@ class AdminCommands:
             raise RefusalKind.NOT_ADMINISTRATOR.error(name=by.name)
         if kind is RequestKind.AUDIT:
             return self.trail.after(int.from_bytes(operation[:8]), time_ns=at.wall_ns)
-        invariant(kind is RequestKind.PROPOSAL, f"{kind!r} is no request about governance")
+        invariant(kind is RequestKind.PROPOSAL, f"{kind!r} is not a governance request")
         return self._decide(operation, member_of(by.name), at)
 
     def _revoke(self, encoded: bytes, by: CertifiedClient, at: BatchTime) -> bytes:
-        """Take over a list of the client's own member; the answer is that CA's list that counts now."""
+        """Accept a revocation list from the client's own member, and return the list now in force for that CA."""
         member = member_of(by.name)
         self._work += self._prices.signature + self._prices.revocation_byte * len(encoded)
         listed = self._member_keys.revoked(encoded, member)
@@ -111,7 +111,7 @@ class AdminCommands:
     # --- proposals
 
     def _decide(self, operation: bytes, member: str, at: BatchTime) -> bytes:
-        """See `encode_decision`."""
+        """Execute a request about proposals.  See `encode_decision` for the possible requests."""
         proposals = self.proposals
         match decode_decision(operation):
             case ["list"]:
@@ -161,7 +161,7 @@ class AdminCommands:
             raise RefusalKind.DECISION_NOT_SIGNED.error(member=member)
 
     def _validate(self, proposal: PendingCommand) -> None:
-        """Refuse at once a command that is malformed, or is not for the present state."""
+        """Immediately refuse a command that is malformed or does not apply to the current state."""
         if self.reconfiguration.last_seq is not None:  # so no epoch has two successors
             raise RefusalKind.RECONFIGURING.error()
         if len(proposal.reason) > REASON_BYTES_MAX:
@@ -169,7 +169,7 @@ class AdminCommands:
         if proposal.policy:
             if proposal.kind is not CommandKind.MEMBERS or len(proposal.policy) > BESIDE_BYTES_MAX:
                 raise RefusalKind.POLICY_BESIDE_INVALID.error(kib_max=BESIDE_BYTES_MAX >> 10)
-            self._changed_policy(proposal.policy)  # now, because a roll call may come long after the approvals
+            self._changed_policy(proposal.policy)  # check now, because the roll call may end long after the approvals
         byte_work = self._prices.card_byte if proposal.kind is CommandKind.MEMBERS else self._prices.policy_byte
         self._work += byte_work * len(proposal.command)
         match proposal.kind:
@@ -207,7 +207,7 @@ class AdminCommands:
             self._enact(proposal, at)
 
     def on_ready(self, statement: Request, at: BatchTime, spans: Spans) -> None:
-        """Execute a READY, which has no session: the request's signature says whose it is."""
+        """Execute a READY.  It has no session, so the request's signature identifies the sender."""
         proposal = self.proposals.waiting.get(statement.operations[0])
         if proposal is None and self.is_news_of_release(statement, at.wall_ns, spans):
             self._on_release_statement(statement, at, spans)
@@ -238,7 +238,7 @@ class AdminCommands:
         self._close_overtaken(proposal, at)
 
     def _apply(self, proposal: PendingCommand, at: BatchTime) -> None:
-        """Raises ApplicationError, and changes nothing."""
+        """Apply an approved command.  If this raises ApplicationError, nothing has changed."""
         match proposal.kind:
             case CommandKind.POLICY:
                 self._state.set_policy(self._changed_policy(proposal.command))
@@ -258,7 +258,7 @@ class AdminCommands:
                 assert_never(proposal.kind)
 
     def _close_overtaken(self, applied: PendingCommand, at: BatchTime) -> None:
-        """A proposal is for the state in which it was shown, so close those whose state has just changed."""
+        """Close the proposals that `applied` has made obsolete.  A proposal is only valid for the state it showed."""
         match applied.kind:
             case CommandKind.POLICY:
                 overtaken = [each for each in self.proposals if each.kind is CommandKind.POLICY or each.policy]
@@ -269,7 +269,7 @@ class AdminCommands:
             case CommandKind.MEMBERS:
                 self.proposals.on_epoch_ending(applied, time_ns=at.clock_ns)
             case CommandKind.SETTINGS:
-                pass  # a proposal names its values, so it fits any state
+                pass  # a proposal specifies absolute values, so it applies to any state
             case CommandKind.RELEASE:
                 pass  # nothing changes until the release takes effect
             case CommandKind.REVOKE | CommandKind.RESTORE:
@@ -284,19 +284,19 @@ class AdminCommands:
                 self.proposals.close(proposal, reason.error())
 
     def _changed_policy(self, change: bytes) -> Policy:
-        """Raises ApplicationError."""
+        """Return the policy that would result from an encoded change.  Raises ApplicationError."""
         self._work += self._prices.policy_byte * (len(self._state.policy.record) + len(change))
         return self._state.policy.changed(self._policy_change(change))
 
     def _policy_change(self, command: bytes) -> PolicyChange:
-        """Raises ApplicationError."""
+        """Decode a policy change and check that the rules in force support it.  Raises ApplicationError."""
         change = PolicyChange.decode(command)
         if change.has_suspension and not self._state.rules.suspends_operations:
             raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
         return change
 
     def _next_upgrade(self, command: bytes) -> UpgradeCommand:
-        """An upgrade is a step of the versions, or approves other code for the versions in force."""
+        """Decode an upgrade, which must either advance the versions by one step or approve new code for them."""
         try:
             wanted = UpgradeCommand.decode(command)
         except ValueError:
@@ -312,7 +312,7 @@ class AdminCommands:
     # --- releases
 
     def _publish(self, files: bytes, member: str) -> bytes:
-        """The request itself is what the journal keeps."""
+        """Note that a release has been published.  Its files stay in the journal as part of the request."""
         if not self._state.approved_code:
             raise RefusalKind.RELEASE_NOT_BOUND.error()
         self._work += self._prices.release_byte * len(files)
@@ -334,9 +334,9 @@ class AdminCommands:
             raise RefusalKind.RELEASE_NOT_PUBLISHED.error(code=code)
 
     def _next_release(self, command: bytes) -> ReleaseCommand:
-        """A release may raise the service's version by any amount, and that of bft by one.
+        """Decode and check a release, which may raise the service's version by any amount and bft's by one.
 
-        Approving the release in force once more withdraws the approval of its successors.
+        Approving the release in force again withdraws the approval of its successors.
         """
         state = self._state
         if not state.approved_code:
@@ -354,7 +354,7 @@ class AdminCommands:
         return wanted
 
     def is_news_of_release(self, statement: Request, wall_ns: int, spans: Spans) -> bool:
-        """Whether a READY is a replica's recent statement about a release, and the state does not contain it yet."""
+        """Return whether a READY is a replica's recent statement about a release that is not yet in the state."""
         state = self._state
         if not (state.rules.binds_release and state.approved_code) or state.is_upgrade_pending:
             return False

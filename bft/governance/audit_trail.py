@@ -1,7 +1,8 @@
-"""The audit trail, in the replicated state: each admin command that changed something, with time and issuer.
+"""The audit trail, which lists every admin command that changed something, with its time and issuer.
 
-Records are numbered, and each record has the hash of the previous record.  So the newest record vouches for all earlier
-records: a changed record, or a gap in the middle, is always detected.  docs/reference/files.md has the format.
+The trail is part of the replicated state.  Audit records are numbered and each contains the hash of the previous one,
+so the newest vouches for all the others, and a modified record or a gap in the middle is always detected.  The format
+is described in docs/reference/files.md.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from bft_crypto.digests import sha256
 
 
 class Restore(NamedTuple):
-    """The change in the line with which a restored cluster begins: where the state came from."""
+    """The content of the audit record that marks the start of a restored cluster, showing where its state came from."""
 
     cluster: str
     fingerprint: str  # of that cluster's cluster.toml, which verifies its receipts
@@ -26,7 +27,7 @@ class Restore(NamedTuple):
 
 
 class AuditTrail:
-    """The latest records; the newest record is never evicted.  Every change happens while a batch executes."""
+    """The most recent audit records.  The newest is never evicted.  The trail only changes while a batch executes."""
 
     def __init__(self) -> None:
         self._records: deque[bytes] = deque()  # oldest first, without a gap
@@ -45,9 +46,9 @@ class AuditTrail:
     ) -> None:
         """Record that an admin command changed something.
 
-        ``change``: the command, or the part of the command that describes the change.  ``by``: the member that
-        proposed, or the client that brought a list.  ``approved_by``: the other members that approved.
-        ``time_ns``: by the wall clock of the batch's primary.
+        ``change`` is the command, or the part of it that describes the change.  ``by`` is the member that proposed it,
+        or the client that submitted a revocation list, and ``approved_by`` lists the other members that approved it.
+        ``time_ns`` is the wall clock of the batch's primary.
         """
         before = sha256(self._records[-1]) if self._records else bytes(32)
         self._last += 1
@@ -60,13 +61,13 @@ class AuditTrail:
             self._bytes -= len(self._records.popleft())
 
     def after(self, number: int, *, time_ns: int) -> bytes:
-        """Answer a query for the records after ``number``: the time, the newest number, the records.
+        """Answer a query for the audit records after ``number``.
 
-        As many records as fit, oldest first.
+        The answer contains the time, the newest number, and as many records as fit, oldest first.
         """
         records: list[bytes] = []
         budget = AUDIT_ANSWER_BYTES_MAX
-        known = max(0, min(number, self._last) - self._last + len(self._records))  # a client may name any number
+        known = max(0, min(number, self._last) - self._last + len(self._records))  # a client may send any number
         for record in islice(self._records, known, None):
             budget -= len(record)
             if budget < 0 and records:
@@ -75,7 +76,7 @@ class AuditTrail:
         return pack_strict([time_ns, self._last, *records])
 
     def load(self, records: SystemRecords) -> None:
-        """Load the records from the replicated state."""
+        """Load the audit records from the replicated state."""
         self._records = deque(record for _, record in records.items(SystemRecord.AUDIT_TRAIL))
         self._last = unpack(self._records[-1])[0] if self._records else 0
         self._bytes = sum(map(len, self._records))

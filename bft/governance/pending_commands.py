@@ -1,11 +1,11 @@
-"""Admin commands that wait for the approval of enough members, in the replicated state.
+"""The part of the replicated state that holds admin commands until enough members have approved them.
 
-An approval is the signature of a member's administrator over the proposal's digest, in the present epoch.  So an
-approval counts only for the command, proposer and time limit that the administrator was shown, and anybody can verify
-the approval later.
+An approval is a signature by a member's administrator over the proposal's digest, in the current epoch.  It is
+therefore only valid for the command, proposer and time limit that the administrator was shown, and anybody can verify
+it later.
 
 Example: north, south, east and west decide, with a threshold of 3.  North proposes a policy, which counts as north's
-approval.  West votes against it, which is no veto.  South and east approve; then the command is applied.
+approval.  West votes against it, but that is not a veto.  South and east approve, and the command is applied.
 """
 
 from __future__ import annotations
@@ -46,52 +46,52 @@ class CommandKind(IntEnum):
     MEMBERS = 4  # `bft.proofs.changes.MemberChange`; ends the epoch
     SETTINGS = 6  # `bft.governance.settings`
     RELEASE = 7  # `bft.governance.releases.ReleaseCommand`
-    RESTORE = 15  # no command, but a line of the audit trail: `bft.governance.audit_trail.Restore`
+    RESTORE = 15  # not a command, only an entry in the audit trail: `bft.governance.audit_trail.Restore`
 
 
 @dataclass
 class PendingCommand:
-    """A proposed admin command, and the approvals so far."""
+    """A proposed admin command and the approvals it has received so far."""
 
     proposer: str  # a member
-    since_ns: int  # on the agreed clock; higher than of the proposer's earlier proposals, so no proposal counts twice
-    until_ns: int  # likewise; later approvals do not count
+    since_ns: int  # on the agreed clock; later than the proposer's earlier proposals, so that none can be replayed
+    until_ns: int  # on the agreed clock; later approvals are not accepted
     kind: CommandKind
     command: bytes
     approvals: dict[str, bytes] = field(default_factory=dict)  # each member's signature
-    outcome: bytes = b""  # encoded, as of an operation; empty: not yet applied, withdrawn or void
-    reason: bytes = b""  # the proposer's words, in UTF-8 if the proposer is correct
-    policy: bytes = b""  # beside a change of the members: a `PolicyChange` that is applied with it
-    seconders: tuple[str, ...] = ()  # members that came to propose the same, so the proposer alone cannot withdraw it
+    outcome: bytes = b""  # encoded like an operation's result; empty until applied, withdrawn or void
+    reason: bytes = b""  # the proposer's explanation, in UTF-8 if the proposer is correct
+    policy: bytes = b""  # for a change of members: a `PolicyChange` that is applied together with it
+    seconders: tuple[str, ...] = ()  # members that proposed the same, so the proposer alone cannot withdraw it
     against: tuple[str, ...] = ()  # the members that voted no
     roll_call: RollCall | None = None  # of a change of the members that the threshold has approved
 
     @cached_property
     def digest(self) -> Digest:
-        """What an approval signs."""
+        """The digest that an administrator signs to approve this proposal."""
         times = self.since_ns.to_bytes(8, "big"), self.until_ns.to_bytes(8, "big")
         return tagged(_TAG, bytes((self.kind,)), self.command, self.proposer.encode(), *times, self.reason, self.policy)
 
     @property
     def size(self) -> int:
-        """The bytes that count for the proposer's limit."""
+        """The number of bytes that count towards the proposer's limit."""
         return len(self.command) + len(self.policy)
 
     def is_open(self, time_ns: int) -> bool:
-        """Whether the proposal can still take effect at ``time_ns``."""
+        """Return whether the proposal can still take effect at ``time_ns``."""
         return not self.outcome and time_ns <= self.until_ns
 
     def encode(self) -> bytes:
-        """Return the record of the replicated state."""
+        """Encode the proposal as it is stored in the replicated state."""
         return pack_strict([self.signed_record(), self.outcome, self.seconders, self.against, self.roll_call])
 
     def signed_record(self) -> bytes:
-        """The proposal with its approvals, which anybody can verify."""
+        """Encode the proposal and its approvals in a form that anybody can verify."""
         parts = self.since_ns, self.until_ns, self.kind, self.command, self.reason, self.policy
         return pack_strict([self.proposer, *parts, list(self.approvals.items())])
 
     def proposing(self, signature: bytes) -> tuple[str | bytes | int, ...]:
-        """The words with which the proposer submits it; see `encode_decision`."""
+        """Return the arguments to `encode_decision` with which the proposer submits this proposal."""
         return (
             "propose",
             int(self.kind),
@@ -105,23 +105,23 @@ class PendingCommand:
 
     @classmethod
     def decode(cls, record: bytes) -> PendingCommand:
-        """Decode a record that `encode` returned.  Raises ValueError."""
+        """Decode the output of `encode`.  Raises ValueError."""
         signed, outcome, seconders, against, call = _read_record(record)
         return replace(cls.decode_signed(signed), outcome=outcome, seconders=seconders, against=against, roll_call=call)
 
     @classmethod
     def decode_signed(cls, record: bytes) -> PendingCommand:
-        """Decode what `signed_record` returned.  Raises ValueError."""
+        """Decode the output of `signed_record`.  Raises ValueError."""
         proposer, since_ns, until_ns, kind, command, reason, policy, approvals = _read_signed(record)
         if min(since_ns, until_ns) < 0:
-            raise ValueError("a time is negative")
+            raise ValueError("the times of a proposal must not be negative")
         return cls(proposer, since_ns, until_ns, CommandKind(kind), command, dict(approvals), b"", reason, policy)
 
 
 class PendingCommands:
-    """The proposals, bounded for each member, so that no member can use up another's capacity.
+    """The stored proposals, with a separate limit for each member so that none can use up another's capacity.
 
-    Every change happens while a batch executes, so all correct replicas have the same proposals.
+    Proposals only change while a batch executes, so they are the same on all correct replicas.
     """
 
     def __init__(self, state: GovernedState) -> None:
@@ -138,24 +138,24 @@ class PendingCommands:
         self.waiting.update({each.digest: each for each in found if each.roll_call and not each.outcome})
 
     def roll_calls(self, time_ns: int) -> list[tuple[PendingCommand, RollCall]]:
-        """The approved changes of members that wait for their replicas."""
+        """Return the approved changes of members that are waiting for their replicas, each with its roll call."""
         return [(each, each.roll_call) for each in self.waiting.values() if each.roll_call and each.is_open(time_ns)]
 
     def __iter__(self) -> Iterator[PendingCommand]:
         """Yield the proposals, oldest first.
 
-        The order depends on the content alone, so a replica that has loaded the proposals yields the same order.
+        The order depends only on their content, so it is the same on a replica that has loaded them from a checkpoint.
         """
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
     def find(self, digest: bytes) -> PendingCommand:
-        """Raises ApplicationError."""
+        """Return the proposal with this digest.  Raises ApplicationError if there is none."""
         if digest not in self._held:
             raise RefusalKind.PROPOSAL_MISSING.error()
         return self._held[digest]
 
     def find_open(self, digest: bytes, *, time_ns: int) -> PendingCommand:
-        """Raises ApplicationError."""
+        """Return the proposal with this digest.  Raises ApplicationError if it is missing, closed or expired."""
         proposal = self.find(digest)
         if not proposal.is_open(time_ns):
             kind = RefusalKind.PROPOSAL_CLOSED if proposal.outcome else RefusalKind.PROPOSAL_EXPIRED
@@ -163,7 +163,10 @@ class PendingCommands:
         return proposal
 
     def add(self, new: PendingCommand, *, time_ns: int) -> None:
-        """Keep a proposal, in place of the proposer's oldest closed ones.  Raises ApplicationError, changes nothing."""
+        """Add a proposal, evicting the proposer's oldest closed ones if necessary.
+
+        If this raises ApplicationError, nothing has changed.
+        """
         own = [held for held in self if held.proposer == new.proposer]
         if own and own[-1].since_ns >= new.since_ns:
             raise RefusalKind.PROPOSAL_OVERTAKEN.error(member=new.proposer)
@@ -182,10 +185,10 @@ class PendingCommands:
         self._held[new.digest] = new
 
     def approve(self, proposal: PendingCommand, member: str, signature: bytes, *, seconds: bool = False) -> None:
-        """Record a verified approval; a second one of the same member changes nothing.  Raises ApplicationError.
+        """Record a verified approval.  A member's second approval changes nothing.  Raises ApplicationError.
 
-        A vote against is final, because nothing shows which of two votes was signed first: a faulty primary can hold
-        an approval back, and the thief of the member's CA can send either vote again.
+        A vote against is final, because there is no way to tell which of two votes was signed first: a faulty primary
+        can hold back an approval, and an attacker who has stolen the member's CA can replay either vote.
         """
         if member in proposal.against:
             raise RefusalKind.VOTED_AGAINST.error(member=member)
@@ -195,10 +198,10 @@ class PendingCommands:
         self._write(proposal)
 
     def reject(self, proposal: PendingCommand, member: str, *, threshold: int, members: int) -> None:
-        """Record a verified vote against, which takes the member's approval back unless the threshold has approved.
+        """Record a verified vote against.  Until the threshold is reached, this also withdraws the member's approval.
 
-        Until then the proposal ends when all who proposed it are against it, or too few members are left to approve it.
-        The threshold can end it at any time.
+        Before the threshold is reached, the proposal ends if all its proposers are against it, or if too few members
+        remain to approve it.  A threshold of votes against ends it at any time.
         """
         if member not in proposal.against:
             proposal.against += (member,)
@@ -226,10 +229,11 @@ class PendingCommands:
         self._write(proposal)
 
     def on_epoch_ending(self, cause: PendingCommand, *, time_ns: int) -> None:
-        """Close the open proposals, whose approvals count only in this epoch, and forget the other closed ones.
+        """Close the open proposals, whose approvals are only valid in this epoch, and remove the other closed ones.
 
-        Each member's latest proposal stays while that one or an earlier one could be proposed again, so that `add`
-        refuses them.  Otherwise an id that an approver has reviewed could return, with other effects on other members.
+        Each member's latest proposal is kept for as long as it or an earlier one could be resubmitted, so that `add`
+        refuses them.  Otherwise an id that an approver has reviewed could return with a different effect on the new
+        set of members.
         """
         latest = {proposal.proposer: proposal for proposal in self if time_ns <= proposal.since_ns + VALID_NS_MAX}
         for proposal in self:
@@ -262,12 +266,12 @@ class PendingCommands:
 
 
 def rejection_of(digest: Digest) -> Digest:
-    """What an administrator signs to vote against the proposal; otherwise the thief of a CA could vote."""
+    """Return the digest to sign for a vote against a proposal.  Without a signature, a stolen CA could cast votes."""
     return tagged(_REJECTION_TAG, digest)
 
 
 def encode_decision(*words: str | bytes | int) -> bytes:
-    """Return a request about proposals; the session names the member.
+    """Encode a request about proposals.  The member is identified by the session.
 
     `PendingCommand.proposing`, ("approve" or "second" or "reject", digest, signature) and ("show", digest) are answered
     with the proposal's record.  ("list",) is answered with [agreed time, digest, ...], and ("publish", files) with
@@ -277,10 +281,10 @@ def encode_decision(*words: str | bytes | int) -> bytes:
 
 
 def decode_decision(operation: bytes) -> list[Any]:
-    """Return the words of a request about proposals; no words if the operation is no such request."""
+    """Decode a request about proposals into its words.  Return an empty list if it is malformed."""
     try:
         words = unpack_bounded(operation, array_max=8, arrays_max=1)
     except ValueError:
         words = None
-    # A pattern takes True for a number, but `PendingCommand.decode` does not.
+    # An `int` pattern matches True, but `PendingCommand.decode` would reject it.
     return words if type(words) is list and bool not in map(type, words) else []

@@ -1,9 +1,9 @@
 """The policy: roles, permissions on keys, grants, quotas and the store's limit.  See docs/operating/rights.md.
 
-The terms come from etcd's role-based access control.  A policy is a set of rules, and a change names the rules that go
-and the rules that come.  So an approver reads exactly what the approval signs, however long the policy is.
+The terms come from etcd's role-based access control.  A policy is a set of rules, and a change lists the rules to
+remove and the rules to add.  An approver can therefore read exactly what they sign, however long the policy is.
 
-The policy is one record of the replicated state, so every correct replica refuses the same operations.
+The policy is a single system record in the replicated state, so every correct replica refuses the same operations.
 """
 
 from collections import defaultdict
@@ -27,16 +27,16 @@ _GRANTS_MAX: Final = 4096  # names with cached grants
 # ("role", role)                        the role exists
 # ("permit", role, access, start, end)  start <= key < end; None: to the last key
 # ("grant", name, role)                 the name `north/*` stands for all clients of north
-# ("read-journal", name)                likewise; the name may read all that ever happened
+# ("read-journal", name)                the name, which may also be `north/*`, may read the entire journal
 # ("quota", prefix, bytes, keys)        None: any number
 # ("suspend", name)                     the service's operation, query or timer with this name is not executed
 Rule: TypeAlias = tuple[Any, ...]
 
 
 class PolicyChange(NamedTuple):
-    """The admin command that changes the policy as a whole."""
+    """The admin command that changes the policy atomically."""
 
-    revision: int  # of the policy that the change is for: the change fits no other, and so is applied once at most
+    revision: int  # the policy revision that the change is based on; it fits no other, so it is applied at most once
     removed: tuple[Rule, ...]
     added: tuple[Rule, ...]
 
@@ -49,10 +49,12 @@ class PolicyChange(NamedTuple):
 
     @classmethod
     def decode(cls, command: bytes) -> Self:
-        """Read any bytes.  A change has one encoding, so two commands never read alike.  Raises ApplicationError.
+        """Decode an untrusted command.  Raises ApplicationError unless it is the canonical encoding of a change.
 
-        Every refusal has the same text: how deep msgpack reads nested arrays differs between replicas, so one replica
-        may find a wrong rule where another reads nothing.
+        Because each change has only one encoding, two different commands never look the same to an approver.
+
+        All refusals have the same text.  How deeply msgpack can read nested arrays differs between replicas, so one
+        replica may find an invalid rule where another cannot decode the command at all.
         """
         with suppress(ValueError, ApplicationError):  # the shortest rule has 7 bytes
             match unpack_bounded(command, array_max=len(command), arrays_max=3 + len(command) // 7, tuples=True):
@@ -64,7 +66,7 @@ class PolicyChange(NamedTuple):
 
 
 class Policy:
-    """Immutable: `changed` returns a new object.  Raises ApplicationError for rules that make no policy."""
+    """An immutable set of rules.  The constructor raises ApplicationError if they do not form a valid policy."""
 
     def __init__(self, rules: Iterable[Rule] = (), revision: int = 0) -> None:
         self.rules: Final = _in_order(rules)
@@ -95,7 +97,7 @@ class Policy:
 
     @classmethod
     def decode(cls, record: bytes) -> Self:
-        """Read a `record`."""
+        """Decode a policy from the value of its `record` attribute."""
         revision, rules = unpack(record)
         return cls(map(tuple, rules), revision)
 
@@ -106,7 +108,7 @@ class Policy:
         return hash(self.record)
 
     def of(self, name: str) -> Grants | None:
-        """The grants of a certified name; None while access control is disabled, when every name may do everything."""
+        """Return the grants of a certified name, or None if access control is disabled and everything is allowed."""
         if not self.enabled:
             return None
         grants = self._grants.get(name)
@@ -122,20 +124,23 @@ class Policy:
         return grants
 
     def may_read_journal(self, name: str) -> bool:
-        """Whether a rule lets the name read the whole journal.  No role does, because it has deleted values."""
+        """Return whether a rule lets the name read the journal.  No role does, because it includes deleted values."""
         return not self.journal_readers.isdisjoint((name, prefix_of(member_of(name)) + "*"))
 
     def visible_to(self, name: str) -> "Policy":
-        """The roles and permissions of `name` alone."""
+        """Return a policy that contains only the roles and permissions of `name`."""
         rules: list[Rule] = [("access-control",)] if self.enabled else []
-        rules += [("read-journal", name)] * self.may_read_journal(name)
+        if self.may_read_journal(name):
+            rules.append(("read-journal", name))
         for role in self.roles_of(name):
-            rules += [("grant", name, role), *([("role", role)] if role != ROOT else [])]
+            rules.append(("grant", name, role))
+            if role != ROOT:
+                rules.append(("role", role))
             rules += [("permit", role, access, *keys) for keys, access in self.roles.get(role, ())]
         return Policy(rules, self.revision)
 
     def change_to(self, wanted: "Policy") -> PolicyChange:
-        """The change that leads to the rules of `wanted`."""
+        """Return the change that turns this policy's rules into those of `wanted`."""
         return PolicyChange(self.revision, _without(self.rules, wanted.rules), _without(wanted.rules, self.rules))
 
     def require_base_of(self, change: PolicyChange) -> None:
@@ -144,7 +149,7 @@ class Policy:
             raise RefusalKind.POLICY_CHANGED.error()
 
     def changed(self, change: PolicyChange) -> "Policy":
-        """The next revision.  Raises ApplicationError."""
+        """Apply a change and return the next revision of the policy.  Raises ApplicationError."""
         self.require_base_of(change)
         after = Policy((*_without(self.rules, change.removed), *change.added), self.revision + 1)
         if self.change_to(after) != change:  # otherwise a change could show approvers a removal that removes nothing
@@ -152,7 +157,7 @@ class Policy:
         return after
 
     def roles_of(self, name: str) -> frozenset[str]:
-        """The roles that are granted to the name, or to all clients of its member."""
+        """Return the roles that are granted to the name, either directly or through all clients of its member."""
         return frozenset((*self.holders.get(name, ()), *self.holders.get(prefix_of(member_of(name)) + "*", ())))
 
     def _permissions(self, role: str) -> list[tuple[Range, str]]:
@@ -162,7 +167,7 @@ class Policy:
 
 
 def _in_order(rules: Iterable[Any]) -> tuple[Rule, ...]:
-    """Raises ApplicationError."""
+    """Validate the rules and return them in canonical order, without duplicates.  Raises ApplicationError."""
     return tuple(sorted({require_rule(rule) for rule in rules}, key=pack_strict))
 
 
@@ -172,9 +177,9 @@ def _without(rules: tuple[Rule, ...], others: tuple[Rule, ...]) -> tuple[Rule, .
 
 
 def require_rule(rule: Any) -> Rule:
-    """Return the rule, if a policy can have it.  Raises ApplicationError.
+    """Return the rule if it is valid in a policy, and raise ApplicationError otherwise.
 
-    The text quotes nothing from the rule, which may be anything.
+    The error message never quotes the rule, because it is untrusted.
     """
     match rule:
         case ("access-control",):
@@ -213,7 +218,7 @@ def _is_role_name(text: str) -> bool:
 
 
 def _is_grantee(name: str) -> bool:
-    """Whether a CA can certify the name, or the name stands for all clients of a member."""
+    """Return whether the name is one that a CA can certify, or stands for all clients of a member."""
     member = member_of(name)
     short = name.rpartition("/")[2]
     is_spelt_right = name == prefix_of(member) + short and len(name) <= NAME_LENGTH_MAX

@@ -1,4 +1,4 @@
-"""Everything that governance asks of the members' keys and of the replicated state.  Both ports are pure."""
+"""The interfaces through which governance uses the members' keys and the replicated state.  Neither performs I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
@@ -18,7 +18,7 @@ class CertifiedClient(NamedTuple):
 
     name: str  # with the member's prefix
     authority: bytes  # the key of the CA that issued the certificate
-    serial: int  # names the certificate in that CA's revocation lists
+    serial: int  # identifies the certificate in that CA's revocation lists
     is_administrator: bool = False
 
 
@@ -31,11 +31,11 @@ class RevokedCertificates(NamedTuple):
 
 
 class MemberKeys(Protocol):
-    """The members of one epoch, and the verdict on everything that their keys signed."""
+    """The members of one epoch, with methods to verify anything signed by their keys."""
 
     @property
     def threshold(self) -> int:
-        """So many members approve an admin command."""
+        """The number of members that must approve an admin command."""
         ...
 
     @property
@@ -43,35 +43,35 @@ class MemberKeys(Protocol):
 
     @property
     def replicas(self) -> tuple[tuple[bytes, ...], int]:
-        """The keys of the replicas, and how many of them are a quorum."""
+        """The keys of the replicas, and the size of a quorum."""
         ...
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
-        """None when the certificate does not admit the client's key at ``time_ns``."""
+        """Return the certified client, or None if the certificate is not valid for the client's key at ``time_ns``."""
         ...
 
     def has_authority(self, authority: bytes) -> bool:
-        """Whether the CA with this key is a member's."""
+        """Return whether the CA with this key belongs to a member."""
         ...
 
     def revoked(self, encoded: bytes, member: str) -> RevokedCertificates | None:
-        """None when ``encoded`` is no list that a CA of the member signed."""
+        """Decode a revocation list.  Return None unless it is valid and signed by one of the member's CAs."""
         ...
 
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
-        """Whether the member's administrator signed the digest of a proposal or of a rejection, in this epoch."""
+        """Return whether the member's administrator signed this digest of a proposal or rejection in this epoch."""
         ...
 
     def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
-        """The refusal if ``command`` is not a change of the members that the member can propose."""
+        """Return a refusal if ``command`` is not a change of members that ``proposer`` may propose, otherwise None."""
         ...
 
     def offered_keys(self, command: bytes) -> tuple[str, Sequence[bytes]]:
-        """The member on the card of a valid change of the members, and the card's keys; none without a card."""
+        """Return the member and the keys on the card in a valid change of members.  No card means no keys."""
         ...
 
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
-        """The keys of the replicas after a valid change of the members, and how many of them are a quorum."""
+        """Return the keys of the replicas after a valid change of members, and the size of their quorum."""
         ...
 
 
@@ -93,19 +93,19 @@ class GovernedState(Protocol):
 
     @property
     def next_offset(self) -> int:
-        """Of the next operation or event."""
+        """The offset of the next operation or event."""
         ...
 
     @property
     def policy(self) -> Policy: ...
 
     def set_policy(self, policy: Policy) -> None:
-        """Enforce the policy from the next operation on."""
+        """Enforce the policy from the next operation onwards."""
         ...
 
     @property
     def settings(self) -> Mapping[str, int]:
-        """The values in force that admin commands have set."""
+        """The current values of the settings that admin commands have changed."""
         ...
 
     @property
@@ -114,12 +114,12 @@ class GovernedState(Protocol):
         ...
 
     def change_settings(self, change: Mapping[str, int]) -> None:
-        """Use these values after this batch."""
+        """Change these settings with effect from the next batch."""
         ...
 
     @property
     def approved_code(self) -> str:
-        """The digest of the release in force; "" if neither the founding nor an upgrade has named one."""
+        """The digest of the release in force, or "" if none was specified at founding or in an upgrade."""
         ...
 
     @property
@@ -127,9 +127,9 @@ class GovernedState(Protocol):
 
     @property
     def is_upgrade_pending(self) -> bool:
-        """Whether this batch already has an upgrade."""
+        """Whether the current batch already contains an upgrade."""
         ...
 
     def upgrade(self, command: UpgradeCommand) -> None:
-        """Execute by the next versions after this batch.  Raises ApplicationError if the batch has an upgrade."""
+        """Switch to new versions after this batch.  Raises ApplicationError if it already contains an upgrade."""
         ...

@@ -1,8 +1,8 @@
-"""The approved change of members that ends the epoch, in the replicated state.
+"""The part of the replicated state that holds the approved change of members that ends the epoch.
 
-The epoch ends with the next checkpoint, and the replicas keep running.  The checkpoint's certificate and state prove
-the next epoch to any verifier.  Nothing is executed after that checkpoint, so there is one history, and no operation
-waits for the end.
+The epoch ends at the next checkpoint while the replicas keep running.  That checkpoint's certificate and state prove
+the next epoch to any verifier.  The old epoch executes nothing after it, so there is a single history, and no operation
+has to wait for the end.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SEQ: Final = Struct(">Q")
 
 
 class Reconfiguration:
-    """When the epoch ends."""
+    """Tracks the sequence number at which the current epoch ends."""
 
     def __init__(self, parameters: Parameters, records: SystemRecords) -> None:
         self._begins_at = parameters.begins.seq
@@ -33,7 +33,7 @@ class Reconfiguration:
         self._records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + approved.signed_record())
 
     def load(self) -> None:
-        """Load the end from the replicated state, whose record may still be the change that began this epoch."""
+        """Load the epoch's end from the replicated state, which may still hold the change that began this epoch."""
         record = self._records.get(SystemRecord.NEXT_EPOCH)
         last_seq = 0 if record is None else SEQ.unpack_from(record)[0]
         self.last_seq = last_seq if last_seq > self._begins_at else None

@@ -4,11 +4,11 @@ From version 2 of execution on, a replica executes only with the release in forc
 
 1. A member *publishes* the release.  The request contains the bytes, so the journal keeps them.
 2. The members approve a `ReleaseCommand`.  The release is then a successor, and operators install it.
-3. Each replica that runs the successor says so with a READY, as in the roll call of a change of members.
-4. Once a quorum has said so, the successor is in force from the next batch on.
+3. Each replica that runs the successor announces this with a READY, as in the roll call for a change of members.
+4. Once a quorum has done so, the successor takes effect from the next batch.
 
-After a halt, a crash or a hang, no approval can be executed.  An operator may then override the rule for a replica,
-which states that in a READY too.  So the journal shows every correction.
+After a halt, crash or hang, no approval can be executed.  An operator may then override the rule for a replica, which
+also announces that with a READY, so the journal shows every such correction.
 """
 
 import struct
@@ -23,7 +23,7 @@ from bft.protocol.messages import Request, Seq
 from bft.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX, SUCCESSORS_MAX
 from bft.state.system_records import SystemRecord, SystemRecords
 
-_RUNS: Final = struct.Struct(">4s20sII")  # as long as the digest of a proposal, which other READYs name
+_RUNS: Final = struct.Struct(">4s20sII")  # the same length as a proposal's digest, the subject of other READYs
 _AT_BATCH: Final = struct.Struct(">4s20sQ")
 _DIGEST_BYTES: Final = 32
 
@@ -31,9 +31,9 @@ _DIGEST_BYTES: Final = 32
 
 
 def digest_of(files: Mapping[bytes, bytes]) -> str:
-    """Return the digest of a release's files, by their paths inside the package; a single module has the path b"".
+    """Return the digest of a release's files, which are keyed by their path within the package.
 
-    For a release that contains only Python source, this is the digest of 0.1.0.
+    A single module has the path b"".  If the release contains only Python source, the digest is the same as in 0.1.0.
     """
     digest = sha256()
     for path in sorted(files):
@@ -42,7 +42,7 @@ def digest_of(files: Mapping[bytes, bytes]) -> str:
 
 
 def encode_files(files: Mapping[bytes, bytes]) -> bytes:
-    """Return the form in which a release is published: each path followed by its content, in the order of the paths.
+    """Encode a release for publication, as each path followed by its content, ordered by path.
 
     Nothing is compressed, because implementations of zlib need not agree on which streams are valid.
     """
@@ -50,12 +50,12 @@ def encode_files(files: Mapping[bytes, bytes]) -> bytes:
 
 
 def decode_files(encoded: bytes) -> dict[bytes, bytes]:
-    """The inverse of `encode_files`, for any bytes.  Raises ValueError."""
+    """Decode untrusted bytes in the format of `encode_files`.  Raises ValueError if they are invalid."""
     if len(encoded) > RELEASE_BYTES_MAX:
-        raise ValueError("the release is too large")
+        raise ValueError(f"the release is too large: it must be at most {RELEASE_BYTES_MAX} bytes, got {len(encoded)}")
     parts = unpack_bounded(encoded, array_max=2 * RELEASE_FILES_MAX, arrays_max=1)
     if type(parts) is not list or not parts or any(type(part) is not bytes for part in parts):
-        raise ValueError("not the files of a release")
+        raise ValueError("invalid release: expected a list of paths and file contents")
     files = dict(zip(parts[::2], parts[1::2], strict=True))
     if encode_files(files) != encoded:
         raise ValueError("the files of the release are not in their canonical form")
@@ -73,15 +73,15 @@ class Published(NamedTuple):
 
     @classmethod
     def decode(cls, answer: bytes) -> "Published":
-        """Raises ValueError."""
+        """Decode the answer.  Raises ValueError if it is malformed."""
         match unpack_bounded(answer, array_max=2, arrays_max=1):
             case [str(code), bool(is_in_force)] if is_code_digest(code):
                 return cls(code, is_in_force)
-        raise ValueError("not the answer to a publication")
+        raise ValueError("invalid answer to the publication of a release")
 
 
 class ReleaseCommand(NamedTuple):
-    """What the members approve: a release, and the versions by which it is going to execute."""
+    """The admin command that approves a release and the versions under which it will execute."""
 
     versions: Versions
     code: str  # the release's digest
@@ -93,17 +93,17 @@ class ReleaseCommand(NamedTuple):
 
     @classmethod
     def decode(cls, command: bytes) -> Self:
-        """Read any bytes.  Raises ValueError."""
+        """Decode an untrusted command.  Raises ValueError if it is malformed."""
         match unpack_bounded(command, array_max=4, arrays_max=1):
             case [str(versions), str(code), bytes(digest), bytes(declarations)] if is_code_digest(code):
                 decoded = cls(Versions.parse(versions), code, digest, declarations)
                 if len(digest) == _DIGEST_BYTES and decoded.encode() == command:
                     return decoded
-        raise ValueError("not the proposal of a release")
+        raise ValueError("not a valid proposal of a release")
 
 
 class Runs(NamedTuple):
-    """The subject of a READY: the replica runs this successor, and could execute by these versions."""
+    """The subject of a READY stating that the replica runs this successor and can execute under these versions."""
 
     code: str
     versions: Versions
@@ -113,7 +113,7 @@ class Runs(NamedTuple):
 
 
 class Override(NamedTuple):
-    """The subject of a READY: the replica's operator has it execute the batches after `since` with this release."""
+    """The subject of a READY stating that the operator lets this release execute the batches after `since`."""
 
     code: str
     since: Seq
@@ -123,7 +123,10 @@ class Override(NamedTuple):
 
 
 class IsApproved(NamedTuple):
-    """The subject of a READY that is never ordered: the state after `seq` approves the release.  With 0, a question."""
+    """The subject of a READY stating that the state after `seq` approves the release.
+
+    This READY is never ordered.  If `seq` is 0, it is a question rather than a statement.
+    """
 
     code: str
     seq: Seq
@@ -133,7 +136,7 @@ class IsApproved(NamedTuple):
 
 
 def subject_of(statement: Request) -> Runs | Override | IsApproved | None:
-    """Return what a READY says about a release; None if it is about something else.  Anybody may have signed it."""
+    """Return what a READY says about a release, or None if it is about something else.  The signer is not checked."""
     subject = statement.operations[0]
     if len(subject) != _RUNS.size or statement != ready_statement(statement.client, subject, statement.number):
         return None
@@ -149,11 +152,11 @@ def subject_of(statement: Request) -> Runs | Override | IsApproved | None:
     return None
 
 
-# --- the record
+# --- the system record
 
 
 class Successor(NamedTuple):
-    """An approved release that waits for a quorum to run it."""
+    """An approved release that is waiting for a quorum of replicas to run it."""
 
     release: Runs
     declarations_digest: bytes
@@ -162,7 +165,7 @@ class Successor(NamedTuple):
     wall_ns: int
 
     def roll_call(self, replicas: tuple[bytes, ...], quorum: int) -> RollCall:
-        """The call among the replicas of the present epoch, which may have changed since the approval."""
+        """Return the roll call among the current epoch's replicas, which may have changed since the approval."""
         ready = tuple([key for key in self.ready if key in replicas])
         return RollCall(replicas, quorum, ready, self.clock_ns, self.wall_ns)
 
@@ -178,14 +181,14 @@ _read_record: Final = typed_reader(_Record)
 
 
 class Releases:
-    """What the replicated state knows about releases, besides the digest of the release in force."""
+    """The information about releases in the replicated state, apart from the digest of the release in force."""
 
     def __init__(self, records: SystemRecords) -> None:
         self._records: Final = records
         self._record = _Record()
 
     def load(self) -> None:
-        """Continue with an adopted state."""
+        """Load the releases from an adopted state."""
         record = self._records.get(SystemRecord.RELEASES)
         self._record = _Record() if record is None else _read_record(record)
 
@@ -204,14 +207,14 @@ class Releases:
 
     @property
     def overrides(self) -> dict[bytes, str]:
-        """The release that each replica's operator has overridden the rule with, by the replica's key."""
+        """The releases that operators have allowed to execute without approval, by replica key."""
         return dict(self._record.overrides)
 
     def successor(self, code: str) -> Successor | None:
         return next((each for each in self.successors if each.release.code == code), None)
 
     def publish(self, code: str, *, member: str, in_force: str) -> None:
-        """Note that the journal contains a release.  Each member has one place, so none displaces another's release."""
+        """Note that the journal contains a release.  Each member has its own slot, so none can displace another's."""
         if code == in_force:
             self._write(self._record._replace(is_published=True))
         else:
@@ -224,7 +227,7 @@ class Releases:
         return self.successor(code) is not None or code in dict(self._record.published).values()
 
     def approve(self, command: ReleaseCommand, at: BatchTime) -> None:
-        """Let replicas execute with the release, and call on them to say when they do."""
+        """Allow replicas to execute with the release, and start a roll call of those that run it."""
         others = [each for each in self.successors if each.release.code != command.code]
         new = Successor(Runs(command.code, command.versions), command.declarations_digest, (), at.clock_ns, at.wall_ns)
         self._write(self._record._replace(successors=(*others, new)[-SUCCESSORS_MAX:]))
@@ -233,7 +236,7 @@ class Releases:
         self._write(self._record._replace(successors=()))
 
     def on_new_epoch(self) -> None:
-        """Begin each call again: it may be complete among the new replicas, and then nobody would answer it."""
+        """Restart each roll call.  One might already be complete among the new replicas, so nobody would answer it."""
         if self.successors:
             self._write(self._record._replace(successors=tuple([each._replace(ready=()) for each in self.successors])))
 
@@ -247,11 +250,11 @@ class Releases:
         self._write(self._record._replace(overrides=tuple(sorted(overrides.items()))))
 
     def on_successor_in_force(self) -> None:
-        """The other successors were approved to replace another release, so they are no longer approved."""
+        """Clear the successors after one took effect, because the others were approved to replace the old release."""
         self._write(_Record(is_published=True, published=self._record.published))
 
     def counts(self, statement: Request, replicas: tuple[bytes, ...], quorum: int, wall_ns: int, spans: Spans) -> bool:
-        """Whether executing the READY would change the record."""
+        """Return whether executing the READY would change the stored information."""
         subject = subject_of(statement)
         if isinstance(subject, Override):
             is_recent = abs(statement.number - wall_ns) <= spans.age_ns_max

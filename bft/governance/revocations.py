@@ -1,7 +1,7 @@
-"""The latest list of revoked certificates of each CA, in the replicated state.
+"""The part of the replicated state that holds each CA's latest list of revoked certificates.
 
-Every change happens while a batch executes, so all correct replicas have the same lists, under the Merkle root.  The
-list of a CA that left stays on record, because a restored cluster may be founded with that CA again.
+The lists only change while a batch executes, so they are the same on all correct replicas, under the Merkle root.  The
+list of a CA that has left is kept, because a restored cluster may be founded with that CA again.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from bft.state.system_records import SystemRecord, SystemRecords
 
 
 class Revocations:
-    """Of each CA the latest list: with a higher number than the previous list, and all earlier serial numbers."""
+    """The latest revocation list of each CA.  A new list must have a higher number and include all earlier serials."""
 
     def __init__(self, member_keys: MemberKeys, records: SystemRecords) -> None:
         self._member_keys = member_keys
         self._records = records
         self.lists: Mapping[bytes, RevokedCertificates] = {}  # by the CA's key; the same object until a list changes
-        self.encoded: dict[bytes, bytes] = {}  # likewise, as signed
+        self.encoded: dict[bytes, bytes] = {}  # the same lists in their signed form
 
     def is_revoked(self, authority: bytes, serial: int) -> bool:
-        """Whether the issuer revoked the certificate.  No other CA can."""
+        """Return whether the certificate's issuer has revoked it.  No other CA can revoke it."""
         return authority in self.lists and serial in self.lists[authority].serials
 
     def replace(self, member: str, encoded: bytes, listed: RevokedCertificates) -> frozenset[int]:
-        """Take over a list that the member's CA signed, if newer; return the serial numbers that are new.
+        """Accept a list signed by the member's CA if it is newer, and return the newly revoked serial numbers.
 
-        The number alone does not tell, because an old copy of the CA's directory may have signed more lists since.
+        A higher number alone is not enough, because an old copy of the CA's directory may have signed more lists since.
         """
         latest = self.lists.get(listed.authority, RevokedCertificates(listed.authority, 0, frozenset()))
         if listed.number <= latest.number or not listed.serials >= latest.serials:
@@ -40,7 +40,7 @@ class Revocations:
         return listed.serials - latest.serials
 
     def load(self) -> None:
-        """Load the lists of the present CAs from the replicated state."""
+        """Load the lists of the current CAs from the replicated state."""
         lists = {}
         self.encoded = {}
         for authority, record in self._records.items(SystemRecord.REVOCATIONS):

@@ -1,8 +1,8 @@
 """The roll call: an approved change of members waits until a quorum of the next epoch's replicas is ready.
 
-A replica says so with a request of the kind READY, which names the proposal and which the replica's own key signs.  The
-statements count only if they are ordered within a short time (`Spans`), so a replica that was ready yesterday does not
-count today.  The first statement after that time restarts the call, and the others then answer again.
+A replica announces this with a READY request that identifies the proposal and is signed with its own key.  The
+statements are only valid if they are ordered within a short time (`Spans`), so a replica that was ready yesterday does
+not count today.  The first statement after that time restarts the call, and the other replicas then answer again.
 
 Example: replica 3 is down, and the members admit a fifth.  Replicas 0, 1 and 2 answer, and nothing more is sent.  When
 the newcomer starts, its statement begins a new call, replicas 0, 1 and 2 answer again, and the four are a quorum.
@@ -16,9 +16,9 @@ from bft.rules.limits import READY_AGE_NS_MIN, READY_CLOCK_BOUNDS, ROLL_CALL_NS_
 
 
 class Spans(NamedTuple):
-    """How long statements count: longer than a faulty primary can delay them, or make them seem old.
+    """How long statements remain valid, which is longer than a faulty primary can delay them or make them seem old.
 
-    Otherwise it could have each statement come too late for the others, and so prevent its own removal.
+    Otherwise the primary could make each statement arrive too late for the others, and so prevent its own removal.
     """
 
     length_ns: int  # of a call, on the agreed clock, which no faulty primary advances
@@ -31,7 +31,7 @@ class Spans(NamedTuple):
 
 
 class BatchTime(NamedTuple):
-    """When an admin command is applied."""
+    """The sequence number and times of the batch in which an admin command is applied."""
 
     seq: int
     clock_ns: int  # the agreed clock, which no faulty primary advances
@@ -39,7 +39,7 @@ class BatchTime(NamedTuple):
 
 
 class RollCall(NamedTuple):
-    """Part of a proposal's record, from the approval that reaches the threshold."""
+    """The state of a roll call, which is stored with a proposal once its approvals reach the threshold."""
 
     replicas: tuple[bytes, ...]  # the keys of the next epoch
     quorum: int  # of that epoch
@@ -57,12 +57,12 @@ class RollCall(NamedTuple):
         return len(self.ready) >= self.quorum
 
     def counts(self, statement: Request, wall_ns: int, spans: Spans) -> bool:
-        """Whether the call lacks this READY for its proposal, and the READY is recent."""
+        """Return whether a READY for this call's proposal is recent and comes from a replica that has not answered."""
         is_plain = statement == ready_statement(statement.client, statement.operations[0], statement.number)
         return is_plain and statement.client in self.missing and abs(statement.number - wall_ns) <= spans.age_ns_max
 
     def answered(self, statement: Request, at: BatchTime, spans: Spans) -> Self:
-        """The call after a READY for its proposal, which anybody may have signed or replayed."""
+        """Return the roll call after a READY for its proposal, which anybody may have signed or replayed."""
         if not self.counts(statement, at.wall_ns, spans):
             return self
         if at.clock_ns > self.clock_ns + spans.length_ns or at.wall_ns > self.wall_ns + spans.age_ns_max:
@@ -71,5 +71,5 @@ class RollCall(NamedTuple):
 
 
 def ready_statement(key: ClientKey, proposal: Digest, wall_ns: int) -> Request:
-    """What the replica with `key` signs to say that it could begin the epoch of `proposal` now."""
+    """Return the request that the replica with `key` signs to say that it is ready for the epoch of `proposal`."""
     return Request(key, 0, wall_ns, 0, RequestKind.READY, (proposal,))

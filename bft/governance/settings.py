@@ -1,9 +1,9 @@
-"""The settings that the members change while the cluster works: the two timeouts, and the service's limits.
+"""The settings that members can change while the cluster is running: the two timeouts and the service's limits.
 
-cluster.toml has the first values.  The replicated state has only the values that admin commands have set since, so no
-result depends on a release's defaults.  A command and the record are both text, with the keys in order, as in
-"history_seconds=3600 request_timeout_ms=4000".  A command names the new values and no difference, so it does the same
-whatever was approved in between.
+The initial values are in cluster.toml.  The replicated state only contains the values that admin commands have set
+since, so no result depends on a release's defaults.  Both a command and the stored form are text with the keys in
+order, for example "history_seconds=3600 request_timeout_ms=4000".  A command specifies absolute values rather than a
+difference, so it has the same effect whatever was approved in the meantime.
 """
 
 import re
@@ -20,21 +20,21 @@ _SETTING: Final = re.compile(rb"([a-z_]{1,64})=(0|[1-9][0-9]{0,17})")
 
 
 def encode_settings(settings: Mapping[str, int]) -> bytes:
-    """The command that sets these values, or the record that has them."""
+    """Encode settings in the form used both by the admin command and in the replicated state."""
     return " ".join([f"{key}={value}" for key, value in sorted(settings.items())]).encode()
 
 
 def decode_settings(encoded: bytes) -> dict[str, int]:
-    """Decode the one encoding of some settings.  Raises ValueError."""
+    """Decode settings.  Raises ValueError unless they are in canonical form."""
     matches = map(_SETTING.fullmatch, encoded.split(b" "))
     settings = {match[1].decode(): int(match[2]) for match in matches if match}
     if encode_settings(settings) != encoded:
-        raise ValueError("settings are written as key=number, each key once and in order")
+        raise ValueError("settings must be written as key=number, with each key once and in order")
     return settings
 
 
 def validated_change(command: bytes, service_limits: Mapping[str, Bounds]) -> dict[str, int]:
-    """The values that a command sets.  Raises ApplicationError unless each may be changed, and is within its bounds."""
+    """Return the values that a command sets.  Raises ApplicationError if any is not changeable or out of range."""
     try:
         change = decode_settings(command)
     except ValueError:
@@ -51,7 +51,7 @@ def validated_change(command: bytes, service_limits: Mapping[str, Bounds]) -> di
 
 
 def with_timeouts(first: Parameters, changed: Mapping[str, int]) -> Parameters:
-    """The parameters in force."""
+    """Return the initial parameters `first`, updated with any timeouts in `changed`."""
     request_ms, view_change_ms = map(changed.get, TIMEOUTS)
     return replace(
         first,

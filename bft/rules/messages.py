@@ -1,8 +1,8 @@
-"""FROZEN: the message that a result holds for a refusal, besides its code.
+"""FROZEN: the message that a result contains for a refusal, in addition to its code.
 
-In version 1 the message is the refusal's text.  From version 2 on it is the refusal's name and fields, as in
-`bft:lease_missing {"lease":7}`, and the reader makes the sentence.  That form is still a short text, so a client of
-0.1.0 decodes it.  A service's own refusal keeps its text in every version.
+In version 1 the message is the refusal's text.  From version 2 onwards it is the refusal's name and fields, for example
+`bft:lease_missing {"lease":7}`, from which the reader builds a sentence.  That form is still a short string, so a 0.1.0
+client can decode it.  A service's own refusals keep their text in every version.
 """
 
 from typing import Final
@@ -14,20 +14,23 @@ from bft.rules.limits import MESSAGE_LENGTH_MAX
 from bft.rules.refusals import RefusalKind
 
 MARK: Final = "bft:"
-OWN_TEXT_MARK: Final = "bft:text "  # stands before a service's own text that begins with `MARK`
+OWN_TEXT_MARK: Final = "bft:text "  # prepended to a service's own text if that begins with `MARK`
 _CUT_MARK: Final = "..."
 _as_json: Final = msgspec.json.Encoder(order="sorted").encode
 
 
 def text_of(error: ApplicationError) -> str:
-    """Version 1: return the refusal's text.  Raises AttributeError if it has none."""
+    """Return a refusal's message for version 1, which is its text.  Raises AttributeError if it has none."""
     return _cut(error.message)
 
 
 def fields_of(error: ApplicationError) -> str:
-    """Version 2: return the name and the fields, or a service's own text.  Raises AttributeError if it has neither."""
+    """Return a refusal's message for version 2: its name and fields, or a service's own text.
+
+    Raises AttributeError if it has neither.
+    """
     kind, fields, text = error._bft_refusal or (None, {}, None)  # noqa: SLF001 (set by `RefusalKind.error`)
-    # A service may have caught the framework's error, and have given it a code or a text of its own.
+    # A service may have caught the framework's error and changed its code or text.
     if type(kind) is not RefusalKind or error.code != kind.code or error.message != text:
         text = text_of(error)
         return OWN_TEXT_MARK + text if text.startswith(MARK) else text

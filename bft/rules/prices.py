@@ -4,8 +4,8 @@ An operation is charged *work*, up to `OPERATION_WORK_MAX`, which takes about 80
 replicas schedule it, in units of about 5 ns.  Version 1 counts a unit of work as a unit of cost, and charges too little
 for many things.  From version 2 on, equal work takes about equal time.
 
-A price decides whether an operation is refused with `too_much_work`, where a page or a request ends, and which
-requests a full batch leaves out.  So it is as much a part of execution as any result.
+Prices determine whether an operation is refused with `too_much_work`, where a page or a request ends, and which
+requests a full batch skips.  They are therefore as much a part of execution as any result.
 """
 
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ SMALL: Final = 1 << 19  # the highest cost of a small request: a value of 60 kB,
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prices:
-    """The work that execution charges for each thing that it does."""
+    """The amount of work that execution charges for each kind of step."""
 
     # --- an operation
     free: int  # the work of each operation that does not count against its request: enough for a plain write
@@ -56,7 +56,7 @@ class Prices:
 
     # --- the key-value service
     operation: int  # to decode an operation, check the rights and encode the result; not for plain puts in a row
-    put: int  # to check a put and make its entry; likewise
+    put: int  # to check a put and create its entry; not for plain puts in a row
     page: int
     old_page: int  # in addition, for a page of an earlier revision
     old_key: int  # for each key or tombstone that such a page visits
@@ -70,7 +70,7 @@ class Prices:
     kept_byte: int  # a value that a put keeps is written again, and costs as much as a value in a request
     event: int  # to decode an event of the history and look at it
     index_entry: int
-    tenant_update: int  # the most that it takes to update a tenant's turn and its number of leases
+    tenant_update: int  # the maximum work to update a tenant's turn and its number of leases
 
     # --- typed services
     call: int  # to find the method and set up the call
@@ -102,7 +102,7 @@ class Prices:
     session: int  # to look for a session's certificate in the lists of revoked certificates
 
     def cost_of(self, work: int, operations: Iterable[bytes]) -> int:
-        """Return the cost of the work that these operations took together, less their free work."""
+        """Return the combined cost of these operations, given their total `work`, after deducting their free work."""
         for operation in operations:
             work -= self.free + len(operation) // self.operation_bytes_per_free_unit
         return work // self.work_per_cost_unit if work > 0 else 0

@@ -14,7 +14,7 @@ from typing import Final
 from bft.errors import ApplicationError
 from bft.rules.limits import QUOTED_KEY_BYTES_MAX, QUOTED_NAME_LENGTH_MAX
 
-DENIED: Final = "permission_denied"  #: the code of the error with which a missing right is refused
+DENIED: Final = "permission_denied"  #: The error code for an operation that is refused for lack of permission.
 BAD_OPERATION: Final = "bad_operation"
 BAD_ARGUMENT: Final = "bad_argument"
 
@@ -25,33 +25,33 @@ REGISTRATION_NOT_RECENT: Final = b"the client's clock is wrong, or it asked long
 
 
 def quoted_key(key: bytes) -> str:
-    """Return a key as a refusal quotes it: in ASCII, and cut short if it is long."""
+    """Format a key for use in a refusal: as ASCII, and truncated if it is long."""
     quoted = repr(key[:QUOTED_KEY_BYTES_MAX]).removeprefix("b")
     return quoted + "..." if len(key) > QUOTED_KEY_BYTES_MAX else quoted
 
 
 def quoted_name(value: object) -> str:
-    """Return a name or a choice as a refusal quotes it: in ASCII, because Pythons differ on what is printable."""
+    """Format a name or choice for use in a refusal, as ASCII because Python versions disagree on what is printable."""
     return ascii(value[:QUOTED_NAME_LENGTH_MAX] if isinstance(value, str) else value)
 
 
 class _Template(Enum):
-    """A code, and a text with fields in braces."""
+    """A refusal's code and its message template, which has fields in braces."""
 
     def __init__(self, code: str, template: str) -> None:
         self.code: Final = code
         self.template: Final = template
-        self.lower_name: Final = self._name_.lower()  # as a result has it
+        self.lower_name: Final = self._name_.lower()  # as it appears in a result
 
     def text(self, **fields: int | str) -> str:
         return self.template.format_map(fields)
 
     def error(self, **fields: int | str) -> ApplicationError:
-        """Return the error to raise.  It is no subclass, because a service may store the name of its class.
+        """Return the error to raise.  It is a plain ApplicationError, because a service may store its class name.
 
-        This takes exactly as many levels of recursion as the call of `ApplicationError` in 0.1.0: one frame, and on
-        Python 3.11 two calls in C.  Otherwise a service at its limit would get this error from some replicas and
-        `too_deep` from others.  So it avoids `__init__`, and formats through `methodcaller`.
+        This uses exactly as many levels of recursion as calling `ApplicationError` did in 0.1.0: one frame, plus two C
+        calls on Python 3.11.  Otherwise a service at its limit would get this error on some replicas and `too_deep` on
+        others.  That is why it avoids `__init__` and formats the text through `methodcaller`.
         """
         text = methodcaller("format_map", fields)(self.template)
         error = ApplicationError.__new__(ApplicationError, text)
@@ -61,7 +61,7 @@ class _Template(Enum):
 
 @unique
 class RefusalKind(_Template):
-    """A refusal by the framework or by the key-value service.  From version 2 on, a result has its name and fields."""
+    """A refusal by the framework or the key-value service.  From version 2, a result contains its name and fields."""
 
     # --- any service
     INTERNAL = "internal", "the service failed: the log of a replica says where"
@@ -236,7 +236,7 @@ class RefusalKind(_Template):
 
 @unique
 class TypedRefusal(_Template):
-    """A refusal by the typed layer.  Its text is promised to every client, so a result has the text in all versions."""
+    """A refusal by the typed layer.  Clients rely on its text, so a result contains the text in every version."""
 
     CALL_MALFORMED = (
         BAD_OPERATION,

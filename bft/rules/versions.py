@@ -13,21 +13,21 @@ from bft.rules.prices import Prices
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """One version of bft's rules.  Code asks for a field, and never compares the version's number."""
+    """One version of bft's rules.  Code should read these fields and never compare version numbers."""
 
     prices: Prices
-    message_of: Callable[[ApplicationError], str]  # what a result holds of a refusal, besides the code
+    message_of: Callable[[ApplicationError], str]  # returns the message that a result contains for a refusal
     opcodes: frozenset[int]  # the values of `Opcode` that the key-value service executes
     proposed_commands: frozenset[int]  # the values of `CommandKind` that a member may propose
     binds_release: bool  # only approved code executes: see `bft.governance.releases`
     suspends_operations: bool  # the policy may contain the rule "suspend"
     records_queries: bool  # the result and the cost of an ordered query are part of the state and the journal
     undoes_inner_operations: bool  # an operation that another one calls is a savepoint
-    checks_python_values: bool  # and not only their JSON
+    checks_python_values: bool  # Python values are checked too, not only their JSON
     has_calendar: bool  # `ctx.now`, and the timers and migrations of `StateMachine.due_ns_by_clock`
     fixes_arithmetic: bool  # each call into a service begins with the same context for decimals
-    has_users: bool  # a typed call may name a user: see `bft.service.users`
-    refuses_inherited_keys: bool  # a card may have no key that was retired before a restore
+    has_users: bool  # a typed call may specify a user: see `bft.service.users`
+    refuses_inherited_keys: bool  # a card must not contain a key that was retired before a restore
 
 
 _VERSION_1: Final = Rules(

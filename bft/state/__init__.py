@@ -1,1 +1,1 @@
-"""The ordered store and its Merkle tree.  Pure."""
+"""The ordered store and its Merkle tree.  This package performs no I/O."""

@@ -1,7 +1,7 @@
 """Blocks: the immutable byte strings that the Merkle tree consists of.
 
-A block's name contains the block's hash, so a name never gets another meaning.  A change writes new blocks, and states
-share the blocks that they have in common.
+A block's name contains its hash, so a name always refers to the same content.  A change writes new blocks, and
+different states share the blocks that they have in common.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -11,25 +11,25 @@ from typing import Final, NoReturn, Protocol
 
 from bft.state.nodes import TreeNode, decode_node
 
-REMNANTS: Final = b"remnants"  # the name of a row that is no block: `bft.state.remnants`
-CACHE_BYTES_MAX: Final = 88 << 20  # of memory, for all decoded nodes, the changed ones included
+REMNANTS: Final = b"remnants"  # the name of a row that is not a block: see `bft.state.remnants`
+CACHE_BYTES_MAX: Final = 88 << 20  # the memory for all decoded nodes, including the changed ones
 
 
 class StateDamage(BaseException):
-    """A block that the state needs is missing or has changed.
+    """Raised when a block that the state needs is missing or corrupt.
 
-    Not an Exception, so that a service's own handlers let the damage pass.
+    This deliberately does not inherit from Exception, so that a service's own exception handlers do not catch it.
     """
 
 
 class BlockStore(Protocol):
-    """Keeps blocks: files in a replica, a map in the simulator.
+    """Storage for blocks: files on a replica, or a dictionary in the simulator.
 
-    A crash may lose the latest writes, but never a write without all later writes.
+    A crash may lose the latest writes, but if one write is lost, so are all later ones.
     """
 
     def get(self, name: bytes) -> bytes | None:
-        """The bytes that were put; None if the block is absent or damaged.  Worse damage raises StateDamage."""
+        """Return a block, or None if it is missing or damaged.  Raises StateDamage if the store itself is damaged."""
         ...
 
     def put(self, name: bytes, content: bytes) -> None: ...
@@ -37,12 +37,12 @@ class BlockStore(Protocol):
     def delete(self, name: bytes) -> None: ...
 
     def names(self, after: bytes, limit: int) -> list[bytes]:
-        """The next blocks' names in order, none at the end.  The list may be behind the latest writes."""
+        """Return up to `limit` block names after `after`, in order.  The latest writes may not be reflected yet."""
         ...
 
 
 class MemoryBlockStore:
-    """A `BlockStore` without a disk, for the simulator and tests: adding or deleting a block shifts a list of names."""
+    """An in-memory `BlockStore` for the simulator and tests.  Adding or deleting a block takes linear time."""
 
     def __init__(self) -> None:
         self._blocks: dict[bytes, bytes] = {}
@@ -65,28 +65,29 @@ class MemoryBlockStore:
         return [name for name in self._names[start : start + limit + 1] if name != REMNANTS][:limit]
 
     def copy(self) -> "MemoryBlockStore":
-        """The blocks as a disk would keep them if the process ended now."""
+        """Return a copy of the blocks, as a disk would keep them if the process ended now."""
         other = MemoryBlockStore()
-        other._blocks, other._names = self._blocks.copy(), self._names.copy()
+        other._blocks = self._blocks.copy()
+        other._names = self._names.copy()
         return other
 
 
 class Blocks:
-    """The blocks of all states of one replica, with a bounded cache of the nodes that were used last."""
+    """The blocks of all of a replica's states, with a bounded cache of the most recently used nodes."""
 
     def __init__(self, store: BlockStore | None = None) -> None:
         self.store: BlockStore = MemoryBlockStore() if store is None else store
-        self.failure: BaseException | None = None  # what first interrupted a read or a change
-        self.is_spared: Callable[[bytes], bool] = lambda _: False  # is asked before each deletion
+        self.failure: BaseException | None = None  # the first error that interrupted a read or a change
+        self.is_spared: Callable[[bytes], bool] = lambda _: False  # consulted before each deletion
         self._cache: Final[OrderedDict[bytes, TreeNode]] = OrderedDict()
         self._cached_bytes = 0
         self._lent_bytes = 0
 
     def read(self, name: bytes) -> bytes:
-        """A block that a state refers to.  Raises StateDamage."""
+        """Read a block that a state refers to.  Raises StateDamage if it is missing or damaged."""
         try:
             block = self.store.get(name)
-        except BaseException as error:  # of this replica's disk: no handler may turn the error into a result
+        except BaseException as error:  # a local disk error, which no handler may turn into a result
             self.failure = self.failure or error
             raise
         if block is None:
@@ -94,7 +95,7 @@ class Blocks:
         return block
 
     def node(self, name: bytes) -> TreeNode:
-        """A node that a state refers to, which the caller must not change.  Raises StateDamage."""
+        """Return a node that a state refers to.  The caller must not modify it.  Raises StateDamage."""
         cache = self._cache
         cached = cache.get(name)
         if cached is not None:
@@ -106,13 +107,13 @@ class Blocks:
         return node
 
     def keep_node(self, name: bytes, node: TreeNode) -> None:
-        """Cache a node that was just written, and that the caller no longer changes.  `lend_memory` has to follow."""
+        """Cache a newly written node that will not be modified again.  The caller must then call `lend_memory`."""
         if name not in self._cache:
             self._cache[name] = node
             self._cached_bytes += node.memory_bytes
 
     def lend_memory(self, size: int) -> None:
-        """From now on, keep `size` bytes of the cache's memory free for the working tree's changed nodes."""
+        """Set aside `size` bytes of the cache's memory for the working tree's changed nodes."""
         self._lent_bytes = size
         self._evict()
 
@@ -121,7 +122,7 @@ class Blocks:
             self._cached_bytes -= self._cache.popitem(last=False)[1].memory_bytes
 
     def take_node(self, name: bytes) -> TreeNode:
-        """As `node`, for a caller that changes the node."""
+        """Return a node that the caller may modify, removing it from the cache.  Raises StateDamage."""
         if name not in self._cache:
             return self._decoded(name, self.read(name))
         node = self._cache.pop(name)
@@ -131,13 +132,13 @@ class Blocks:
     def _decoded(self, name: bytes, block: bytes) -> TreeNode:
         try:
             return decode_node(block)
-        except ValueError:  # changed in memory, before the checksum was made
-            self.report_damage(name, "is no node")
+        except ValueError:  # corrupted in memory before the checksum was computed
+            self.report_damage(name, "is not a valid tree node")
 
     def write(self, name: bytes, block: bytes) -> None:
         try:
             self.store.put(name, block)
-        except BaseException as error:  # of the disk: a change is half made, whatever the caller makes of the error
+        except BaseException as error:  # a disk error leaves a change half done, however the caller handles it
             self.failure = self.failure or error
             raise
 
@@ -150,7 +151,7 @@ class Blocks:
             raise
 
     def report_damage(self, name: bytes, finding: str) -> NoReturn:
-        """Raise StateDamage, and remember the damage for the caller's callers."""
+        """Raise StateDamage, and store it in `failure` in case it is caught on the way up."""
         damage = StateDamage(f"block {name.hex()} {finding}")
         self.failure = self.failure or damage
         raise damage

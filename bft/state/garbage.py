@@ -1,4 +1,4 @@
-"""Deletes the blocks that no snapshot holds any more, a few at a time."""
+"""Incremental deletion of the blocks that are no longer part of any snapshot."""
 
 from collections.abc import Collection
 from typing import Final
@@ -6,17 +6,18 @@ from typing import Final
 from bft.state.blocks import Blocks
 from bft.state.nodes import NAME_BYTES, generation_of
 
-WAITING_BYTES_MAX: Final = 8 << 20  # of all names that wait; the scrub finds the others
-_BACKLOG_SHARE: Final = 32  # of the names that waited for a released snapshot, each call looks at this part
-_NAMES_MIN: Final = 64  # that each call looks at
+WAITING_BYTES_MAX: Final = 8 << 20  # for all waiting names; the scrub finds any that do not fit
+_BACKLOG_SHARE: Final = 32  # each call examines this fraction of the names that were waiting for a released snapshot
+_NAMES_MIN: Final = 64  # the minimum number of names that each call examines
 
 
 class GarbageCollector:
-    """A block that the working tree drops is held by the snapshots from the block's generation up to the latest.
+    """Deletes the blocks that the working tree has dropped, once no snapshot contains them.
 
-    So the block's name waits for the release of the latest snapshot, and then of the next older snapshot that is kept,
-    until that snapshot is older than the block.  No block is read for this.  A name that is lost here, in a crash for
-    example, costs disk space until the next pass of the scrub.
+    A dropped block belongs to every snapshot from its own generation up to the latest.  Its name therefore waits until
+    the latest snapshot is released, then for the next older snapshot that is still kept, and so on until that snapshot
+    is older than the block.  This requires no reads.  If a name is lost, for example in a crash, the block only wastes
+    disk space until the next pass of the scrub.
     """
 
     def __init__(self, blocks: Blocks) -> None:
@@ -25,18 +26,18 @@ class GarbageCollector:
         self._dropped = 0  # since the last `collect`
 
     def on_drop(self, name: bytes, generation: int) -> None:
-        """The working tree, whose next snapshot will have `generation`, has lost a block."""
+        """Note that the working tree has dropped a block.  `generation` is that of the tree's next snapshot."""
         self._dropped += 1
         self._wait_or_delete(name, generation - 1)
 
     def collect(self, kept: Collection[int], *, at_once: bool = False) -> None:
-        """Look at more names than were dropped since the last call, so that the garbage shrinks under any load.
+        """Examine more names than were dropped since the last call, so that the garbage shrinks under any load.
 
-        `kept` are the generations of the snapshots in use, among them the working tree's latest.  `at_once` leaves no
-        name waiting for a released snapshot.
+        `kept` contains the generations of the snapshots in use, including the working tree's latest.  If `at_once` is
+        true, every name that is waiting for a released snapshot is processed.
         """
         while sum(map(len, self._waiting.values())) > WAITING_BYTES_MAX:
-            longest = max(self._waiting.values(), key=len)  # so a snapshot that is kept for long crowds out no other
+            longest = max(self._waiting.values(), key=len)  # so that a long-lived snapshot does not crowd out others
             del longest[len(longest) // NAME_BYTES // 2 * NAME_BYTES :]
         left = max(_NAMES_MIN, 2 * self._dropped) * NAME_BYTES
         self._dropped = 0
@@ -54,11 +55,11 @@ class GarbageCollector:
             del self._waiting[released]
 
     def clear(self) -> None:
-        """The working tree is replaced by a tree that may have any block."""
+        """Forget all waiting names, because the working tree is being replaced by one that may contain any block."""
         self._waiting.clear()
 
     def _wait_or_delete(self, name: bytes, latest: int) -> None:
-        """No snapshot after the generation `latest` holds the block."""
+        """Delete or queue a block that is not in any snapshot after generation `latest`."""
         if generation_of(name) > latest:
             self._blocks.delete(name)
         else:

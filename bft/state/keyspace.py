@@ -1,4 +1,4 @@
-"""The keys under one prefix of the working tree, behind the writes that can still be undone."""
+"""The keys under one prefix of the working tree, with a buffer for writes that can still be undone."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
@@ -23,13 +23,13 @@ _PUT_DEBIT: Final = 8
 
 _REMEMBERED_BYTES_MAX: Final = 1024
 
-_Record = tuple[bytes, int] | tuple[None, None]  # the value, and the bytes that key and value count as
+_Record = tuple[bytes, int] | tuple[None, None]  # the value, and the accounted size of the key and value
 _Run = tuple[TreeNode, range]
 _NONE: Final = (None, None)
 
 
 class Savepoint(NamedTuple):
-    """The place in an operation to which `KeySpace.return_to` goes back."""
+    """A point within an operation that `KeySpace.return_to` can roll back to."""
 
     writes: int
     size: int
@@ -40,17 +40,17 @@ class Savepoint(NamedTuple):
 
 
 class KeySpace:
-    """The keys under a prefix that a service neither sees nor can leave.  Every read may raise StateDamage.
+    """The keys under a prefix that a service can neither see nor escape.  Any read may raise StateDamage.
 
-    Keys are held with the prefix, as in the tree.  Writes wait here until `commit` makes them, in key order.
+    Keys are stored with the prefix, as in the tree.  Writes are buffered until `commit` applies them in key order.
 
-    `work` is the cost of the current operation or query so far.  The cost depends on the tree and on the batch's
-    calls alone, so all replicas count alike.  Every call that takes `work` past `work_max` raises ApplicationError.
+    `work` is the cost of the current operation or query so far.  It depends only on the tree and the batch's calls, so
+    all replicas compute the same value.  Any call that takes `work` past `work_max` raises ApplicationError.
 
-    `size` is the size of the content in bytes, without the keys that begin with a prefix in `uncounted`.
+    `size` is the size of the content in bytes, excluding keys that start with a prefix in `uncounted`.
 
-    `key_credit` rises when such a counted key goes: by the key's length, and by as much as notes about its removal may
-    take in a history or in events.  It falls by several times the bytes of each put, so that it pays for no data.
+    `key_credit` increases when a counted key is deleted, by the key's length plus the space that a history or events
+    may need to record the deletion.  Each put decreases it by several times its size, so it cannot pay for data.
     """
 
     def __init__(self, prefix: bytes, tree: WorkingTree, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
@@ -59,8 +59,8 @@ class KeySpace:
         self.key_credit = 0
         self.deferred: list[Any] = []  # in this batch
         self.deferred_bytes = 0
-        self.written: list[tuple[bytes, _Record]] | None = None  # `commit` adds its writes
-        self._before = 0, 0, 0, 0  # the current operation: those four, with the list's length
+        self.written: list[tuple[bytes, _Record]] | None = None  # if set, `commit` appends its writes here
+        self._before = 0, 0, 0, 0  # size, key_credit, len(deferred) and deferred_bytes before the current operation
         self._quotas: Quotas | None = None  # of prefixed keys
         outermost = {
             each for each in uncounted if not any(each != other and each.startswith(other) for other in uncounted)
@@ -69,37 +69,38 @@ class KeySpace:
         self.rules = RULES[NEWEST]  # until the owner sets the version in force
         self.work = 0
         self.work_max = work_max
-        self._was_too_much = False  # the work of some operation
+        self._was_too_much = False  # whether any operation has exceeded `work_max`
         self._paid: PaidNodes | None = None  # for the current operation or query; None in an even tree
         self._paid_by_batch: PaidNodes | None = None
         self._prefix: Final = prefix
         self._end: Final = _end_of(prefix)
         self._changed: dict[bytes, _Record] = {}  # not in the tree yet
         self._ordered: list[bytes] = []  # the keys that were changed first, sorted when a range needed them
-        self._read_records: dict[bytes, _Record] = {}  # short ones, in this operation: a write often follows a read
-        # From the operation's first savepoint on: each written key, with the change that the write has replaced.
+        self._read_records: dict[bytes, _Record] = {}  # short values read in this operation; a write often follows
+        # From the operation's first savepoint onwards: each written key, with the change that the write replaced.
         self._undo: list[tuple[bytes, _Record | None]] | None = None
-        self._is_open = False  # outside an operation, a service may write nothing
+        self._is_open = False  # a service may not write outside an operation
 
     # --- work -----------------------------------------------------------------------------------------------------
 
     def begin_batch(self, *, is_even: bool) -> None:
-        """The following operations share the price of their paths, which is nothing if the tree `is_even` now."""
+        """Start a batch.  Its operations share the cost of their paths, which are free if the tree `is_even`."""
         self._paid_by_batch = None if is_even else PaidNodes(self.rules.prices)
 
     def begin_query(self, *, is_even: bool) -> None:
-        """Count the work of a read outside any operation.  Replicas answer different queries, so nothing is shared."""
-        self.work, self._paid = 0, None if is_even else PaidNodes(self.rules.prices)
+        """Start counting the work of a query.  Replicas answer different queries, so path costs are not shared."""
+        self.work = 0
+        self._paid = None if is_even else PaidNodes(self.rules.prices)
 
     def charge(self, work: int) -> None:
-        """See `ReadStore.charge`."""
+        """Add `work` to the current operation's total.  See `ReadStore.charge`."""
         self.work += work
         if self.work > self.work_max:
             self._was_too_much = True
             raise RefusalKind.TOO_MUCH_WORK.error()
 
     def surcharge(self, work: int) -> None:
-        """See `ReadStore.surcharge`."""
+        """Charge work whose price may be 0 in an earlier version.  See `ReadStore.surcharge`."""
         if self.work + work <= self.work_max:
             self.work += work
         elif work:
@@ -107,7 +108,7 @@ class KeySpace:
 
     @property
     def keeping_work(self) -> int:
-        """See `ReadWriteStore.keeping_work`."""
+        """The work needed to apply the buffered writes to the tree.  See `ReadWriteStore.keeping_work`."""
         return self.rules.prices.kept_write * len(self._changed)
 
     def _charge_paths(self, keys: Iterable[bytes]) -> None:
@@ -124,7 +125,7 @@ class KeySpace:
         return value
 
     def peek(self, key: bytes) -> bytes | None:
-        """See `ReadStore.peek`."""
+        """Return a key's value, charging less than `get` does for a long one.  See `ReadStore.peek`."""
         value = self._read(self._prefix + key)
         prices = self.rules.prices
         self.charge(prices.read + len(value or b"") // prices.peeked_block_bytes * prices.peeked_block)
@@ -133,7 +134,7 @@ class KeySpace:
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """See `ReadStore.range`."""
+        """Iterate over the keys and values in a range.  See `ReadStore.range`."""
         self.charge(self.rules.prices.range)
         low = self._prefix + start
         high = self._end if end is None else self._prefix + end
@@ -141,7 +142,7 @@ class KeySpace:
         return islice(self._records(low, high, reverse=reverse), None if limit is None else max(0, limit))
 
     def count(self, start: bytes = b"", end: bytes | None = None) -> tuple[int, int]:
-        """See `ReadStore.count`."""
+        """Return the number of keys in a range and their total size.  See `ReadStore.count`."""
         low = self._prefix + start
         high = max(low, self._end if end is None else self._prefix + end)
         written = self._changed_keys(low, high)
@@ -170,7 +171,7 @@ class KeySpace:
         return self._tree.size_of(key) if record is None else record[1]
 
     def _records(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the tree's records and the records that were written before the first step, with their values now."""
+        """Yield the current values of the tree's keys and of any keys that were written before iteration began."""
         changed = self._changed
         tree = self._tree
         strip = len(self._prefix)
@@ -183,14 +184,15 @@ class KeySpace:
         )
         if written := self._changed_keys(low, high):
             self.surcharge(prices.changed_key * len(written))
-            unplaced = ((key, None, 0) for key in (reversed(written) if reverse else written))
+            in_order = reversed(written) if reverse else written
+            unplaced = ((key, None, 0) for key in in_order)
             places = merge(places, unplaced, key=itemgetter(0), reverse=reverse)
         previous = None
         for key, leaf, at in places:
             if key == previous:
                 continue
             previous = key
-            # A return to a savepoint may have taken a write back since the first step.
+            # Returning to a savepoint may have undone a write since iteration began.
             value = changed.get(key, _NONE)[0] if leaf is None or key in changed else tree.value_at(leaf, at)
             self.charge(prices.range_key + (len(key) + len(value or b"")) // prices.bytes_per_unit)
             if value is not None:
@@ -209,11 +211,13 @@ class KeySpace:
     # --- writes of an operation -------------------------------------------------------------------------------------
 
     def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
-        """See `ReadWriteStore.put`."""
+        """Set the value of a key.  See `ReadWriteStore.put`."""
         if type(key) is not bytes or not 0 < len(key) <= STORE_KEY_BYTES_MAX:
             raise RefusalKind.STORE_KEY_LENGTH.error(bytes_max=STORE_KEY_BYTES_MAX)
-        if type(value) is not bytes or (size := len(value)) > STORE_VALUE_BYTES_MAX:
+        size = len(value) if type(value) is bytes else None
+        if size is None or size > STORE_VALUE_BYTES_MAX:
             raise RefusalKind.STORE_VALUE_LENGTH.error(bytes_max=STORE_VALUE_BYTES_MAX)
+        # A service can catch this module's errors and store their text, so the text must not change.
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= STORE_VALUE_BYTES_MAX):
@@ -226,8 +230,13 @@ class KeySpace:
         size = len(key) + (size if counts_as is None else counts_as)
         if not key.startswith(self._uncounted):
             old = self._size_of(key)
-            self.key_credit -= _PUT_DEBIT * size + _KEY_CREDIT * (old is None)
-            if grown := size + STORE_KEY_OVERHEAD_BYTES if old is None else size - old:
+            self.key_credit -= _PUT_DEBIT * size
+            if old is None:
+                self.key_credit -= _KEY_CREDIT
+                grown = size + STORE_KEY_OVERHEAD_BYTES
+            else:
+                grown = size - old
+            if grown:
                 self.size += grown
                 if self._quotas is not None:
                     self._quotas.count(key, grown, old is None)
@@ -257,7 +266,7 @@ class KeySpace:
         return True
 
     def defer(self, note: object, size: int) -> None:
-        """See `ReadWriteStore.defer`."""
+        """Queue a note to be written at the end of the batch.  See `ReadWriteStore.defer`."""
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         self.charge(size // self.rules.prices.bytes_per_unit)
@@ -265,25 +274,26 @@ class KeySpace:
         self.deferred_bytes += size
 
     def forget_deferred(self) -> None:
-        """The batch has ended."""
+        """Discard the deferred notes at the end of a batch."""
         self.deferred.clear()
         self.deferred_bytes = 0
 
     def begin(self) -> None:
-        """Open an operation: writes are possible until `commit` or `rollback`."""
+        """Start an operation.  Writes are allowed until `commit` or `rollback` is called."""
         self._is_open = True
         self._before = self.size, self.key_credit, len(self.deferred), self.deferred_bytes
-        self.work, self._paid = 0, self._paid_by_batch
+        self.work = 0
+        self._paid = self._paid_by_batch
         if self._quotas is not None:
             self._quotas.begin()
 
     @property
     def growth(self) -> int:
-        """Return by how many bytes the current operation made the content larger."""
+        """The number of bytes by which the current operation has increased `size`."""
         return self.size - self._before[0]
 
     def commit(self) -> None:
-        """Close the operation, and give the writes to the tree.  Raises StorageFailure if the disk fails."""
+        """End the operation and apply its writes to the tree.  Raises StorageFailure if the disk fails."""
         tree = self._tree
         writes = sorted(self._changed.items())
         if self.written is not None:
@@ -296,7 +306,7 @@ class KeySpace:
         self._close()
 
     def rollback(self) -> None:
-        """Close the operation, and forget its writes."""
+        """End the operation and discard its writes."""
         self.size, self.key_credit, notes, self.deferred_bytes = self._before
         del self.deferred[notes:]
         if self._quotas is not None:
@@ -304,7 +314,7 @@ class KeySpace:
         self._close()
 
     def savepoint(self) -> Savepoint:
-        """Return the present place in the operation.  Savepoints may be nested, and need not be released."""
+        """Return a savepoint for the current operation.  Savepoints may be nested and need not be released."""
         if not self._is_open:
             raise RuntimeError("a savepoint is possible during `apply` only")
         self.surcharge(self.rules.prices.savepoint)
@@ -314,14 +324,14 @@ class KeySpace:
         return Savepoint(len(self._undo), self.size, self.key_credit, len(self.deferred), self.deferred_bytes, usage)
 
     def return_to(self, savepoint: Savepoint) -> None:
-        """Forget the writes since the savepoint.  Their work stays counted."""
+        """Undo the writes made since the savepoint.  Their work is still charged."""
         undo = self._undo or []
         while len(undo) > savepoint.writes:
             key, replaced = undo.pop()
             if replaced is not None:
                 self._changed[key] = replaced
                 continue
-            if len(self._ordered) == len(self._changed):  # the key is the latest, so it is sorted in only then
+            if len(self._ordered) == len(self._changed):  # the newest key is in `_ordered` only if all keys are
                 del self._ordered[bisect_left(self._ordered, key)]
             del self._changed[key]
         self.size = savepoint.size
@@ -332,7 +342,7 @@ class KeySpace:
             self._quotas.return_to(savepoint.usage)
 
     def changes(self) -> list[tuple[bytes, bytes | None]]:
-        """Return the writes that the tree does not have yet, in the order of the prefixed keys."""
+        """Return the writes that have not been applied to the tree yet, ordered by prefixed key."""
         return [(key, value) for key, (value, _) in sorted(self._changed.items())]
 
     def _close(self) -> None:
@@ -346,11 +356,11 @@ class KeySpace:
 
     @property
     def excess(self) -> Excess | None:
-        """Return the quota that the current operation exceeds; the quota's prefix begins with the space's prefix."""
+        """The quota that the current operation exceeds, if any.  Its prefix includes the key space's prefix."""
         return None if self._quotas is None else self._quotas.exceeded
 
     def set_quotas(self, limits: dict[bytes, Limits]) -> None:
-        """Set the quota of each prefix, and count the usage under each prefix.  Not during an operation."""
+        """Set the quota of each prefix and compute its usage.  Must not be called during an operation."""
         limits = {self._prefix + prefix: each for prefix, each in limits.items()}
         self._quotas = Quotas(limits, {prefix: self._used_under(prefix) for prefix in limits}) if limits else None
 
@@ -372,7 +382,7 @@ class KeySpace:
     # --- a dry run ----------------------------------------------------------------------------------------------------
 
     def scratch(self, overlay: Overlay) -> Self:
-        """A copy whose committed writes stay in the overlay of the tree.  Not during a batch."""
+        """Return a copy whose commits go to `overlay` instead of the tree.  Must not be called during a batch."""
         scratch: Self = copy(self)
         scratch._tree = overlay
         scratch._was_too_much = False
@@ -384,13 +394,16 @@ class KeySpace:
 
     @property
     def is_exact(self) -> bool:
-        """Of a `scratch` copy: whether every call did what the original would do, with any higher `work_max`."""
+        """Whether this `scratch` copy has behaved exactly as the original would, even with a higher `work_max`."""
         return isinstance(self._tree, Overlay) and self._tree.is_exact and not self._was_too_much
 
     # --- for the framework --------------------------------------------------------------------------------------------
 
     def set(self, key: bytes, value: bytes | None) -> None:
-        """Write (None: remove) outside any operation, without limits.  Only a difference to the tree is a change."""
+        """Write a key outside any operation, ignoring all limits.  A value of None deletes the key.
+
+        Writing the value that is already in the tree does not count as a change.
+        """
         key = self._prefix + key
         if self._tree.get(key) != value:
             self._changed[key] = _NONE if value is None else (value, len(key) + len(value))
@@ -399,11 +412,11 @@ class KeySpace:
             self._ordered = []
 
     def count_in(self, tree: Tree) -> int:
-        """Return how many keys of `tree` are of this key space."""
+        """Return how many keys of `tree` belong to this key space."""
         return tree.usage(self._prefix, self._end).keys
 
     def load(self, tree: WorkingTree) -> None:
-        """Replace everything by the keys of `tree`."""
+        """Replace the entire content with the keys of `tree`."""
         self._tree = tree
         self.size = self._used_under(self._prefix).bytes
         self._quotas = None
@@ -412,6 +425,6 @@ class KeySpace:
 
 
 def _end_of(prefix: bytes) -> bytes:
-    """The first key after all keys with the prefix, which begins with a key space's prefix."""
+    """Return the first key after all keys with `prefix`, which must start with a key space's prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,))

@@ -1,11 +1,11 @@
-"""Proofs that a snapshot has a certain value under a key, or none.
+"""Proofs that a key has a certain value in a snapshot, or that it is absent.
 
 A *path* is the outlines (`bft.state.nodes`) of the blocks from the top to a record.  A proof is
 
     of a value     the path to the key's record, and the value
     of absence     the paths to the records before and after the key, as far as such records exist
 
-So a proof shows no other value.  A proof of absence shows the two neighbouring keys.
+A proof therefore reveals no other values, although a proof of absence reveals the two neighbouring keys.
 """
 
 from hashlib import sha256
@@ -30,7 +30,7 @@ class _Path(NamedTuple):
 
 
 def prove(snapshot: Snapshot, key: bytes) -> tuple[bytes, ...]:
-    """Return the proof that `key` has the value that `get` returns, absence included.  Raises StateDamage."""
+    """Return a proof of the value of `key` in the snapshot, or of its absence.  Raises StateDamage."""
     value = snapshot.get(key)
     if value is not None:
         return (*_path_to(snapshot, key), value)
@@ -53,10 +53,10 @@ def _path_to(snapshot: Snapshot, key: bytes) -> list[bytes]:
 
 
 def verify_proof(root: bytes, key: bytes, proof: tuple[bytes, ...]) -> bytes | None:
-    """Return the value of `key` in the snapshot with `root`; None if the key is absent.
+    """Verify a proof and return the value of `key` in the snapshot with `root`, or None if the key is absent.
 
-    Raises ValueError unless the proof shows that.  The proof may be any bytes.  A quorum has certified `root`, so the
-    keys are in order.
+    The proof is untrusted; ValueError is raised if it is invalid.  The keys can be assumed to be in order, because a
+    quorum has certified `root`.
     """
     if len(proof) == 1 and proof[0][:-HASH_BYTES] == LEAF and sha256(proof[0]).digest() == root:
         return None  # the snapshot is empty
@@ -71,11 +71,11 @@ def verify_proof(root: bytes, key: bytes, proof: tuple[bytes, ...]) -> bytes | N
         second, rest = _read_path(root, rest)
         if not rest and first.key < key < second.key and _are_neighbours(first, second):
             return None
-    raise ValueError("the proof is about other keys or another value")
+    raise ValueError("the proof is for a different key or value")
 
 
 def _read_path(root: bytes, parts: tuple[bytes, ...]) -> tuple[_Path, tuple[bytes, ...]]:
-    """Verify the path at the beginning of `parts`; return the path and the remaining parts.  Raises ValueError."""
+    """Verify the path at the start of `parts`, and return it with the remaining parts.  Raises ValueError."""
     hashes = [root]
     places = []
     for depth, outline in enumerate(parts):
@@ -87,7 +87,7 @@ def _read_path(root: bytes, parts: tuple[bytes, ...]) -> tuple[_Path, tuple[byte
             return _Path(shown, outline[-HASH_BYTES:], places), parts[depth + 1 :]
         width = _LINK_BYTES.get(kind, len(outline) + 1)
         hashes = [shown[end - HASH_BYTES : end] for end in range(width, len(shown) + 1, width)]
-    raise ValueError("the proof reaches no record")
+    raise ValueError("the proof does not lead to a key")
 
 
 def _is_first(places: list[tuple[int, int]]) -> bool:
@@ -99,7 +99,7 @@ def _is_last(places: list[tuple[int, int]]) -> bool:
 
 
 def _are_neighbours(left: _Path, right: _Path) -> bool:
-    """Whether the paths part at neighbouring links, and stay side by side from there on."""
+    """Return whether two paths diverge at adjacent links and stay adjacent from there on."""
     for depth, ((at, _), (other_at, _)) in enumerate(zip(left.places, right.places, strict=False)):
         if at != other_at:
             return at + 1 == other_at and _is_last(left.places[depth + 1 :]) and _is_first(right.places[depth + 1 :])

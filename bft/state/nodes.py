@@ -12,10 +12,10 @@ A block has a part that proofs *show* and a part that proofs *hide*.  Integers a
     leaf         0x01, hash of each record         MessagePack: generation, 0, keys, sizes, values, []
     inner node   0x02, name of each child          MessagePack: generation, height, keys, sizes, [], counts
 
-A leaf holds its short values.  Only a record with a long value is a block of its own, and the leaf holds that block's
-generation in place of the value.  A block's *generation* is the number of the first snapshot that has the block.
+A leaf stores short values inline.  Only a record with a long value gets its own block, and the leaf stores that block's
+generation in place of the value.  A block's *generation* is the number of the first snapshot that contains it.
 
-Everything here is under the root, so a change is a change of the execution's version.
+Everything here affects the state's root, so any change requires a new version of execution.
 """
 
 from functools import lru_cache
@@ -34,8 +34,8 @@ NAME_BYTES: Final = GENERATION_BYTES + HASH_BYTES
 RECORD: Final = b"\x00"
 LEAF: Final = b"\x01"
 INNER: Final = b"\x02"
-NODE_MEMORY_BYTES: Final = 800  # that a decoded node takes besides its entries
-ENTRY_MEMORY_BYTES: Final = 220  # that an entry takes besides its key and short value
+NODE_MEMORY_BYTES: Final = 800  # the memory of a decoded node, excluding its entries
+ENTRY_MEMORY_BYTES: Final = 220  # the memory of an entry, excluding its key and inline value
 _LENGTH_BYTES: Final = 4
 _Generation: TypeAlias = Annotated[int, Meta(ge=0)]
 _read_hidden: Final = typed_reader(
@@ -44,20 +44,20 @@ _read_hidden: Final = typed_reader(
 
 
 class TreeNode(Struct, eq=False, gc=False):
-    """A leaf or an inner node, decoded.  Each list has one item for each record or child, or is empty."""
+    """A decoded leaf or inner node.  Each list either has one item per record or child, or is empty."""
 
     generation: int
     height: int  # 0: a leaf
     keys: list[bytes]  # ascending; in an inner node a prefix of the child's first key, above all keys before
-    sizes: list[int]  # bytes that keys and values count as: `WorkingTree.put`
+    sizes: list[int]  # the accounted size of the keys and values: see `WorkingTree.put`
     values: list[Any]  # of a leaf: a short value, or the generation of the record's block
     counts: list[int]  # of an inner node: the records below each child
-    links: list[Any]  # the records' hashes or the children's names; `WorkingTree` has other things here meanwhile
-    memory_bytes: int = 0  # about what the node takes; decides on splits, so it follows from keys and values alone
+    links: list[Any]  # the records' hashes or the children's names; `WorkingTree` also stores placeholders here
+    memory_bytes: int = 0  # estimated memory; it determines splits, so it must depend only on the keys and values
 
     @property
     def disk_bytes(self) -> int:
-        """About the space that the node takes: a page, unless the keys are long."""
+        """The approximate disk space of the node: one page, unless the keys are long."""
         return max(PAGE_BYTES, sum(map(len, self.keys)))
 
     @property
@@ -67,7 +67,7 @@ class TreeNode(Struct, eq=False, gc=False):
 
 
 def entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
-    """The memory that these entries of a node count as.  Every decoded node comes here, so it avoids Python loops."""
+    """Return the accounted memory of a node's entries.  This runs for every decoded node, so it avoids Python loops."""
     try:
         value_bytes = sum(map(len, values))
     except TypeError:  # a long value, of which the leaf has only the generation
@@ -79,12 +79,12 @@ def entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
 
 
 def name_of(generation: int, block_hash: bytes) -> bytes:
-    """Names sort by generation, so new blocks lie together in the store."""
+    """Return the name of a block.  Names sort by generation, so new blocks are adjacent in the store."""
     return generation.to_bytes(GENERATION_BYTES) + block_hash
 
 
 def generation_of(name: bytes) -> int:
-    """The generation in a block's name."""
+    """Return the generation from a block's name."""
     return int.from_bytes(name[:GENERATION_BYTES])
 
 
@@ -92,17 +92,17 @@ def generation_of(name: bytes) -> int:
 
 
 def record_outline(key: bytes, value: bytes) -> bytes:
-    """The outline of a record, with a short or a long value."""
+    """Return the outline of a record, whether its value is short or long."""
     return RECORD + key + sha256(value).digest()
 
 
 def encode_record(key: bytes, value: bytes) -> bytes:
-    """The block of a record with a long value."""
+    """Encode a record with a long value as a block."""
     return b"".join(((1 + len(key)).to_bytes(_LENGTH_BYTES), RECORD, key, value))
 
 
 def encode_node(node: TreeNode) -> tuple[bytes, bytes]:
-    """The name and the block of a node whose links are all hashes or names."""
+    """Encode a node and return its name and its block.  All its links must already be hashes or names."""
     shown = (INNER if node.height else LEAF) + b"".join(node.links)
     hidden = pack((node.generation, node.height, node.keys, node.sizes, node.values, node.counts))
     name = name_of(node.generation, sha256(shown + sha256(hidden).digest()).digest())
@@ -113,33 +113,33 @@ def encode_node(node: TreeNode) -> tuple[bytes, bytes]:
 
 
 def outline_of(block: bytes) -> bytes:
-    """The outline of a block, which may be any bytes."""
+    """Return the outline of a block.  The block may contain arbitrary bytes."""
     end = _end_of_shown(block)
     return block[_LENGTH_BYTES:end] + sha256(memoryview(block)[end:]).digest()
 
 
 def hash_of(block: bytes) -> bytes:
-    """The hash of a block, which may be any bytes."""
+    """Return the hash of a block.  The block may contain arbitrary bytes."""
     return sha256(outline_of(block)).digest()
 
 
 def is_sound(name: bytes, block: bytes) -> bool:
-    """Whether a block has the hash in its name; both may be any bytes."""
+    """Return whether a block matches the hash in its name.  Both may contain arbitrary bytes."""
     return name[GENERATION_BYTES:] == hash_of(block)
 
 
 def is_record(block: bytes) -> bool:
-    """Whether a block is a record and no node."""
+    """Return whether a block is a record rather than a node."""
     return block[_LENGTH_BYTES : _LENGTH_BYTES + 1] == RECORD
 
 
 def record_key(block: bytes) -> bytes:
-    """The key in a record's block."""
+    """Return the key stored in a record's block."""
     return block[_LENGTH_BYTES + 1 : _end_of_shown(block)]
 
 
 def record_value(block: bytes) -> bytes:
-    """The value in a record's block."""
+    """Return the value stored in a record's block."""
     return block[_end_of_shown(block) :]
 
 
@@ -149,14 +149,14 @@ def decode_node(block: bytes) -> TreeNode:
     generation, height, keys, sizes, values, counts = _read_hidden(block[end:])
     width = NAME_BYTES if height else HASH_BYTES
     if end != _LENGTH_BYTES + 1 + width * len(keys):
-        raise ValueError("a node has more or fewer links than keys")
+        raise ValueError("the number of links in a node does not match its number of keys")
     links = list(_links_layout(width, len(keys)).unpack_from(block, _LENGTH_BYTES + 1))
     memory_bytes = NODE_MEMORY_BYTES + entry_memory_bytes(keys, values)
     return TreeNode(generation, height, keys, sizes, values, counts, links, memory_bytes)
 
 
 def names_in(block: bytes) -> list[bytes]:
-    """The names of the blocks that a block refers to, in key order.  Raises ValueError."""
+    """Return the names of the blocks that `block` refers to, in key order.  Raises ValueError."""
     if is_record(block):
         return []
     node = decode_node(block)

@@ -1,4 +1,4 @@
-"""Writes that lie over a tree and never reach the tree: the store of a dry run."""
+"""The store of a dry run: writes that are layered on top of a tree without ever modifying it."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -11,10 +11,11 @@ from bft.state.working_tree import WorkingTree
 
 
 class Overlay:
-    """Behaves as a working tree would after the writes, as long as `is_exact`.
+    """Behaves like the working tree after the writes, for as long as `is_exact` is true.
 
-    A range does not show the writes, and a path does not show how the writes would have changed the nodes.  So a range
-    over a written key ends the exactness, as does any path after a write, and the caller discards what it computed.
+    Ranges do not include the writes, and paths do not reflect how the writes would have changed the nodes.  Reading a
+    range that contains a written key, or pricing any path after a write, therefore clears `is_exact`, and the caller
+    must then discard what it computed.
     """
 
     def __init__(self, base: WorkingTree) -> None:
@@ -55,11 +56,12 @@ class Overlay:
         return self._base.usage(low, high)
 
     def path_work(self, key: bytes, paid: PaidNodes, *, is_write: bool) -> int:
-        self.is_exact &= not self._written
+        if self._written:
+            self.is_exact = False
         return self._base.path_work(key, paid, is_write=is_write)
 
     def foresee(self) -> tuple[int, int]:
-        """See `WorkingTree.foresee`."""
+        """Estimate the effect of the writes on disk usage.  See `WorkingTree.foresee`."""
         return self._base.foresee({key: value for key, (value, _) in self._written.items()})
 
     def _note_range(self, low: bytes, high: bytes) -> None:

@@ -1,32 +1,32 @@
-"""Quotas: how many bytes and keys may be stored under a prefix, and how many are."""
+"""Quotas, which limit the bytes and keys stored under a prefix, and the tracking of their usage."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
-Limits: TypeAlias = tuple[int | None, int | None]  # bytes and keys at most; None: any number
+Limits: TypeAlias = tuple[int | None, int | None]  # the maximum bytes and keys; None means unlimited
 
 
 class Usage(NamedTuple):
-    """The keys and bytes stored under a prefix. A key counts as much as for the size of the whole store."""
+    """The bytes and keys stored under a prefix.  A key's size is counted as it is for the whole store."""
 
     bytes: int
     keys: int
 
 
 class Excess(NamedTuple):
-    """An operation that would go past a quota."""
+    """Describes a quota that an operation would exceed."""
 
     prefix: bytes
     unit: str  # "bytes" or "keys"
     most: int
-    used: int  # with the operation
+    used: int  # including the operation
 
 
 class Quotas:
-    """The usage under each prefix that has a quota.  The key space tells every change."""
+    """The usage under each prefix that has a quota.  The key space reports every change to it."""
 
     def __init__(self, limits: Mapping[bytes, Limits], used: Mapping[bytes, Usage]) -> None:
-        """`used` has the present usage under each prefix of `limits`."""
+        """Start tracking from `used`, which contains the current usage under each prefix in `limits`."""
         self._limits: Final = dict(limits)
         self._used: Final = {prefix: used[prefix] for prefix in limits}
         self._lengths: Final = sorted({len(prefix) for prefix in limits})
@@ -36,7 +36,7 @@ class Quotas:
         return Quotas(self._limits, self._used)
 
     def begin(self) -> None:
-        """Open an operation."""
+        """Start an operation."""
         self._before = {}
 
     def rollback(self) -> None:
@@ -53,7 +53,7 @@ class Quotas:
         self._used.update(savepoint)
 
     def count(self, key: bytes, grown: int, keys: int) -> None:
-        """Note that an entry became `grown` bytes larger, and that there are `keys` more."""
+        """Record that the entry for `key` grew by `grown` bytes, and that the number of keys changed by `keys`."""
         for length in self._lengths:
             if length > len(key):
                 return
@@ -65,9 +65,9 @@ class Quotas:
 
     @property
     def exceeded(self) -> Excess | None:
-        """Which quota the current operation goes past.
+        """The quota that the current operation exceeds, if any.
 
-        An operation that stores less than before is always allowed, because a quota may be set below the usage.
+        An operation that does not increase the usage is always allowed, because a quota may be set below the usage.
         """
         for prefix, before in self._before.items():
             used = self._used[prefix]
@@ -77,6 +77,6 @@ class Quotas:
         return None
 
     def __iter__(self) -> Iterator[tuple[bytes, Usage, Limits]]:
-        """Prefix, usage and limits of each quota."""
+        """Yield the prefix, usage and limits of each quota."""
         for prefix, limits in self._limits.items():
             yield prefix, self._used[prefix], limits

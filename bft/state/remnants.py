@@ -1,18 +1,18 @@
-"""Remnants: the trees that a state transfer fetches or replaces, which may lack blocks.
+"""Remnants: the possibly incomplete trees that a state transfer is fetching or replacing.
 
-A transfer fetches its target in key order.  So one key says which part of a remnant is complete, and the next target
-takes a subtree from that part without looking below.  The remnant is swept in key order too, as far as a newer tree has
-come.  So the store has about one version of each key, however many targets there were:
+A transfer fetches its target in key order, so a single key marks how much of a remnant is complete, and the next target
+can reuse a subtree from that part without descending into it.  A remnant is also swept in key order, as far as a newer
+tree has progressed.  The store therefore holds about one version of each key, however many targets there have been:
 
     keys      a .............. h .............. p .............. z
     target    [ complete      ]
     before      swept          [ complete      ]
     first       swept            swept          [ complete ]
 
-No block is deleted that a path of stored nodes leads to, from a tree in use or in the part of a remnant that is not
-swept.  That rule alone keeps the complete parts complete; the order of the sweep only saves bytes.
+A block is never deleted while it is reachable through stored nodes from a tree in use or from the unswept part of a
+remnant.  This rule alone keeps the complete parts complete; the order of the sweep only saves space.
 
-The list of the remnants is a row of the store, so all this continues after a crash.
+The list of remnants is stored as a row in the store, so all of this resumes after a crash.
 """
 
 from bisect import bisect_right, insort
@@ -36,23 +36,23 @@ from bft.state.nodes import (
 )
 
 END: Final = b"\xff" * 8192  # above every key
-PAGE_BYTES: Final = 4096  # that a node has, about, and that a block takes on the disk besides its length, at most
-_UNFINISHED_MAX: Final = 32  # targets in a row that each got less far than the one before; then the oldest goes
+PAGE_BYTES: Final = 4096  # the approximate size of a node, and the maximum disk overhead of a block
+_UNFINISHED_MAX: Final = 32  # consecutive targets that each got less far than the last; then the oldest is dropped
 _SWEPT_BYTES_MIN: Final = 128 << 10  # in each sweep
 _CACHED_NODES_MAX: Final = 128  # the paths of a few trees to one key
 
 
 class Span(NamedTuple):
-    """A block in a tree.  All keys in and below the block are from `low` up to, and without, `high`."""
+    """A block in a tree.  Every key in or below the block satisfies `low <= key < high`."""
 
     low: bytes
     high: bytes
     name: bytes
-    size: int = PAGE_BYTES  # about the block's length, as far as the parent knows
+    size: int = PAGE_BYTES  # the block's approximate length, as far as the parent knows
 
 
 def spans_in(node: TreeNode, high: bytes) -> Iterator[Span]:
-    """Yield the blocks right below a node whose keys end before `high`, in key order."""
+    """Yield the blocks directly below a node, in key order.  `high` is the exclusive upper bound of the node's keys."""
     if node.height:
         yield from map(Span, node.keys, [*node.keys[1:], high], node.links)
         return
@@ -62,7 +62,7 @@ def spans_in(node: TreeNode, high: bytes) -> Iterator[Span]:
 
 
 class Remnant(Struct, eq=False):
-    """A tree, of which the subtrees between `swept` and `reached` are complete."""
+    """A tree whose subtrees between the keys `swept` and `reached` are complete."""
 
     top: bytes
     reached: bytes
@@ -78,41 +78,41 @@ _read_row: Final = typed_reader(list[tuple[bytes, bytes | None, bytes, bool]])  
 
 
 class Remnants:
-    """The remnants in `blocks`.  Every deletion in `blocks` spares their blocks, also the scrub's."""
+    """The remnants stored in `blocks`.  Their blocks are protected from every deletion, including the scrub's."""
 
     def __init__(self, blocks: Blocks, in_use: Callable[[], Sequence[bytes | TreeNode]] = tuple) -> None:
-        """`in_use` returns the tops of the trees that may not lose any block."""
+        """Attach to `blocks`.  `in_use` must return the tops of the trees that may not lose any block."""
         self.blocks: Final = blocks
-        self.target: Remnant | None = None  # is being fetched
+        self.target: Remnant | None = None  # the tree that is being fetched
         self.outdated_until = 0  # the generation of a complete state in use: no transfer needs an earlier remnant
         self._in_use: Final = in_use
         self._all: list[Remnant] = []  # by generation
         self._row = b""  # as the store has it
-        self._nodes: Final[OrderedDict[bytes, TreeNode]] = OrderedDict()  # sound and stored; read last at the end
-        self._owed_bytes = 0  # that the next sweep may delete
+        self._nodes: Final[OrderedDict[bytes, TreeNode]] = OrderedDict()  # an LRU cache of intact, stored nodes
+        self._owed_bytes = 0  # how much the next sweep may delete
         blocks.is_spared = self._is_spared
 
     # --- the list
 
     def load(self) -> None:
-        """Continue with the remnants that an earlier process has left in the store."""
+        """Load the remnants that an earlier process left in the store."""
         self._row = self.blocks.store.get(REMNANTS) or b""
         listed = _read_row(self._row) if self._row else []
         self._all = [Remnant(top, END if to is None else to, swept, trusted) for top, to, swept, trusted in listed]
 
     def add(self, top: bytes) -> None:
-        """Take on a complete tree, which is swept once it is no longer in use."""
+        """Add a complete tree, which will be swept once it is no longer in use."""
         if not any((each.top, each.swept, each.reached) == (top, b"", END) for each in self._all):
             self._insert(Remnant(top, END))
 
     def aim_at(self, top: bytes) -> Remnant:
-        """Begin a target, before its first block is stored.  The caller raises `reached`."""
+        """Add a new target before its first block is stored.  The caller is responsible for advancing `reached`."""
         self.target = Remnant(top, b"")
         self._insert(self.target)
         return self.target
 
     def distrust(self) -> None:
-        """Blocks may be missing or wrong: a transfer has to hash each block that the store has now."""
+        """Mark all remnants as possibly incomplete or wrong, so that a transfer verifies every existing block."""
         self.outdated_until = 0
         for each in self._all:
             each.is_trusted = False
@@ -123,7 +123,7 @@ class Remnants:
         self._record()
 
     def _record(self) -> None:
-        """Comes before every deletion of a remnant's block: after a crash, the row calls nothing complete wrongly."""
+        """Save the list.  This must precede deleting a remnant's block, so that the list is truthful after a crash."""
         listed = tuple(
             (each.top, None if each.reached == END else each.reached, each.swept, each.is_trusted) for each in self._all
         )
@@ -139,12 +139,12 @@ class Remnants:
     # --- for a transfer
 
     def complete_top(self, root: bytes) -> bytes | None:
-        """The name of the top block with the hash `root`, if the store is known to have that whole tree."""
+        """Return the name of the top block with the hash `root`, if that whole tree is known to be stored."""
         tops = [each.top for each in self._all if each.top[GENERATION_BYTES:] == root]
         return tops[0] if tops and self.is_complete(Span(b"", END, tops[0])) else None
 
     def is_complete(self, span: Span) -> bool:
-        """Whether the store is known to have the block and all blocks below.  Reads only paths to the block."""
+        """Return whether a block and everything below it is known to be stored.  Only paths to the block are read."""
         for each in reversed(self._all):
             if each.is_trusted and each.swept < span.high and span.low < each.reached:
                 found = self._find(each.top, span.name, span.low)
@@ -153,13 +153,13 @@ class Remnants:
         return False
 
     def on_fetched(self, block: bytes) -> None:
-        """The sweep may delete twice as much as arrives, so that the garbage shrinks at any rate of the transfer."""
+        """Let the sweep delete twice as much as was just fetched, so that garbage shrinks at any transfer rate."""
         self._owed_bytes += 2 * (PAGE_BYTES + len(block))
 
     # --- the sweep
 
     def sweep(self) -> bool:
-        """Delete some blocks that a newer tree has replaced; return whether more such blocks may be left."""
+        """Delete some blocks that a newer tree has replaced, and return whether more may remain."""
         if not self._all:
             return False
         in_use = self._in_use()
@@ -177,9 +177,9 @@ class Remnants:
         return is_behind
 
     def _limits(self, in_use: Sequence[bytes | TreeNode]) -> list[tuple[Remnant, bytes]]:
-        """The remnants to be swept, the newest first, each with the key up to which newer trees replace it.
+        """Return the remnants to sweep, newest first, each with the key up to which newer trees replace it.
 
-        A remnant that a newer tree has overtaken goes as a whole, with the few blocks beyond its complete part.
+        A remnant that a newer tree has overtaken is swept entirely, including the few blocks beyond its complete part.
         """
         limits: list[tuple[Remnant, bytes]] = []
         newer: list[Remnant] = []
@@ -205,10 +205,10 @@ class Remnants:
         in_use: Sequence[bytes | TreeNode],
         passed: list[tuple[bytes, bytes]],
     ) -> bool:
-        """Move `remnant.swept` to the end of `span`; False if `limit` or the end of the slice comes first.
+        """Advance `remnant.swept` to the end of `span`.  Return False if `limit` or the end of the slice comes first.
 
-        `passed` gets the name and a key of each block to be deleted.  A node comes after the blocks below, so the rest
-        of the remnant keeps its paths.  A subtree that another tree has is left to that tree.
+        The name and a key of each block to delete are appended to `passed`.  A node comes after the blocks below it, so
+        the rest of the remnant stays reachable.  A subtree that is shared with another tree is left to that tree.
         """
         if span.high <= remnant.swept:
             return True
@@ -227,7 +227,7 @@ class Remnants:
         return True
 
     def _is_shared(self, span: Span, remnant: Remnant, in_use: Sequence[bytes | TreeNode]) -> bool:
-        """Whether a tree in use has the subtree, or another remnant that has swept none of it."""
+        """Return whether the subtree is part of a tree in use, or of another remnant that has swept none of it."""
         for other in reversed(self._all):
             found = None if other is remnant else self._find(other.top, span.name, span.low)
             if found is not None and other.swept <= found[0]:
@@ -235,9 +235,10 @@ class Remnants:
         return any(self._find(top, span.name, span.low) for top in in_use)
 
     def _is_spared(self, name: bytes) -> bool:
-        """Whether a remnant has the block in the part that is not swept; otherwise the block is deleted now."""
+        """Return whether the block is in the unswept part of a remnant.  If not, the caller deletes it now."""
         is_old_enough = self._all and generation_of(name) <= self._all[-1].generation
-        if is_old_enough and (block := self.blocks.store.get(name)) is not None:
+        block = self.blocks.store.get(name) if is_old_enough else None
+        if block is not None:
             key = self._key_in(name, block)
             for each in self._all:
                 found = self._find(each.top, name, key)
@@ -249,16 +250,16 @@ class Remnants:
     # --- paths that may end early
 
     def _find(self, top: bytes | TreeNode, name: bytes, key: bytes) -> tuple[bytes, bytes] | None:
-        """The `low` and `high` of a block in a tree, if the stored path to `key` leads to the block.
+        """Return the `low` and `high` keys of a block in a tree, if the stored path to `key` leads to that block.
 
-        With `_key_in` the block, the answer is exact.  With another tree's `low`, a block may be missed.
+        If `key` comes from `_key_in`, the answer is exact.  If it is another tree's `low`, the block may be missed.
         """
         link = top
         low = b""
         high = END
         while link != name:
             if isinstance(link, bytes) and link[:GENERATION_BYTES] < name[:GENERATION_BYTES]:
-                return None  # no block is older than a block below
+                return None  # a block is never older than the blocks below it
             node = self._node(link) if isinstance(link, bytes) else link
             if node is None or not node.keys:
                 return None
@@ -272,14 +273,14 @@ class Remnants:
         return low, high
 
     def _key_in(self, name: bytes, block: bytes) -> bytes:
-        """A key whose path leads to the block, in every tree that has the block."""
+        """Return a key whose path leads to the block in every tree that contains it."""
         if is_record(block):
             return record_key(block)
         node = self._node(name)
         return node.keys[0] if node is not None and node.keys else b""
 
     def _node(self, name: bytes) -> TreeNode | None:
-        """None if the block is missing or wrong, which in a remnant is no damage."""
+        """Return a node, or None if its block is missing or wrong, which does not count as damage in a remnant."""
         node = self._nodes.get(name)
         if node is not None:
             self._nodes.move_to_end(name)

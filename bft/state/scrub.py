@@ -1,6 +1,6 @@
-"""The scrub: looks at every block, slice by slice, to find damage before an operation or a peer needs the block.
+"""The scrub, which checks every block incrementally to find damage before an operation or a peer needs the block.
 
-The scrub also deletes the blocks that no snapshot holds, which a crash has left behind.
+It also deletes blocks that are not part of any snapshot, such as those left behind by a crash.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,27 +11,27 @@ from bft.state.nodes import is_sound, name_of, names_in
 from bft.state.snapshot import Snapshot
 
 _NAMES_AT_A_TIME: Final = 64
-_VISIT_BYTES: Final = 16 << 10  # a visit to a block takes as long as hashing so many bytes
+_VISIT_BYTES: Final = 16 << 10  # visiting a block takes as long as hashing this many bytes
 
 
 class Scrub:
     """One pass over the blocks up to the latest snapshot's generation.
 
-    The state may change between the slices; the pass keeps no snapshot from release.
+    The state may change between slices, and the pass does not prevent any snapshot from being released.
     """
 
     def __init__(self, blocks: Blocks, snapshots: Callable[[], Sequence[Snapshot]]) -> None:
-        """`snapshots` returns the snapshots that are in use at the moment, the working tree's latest first."""
+        """Start a pass.  `snapshots` must return the snapshots currently in use, the working tree's latest first."""
         self._blocks: Final = blocks
         self._snapshots: Final = snapshots
         self._end: Final = _end_of(snapshots())
-        self._ahead: list[bytes] = []  # the next names, the first last
+        self._ahead: list[bytes] = []  # the next names, in reverse order
         self._reached = b""
         self.unheld = 0  # blocks that were found to be in no snapshot
         self.done = False
 
     def advance(self, bytes_max: int) -> None:
-        """Hash about `bytes_max` more, at least one block.  Raises StateDamage."""
+        """Check about `bytes_max` more bytes, and at least one block.  Raises StateDamage."""
         snapshots = self._snapshots()
         end = min(self._end, _end_of(snapshots))  # later blocks are the working tree's
         left = bytes_max
@@ -45,9 +45,9 @@ class Scrub:
             left -= _VISIT_BYTES + self._check(self._reached, snapshots)
 
     def _check(self, name: bytes, snapshots: Sequence[Snapshot]) -> int:
-        """Check a block and that the blocks below are there; return the cost in bytes.
+        """Check a block and the presence of its children, and return the cost in bytes.
 
-        A block that is gone is missed by the block above, so a deleted block raises no alarm.
+        A missing block is detected when its parent is checked, so one that was deliberately deleted raises no alarm.
         """
         block = self._blocks.store.get(name)
         if block is None:
@@ -65,5 +65,5 @@ class Scrub:
 
 
 def _end_of(snapshots: Sequence[Snapshot]) -> bytes:
-    """Sorts after the names of all blocks of the first snapshot, and before the names of later generations."""
+    """Return a name that sorts after all blocks of the first snapshot and before those of later generations."""
     return name_of(snapshots[0].generation + 1, b"") if snapshots else b""

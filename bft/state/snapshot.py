@@ -1,4 +1,4 @@
-"""A snapshot: one immutable state, which is found from the name of its top block."""
+"""Snapshots: immutable states, each identified by the name of its top block."""
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
@@ -21,10 +21,10 @@ from bft.state.tree import Tree, child_for
 
 
 class Snapshot(Tree):
-    """Readable as long as the blocks are kept.  Every method may raise StateDamage."""
+    """An immutable state that is readable for as long as its blocks are kept.  Any method may raise StateDamage."""
 
     def __init__(self, blocks: Blocks, name: bytes) -> None:
-        """Reads no block.  Raises ValueError if `name` is no name."""
+        """Open a snapshot without reading any block.  Raises ValueError if `name` is not a valid block name."""
         if len(name) != NAME_BYTES:
             raise ValueError("the name of the top block is malformed")
         super().__init__(blocks, name)
@@ -34,7 +34,7 @@ class Snapshot(Tree):
 
     @classmethod
     def from_export(cls, blocks: Blocks, exported: Iterable[bytes]) -> Self:
-        """Store the blocks that `export` yielded.  Raises ValueError, as `named_blocks` does."""
+        """Store the blocks that `export` yielded and return the snapshot.  Raises ValueError if they are invalid."""
         top = b""
         for name, block in named_blocks(exported):
             blocks.write(name, block)
@@ -42,7 +42,7 @@ class Snapshot(Tree):
         return cls(blocks, top)
 
     def export(self) -> Iterator[bytes]:
-        """Yield all blocks: each block, and then the blocks below in key order.  Valid while the blocks are kept."""
+        """Yield all blocks, each followed by the blocks below it in key order.  Valid while the blocks are kept."""
         ahead = [self.name]
         while ahead:
             block = self.blocks.read(ahead.pop())
@@ -50,7 +50,7 @@ class Snapshot(Tree):
             yield block
 
     def is_complete(self) -> bool:
-        """Whether the store has all blocks.  Reads the whole snapshot."""
+        """Return whether all of the snapshot's blocks are stored.  This reads the entire snapshot."""
         ahead = [self.name]
         while ahead:
             block = self.blocks.store.get(ahead.pop())
@@ -60,7 +60,7 @@ class Snapshot(Tree):
         return True
 
     def holds(self, name: bytes, block: bytes) -> bool:
-        """Whether a sound block is part of the snapshot.  Reads at most one path."""
+        """Return whether an intact block is part of the snapshot.  This reads at most one path."""
         if generation_of(name) > self.generation:
             return False
         if is_record(block):
@@ -81,7 +81,7 @@ class Snapshot(Tree):
         return True
 
     def keys_differing_in(self, other: "Snapshot") -> Iterator[bytes]:
-        """Yield the keys of this snapshot that `other` lacks or has another value for; skips shared subtrees."""
+        """Yield the keys that are missing from `other` or have a different value there, skipping shared subtrees."""
         ahead = [self.name]
         while ahead:
             name = ahead.pop()
@@ -95,21 +95,23 @@ class Snapshot(Tree):
 
 
 def top_name_of(block: bytes) -> bytes:
-    """The name of a snapshot's top block.  Raises ValueError if the block is no node."""
+    """Return the name of a snapshot's top block.  Raises ValueError if the block is not a node."""
     if is_record(block):
-        raise ValueError("the top block is no node")
+        raise ValueError("the top block is not a tree node")
     return name_of(decode_node(block).generation, hash_of(block))
 
 
 def named_blocks(exported: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield name and block for each block of a `Snapshot.export`.  The first block's hash vouches for all blocks.
+    """Verify the output of `Snapshot.export` against its first block, yielding each block with its name.
 
-    Raises ValueError if a block is not the block that is due, or if blocks are missing at the end.
+    Raises ValueError if a block is not the expected one, or if blocks are missing at the end.
     """
     ahead: list[bytes] | None = None
     for block in exported:
-        ahead = [top_name_of(block)] if ahead is None else ahead
-        if not ahead or not is_sound(name := ahead.pop(), block):
+        if ahead is None:
+            ahead = [top_name_of(block)]
+        name = ahead.pop() if ahead else None
+        if name is None or not is_sound(name, block):
             raise ValueError("a block does not match its hash")
         ahead += reversed(names_in(block))
         yield name, block

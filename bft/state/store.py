@@ -20,34 +20,35 @@ from bft.state.working_tree import WorkingTree
 _APPLICATION_PREFIX: Final = b"a"
 _EVENT_PREFIX: Final = b"e"
 _SYSTEM_PREFIX: Final = b"s"
-# A changed node waits as long as it can, because the node may change again.  But the checkpoint must not stall the
-# clients, so only as many nodes wait as the remaining batches can hash at this rate, besides their own changes.
+# A changed node is hashed as late as possible, because it may change again.  But the checkpoint must not stall clients,
+# so only as many nodes wait as the remaining batches can hash at this rate, in addition to their own changes.
 _HASHED_A_BATCH: Final = 640
 
 
 def application_key(key: bytes) -> bytes:
-    """Return the key in the tree, for proofs, of a service's `key`."""
+    """Return the tree key under which a service's `key` is stored, as it appears in proofs."""
     return _APPLICATION_PREFIX + key
 
 
 def event_key(key: bytes) -> bytes:
-    """Return the key in the tree of the event log's `key`."""
+    """Return the tree key under which the event log's `key` is stored."""
     return _EVENT_PREFIX + key
 
 
 def system_key(key: bytes) -> bytes:
-    """Return the key in the tree of the framework's record `key`."""
+    """Return the tree key under which the system record `key` is stored."""
     return _SYSTEM_PREFIX + key
 
 
 class Store:
     """Three key spaces in one Merkle tree.
 
-    A service gets `application` alone, and that key space puts a prefix before every key.  So no key that a service or
-    a client chooses reaches a record of the framework in `system`, or an event in `events`.
+    A service can only access `application`, which adds a prefix to every key.  No key chosen by a service or client
+    can therefore reach the framework's records in `system` or the events in `events`.
 
-    The tree gets the service's writes and events after each operation, and the system records at agreed points.  So the
-    root does not depend on the order of the writes within an operation, or on when the framework writes a record.
+    The service's writes and events are applied to the tree after each operation, and the system records at agreed
+    points.  As a result, the root depends neither on the order of writes within an operation nor on when the framework
+    writes a system record.
 
     The snapshots `latest`, `pinned`, `saved` and `suspect` stay readable.  Any other may lose blocks at any time.
     """
@@ -57,7 +58,7 @@ class Store:
         self.latest: Snapshot | None = None  # the working tree's last snapshot
         self.pinned: dict[int, Snapshot] = {}  # checkpoints by sequence number
         self.saved: Snapshot | None = None  # the snapshot that the next start would find
-        self.suspect: Snapshot | None = None  # the wrong state, during a repair
+        self.suspect: Snapshot | None = None  # a wrong state, while it is being replaced
         self.remnants: Final = Remnants(self.blocks, self._tops)
         self._outlines: dict[bytes, tuple[bytes | None, bytes]] = {}  # so that `digest` hashes a value only once
         self._garbage: Final = GarbageCollector(self.blocks)
@@ -68,7 +69,7 @@ class Store:
         self.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
 
     def scratch(self) -> Self:
-        """A copy for a dry run of the next batch, of which only the key spaces may be used."""
+        """Return a copy for a dry run of the next batch.  Only its key spaces may be used."""
         scratch: Self = copy(self)
         scratch._overlay = overlay = Overlay(self._tree)
         scratch.application = self.application.scratch(overlay)
@@ -78,31 +79,31 @@ class Store:
         return scratch
 
     def get(self, tree_key: bytes) -> bytes | None:
-        """The value that the working tree has under a key with its prefix."""
+        """Return the value of a prefixed key in the working tree."""
         return self._tree.get(tree_key)
 
     # --- work
 
     def begin_batch(self) -> None:
-        """See `KeySpace.begin_batch`."""
+        """Start counting the work of a batch.  See `KeySpace.begin_batch`."""
         self.application.begin_batch(is_even=self._tree.is_even)
 
     def begin_query(self) -> None:
-        """See `KeySpace.begin_query`."""
+        """Start counting the work of a query.  See `KeySpace.begin_query`."""
         self.application.begin_query(is_even=self._tree.is_even)
 
     @property
     def long_keys(self) -> int:
-        """How many long keys the tree has: a number that `load` needs again."""
+        """The number of long keys in the tree, which must be saved and passed back to `load`."""
         return self._tree.long_keys
 
     # --- space
 
     @property
     def tally(self) -> tuple[int, int, int]:
-        """`WorkingTree.grown`, `WorkingTree.replaced` and `KeySpace.key_credit`; of a scratch copy, as foreseen.
+        """The values of `WorkingTree.grown`, `WorkingTree.replaced` and `KeySpace.key_credit`.
 
-        Deferred writes count as made.
+        For a scratch copy these are estimates.  Deferred writes are counted as if they had been made.
         """
         grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
         grown += self.application.deferred_bytes
@@ -110,7 +111,7 @@ class Store:
 
     @property
     def unstored_bytes(self) -> int:
-        """See `WorkingTree.unstored_bytes`."""
+        """The approximate disk space that the changed nodes will need."""
         return self._tree.unstored_bytes
 
     # --- hashing
@@ -120,20 +121,20 @@ class Store:
         self._tree.store_nodes(_HASHED_A_BATCH * batches_left)
 
     def commit_system(self) -> None:
-        """Give the system records to the tree.  Later roots depend on the call, as on `checkpoint`."""
+        """Apply the system records to the tree.  Like `checkpoint`, this affects all later roots."""
         invariant(not self.application.deferred, "a batch has not ended")
         self.system.commit()
         self._outlines.clear()
 
     def checkpoint(self) -> Snapshot:
-        """Return the state as a snapshot.  Later roots depend on the call, so all replicas call at the same points."""
+        """Return a snapshot of the state.  This affects later roots, so all replicas must call it at the same point."""
         self.commit_system()
         self.latest = self._tree.snapshot()
         self.remnants.outdated_until = self.latest.generation
         return self.latest
 
     def digest(self) -> bytes:
-        """Return a hash of the whole state: right after a checkpoint, the root.  Nothing depends on the call."""
+        """Return a hash of the whole state, without affecting later roots.  Right after a checkpoint it is the root."""
         digest = self._tree.top_name()[GENERATION_BYTES:]
         for key, value in self.system.changes():
             if key not in self._outlines or self._outlines[key][0] is not value:
@@ -144,19 +145,19 @@ class Store:
     # --- another state
 
     def retire(self) -> None:
-        """A fetched state is going to replace the working tree: make remnants of all trees in use.
+        """Turn all trees in use into remnants, before a fetched state replaces the working tree.
 
-        The garbage collector knows only the blocks that the working tree has dropped, and forgets them in a `load`.
+        The garbage collector only knows about blocks that the working tree has dropped, and `load` clears even those.
         """
         self._garbage.collect({snapshot.generation for snapshot in self.kept()}, at_once=True)
         for top in (self._tree.top_name(), *[snapshot.name for snapshot in self.kept()]):
             self.remnants.add(top)
 
     def load(self, snapshot: Snapshot, *, long_keys: int = 0) -> None:
-        """Replace everything by `snapshot`; ValueError, and nothing changed, if a key has no space."""
+        """Replace the state with `snapshot`.  Raises ValueError, changing nothing, if a key is in no key space."""
         spaces = (self.application, self.events, self.system)
         if sum([space.count_in(snapshot) for space in spaces]) != snapshot.usage().keys:
-            raise ValueError("a key belongs to no key space")
+            raise ValueError("the state contains a key that belongs to no key space")
         self.latest = snapshot
         # The blocks of later generations are the working tree's from now on.
         self.pinned = {seq: each for seq, each in self.pinned.items() if each.generation <= snapshot.generation}
@@ -172,17 +173,17 @@ class Store:
     # --- upkeep
 
     def collect_garbage(self) -> bool:
-        """Delete some blocks that no snapshot in use holds; return whether the remnants may have more."""
+        """Delete some blocks that no snapshot in use contains, and return whether the remnants may have more."""
         self._garbage.collect({snapshot.generation for snapshot in self.kept()})
         return self.remnants.sweep()
 
     def scrub(self) -> Scrub:
-        """Begin a pass over all blocks.  The cache is emptied, so that no value lives long in memory unchecked."""
+        """Start a pass over all blocks, clearing the cache so that no value stays in memory unchecked for long."""
         self.blocks.clear_cache()
         return Scrub(self.blocks, self.kept)
 
     def kept(self) -> list[Snapshot]:
-        """The snapshots that stay readable, `latest` first."""
+        """Return the snapshots that stay readable, starting with `latest`."""
         snapshots = (self.latest, *self.pinned.values(), self.saved, self.suspect)
         return list({each.name: each for each in snapshots if each is not None}.values())
 

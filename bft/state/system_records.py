@@ -1,6 +1,6 @@
-"""The table of system records: everything that the framework keeps in the replicated state, beside the service's keys.
+"""The table of system records: everything the framework keeps in the replicated state besides the service's keys.
 
-A record can be written only under a row of the table, so no record exists without a decision about restores.
+Every system record needs a row in this table, which forces a decision on whether it survives a restore.
 """
 
 from collections.abc import Iterator
@@ -10,13 +10,13 @@ from typing import Final
 from bft.state.keyspace import KeySpace
 from bft.state.store import system_key
 
-_KEPT: Final = True  # a cluster that is restored from a backup begins with the record
+_KEPT: Final = True  # a cluster that is restored from a backup inherits the record
 _DROPPED: Final = False
 
 
 @unique
 class SystemRecord(Enum):
-    """A kind of system record. A prefix that ends in "/" stands for many records with different suffixes."""
+    """A kind of system record.  A prefix that ends in "/" stands for many records with different suffixes."""
 
     # --- execution
     POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force
@@ -39,13 +39,13 @@ class SystemRecord(Enum):
 
     # --- governance
     POLICY = b"policy", _KEPT
-    SETTINGS = b"settings", _KEPT  # that admin commands have changed
+    SETTINGS = b"settings", _KEPT  # the values that admin commands have changed
     PENDING_COMMAND = b"proposal/", _DROPPED  # an approval is signed for one cluster
     APPROVED_CODE = b"approved-code", _KEPT  # the digest of the release in force
     RELEASES = b"releases", _DROPPED  # its approved successors, and what this cluster's journal contains
     AUDIT_TRAIL = b"audit/", _KEPT
     REVOCATIONS = b"revocations/", _KEPT  # a member may keep its CA
-    RETIRED_KEY = b"retired-key/", _KEPT  # that a cluster had before a restore, and this one was not founded with
+    RETIRED_KEY = b"retired-key/", _KEPT  # a key that was in use before a restore but is not part of the new cluster
     NEXT_EPOCH = b"next-epoch", _DROPPED  # the new cluster begins with epoch 0
 
     def __init__(self, prefix: bytes, survives_restore: bool) -> None:  # noqa: FBT001 (a column of the table)
@@ -53,20 +53,20 @@ class SystemRecord(Enum):
         self.survives_restore: Final = survives_restore
 
     def tree_key(self, suffix: bytes = b"") -> bytes:
-        """The record's key in the Merkle tree, as proofs and snapshots show the key."""
+        """Return the record's key in the Merkle tree, as it appears in proofs and snapshots."""
         return system_key(self.prefix + suffix)
 
     @classmethod
     def of(cls, tree_key: bytes) -> "SystemRecord":
-        """The kind of the record under a key of the tree.  Raises ValueError if the table has no row for the key."""
+        """Return the kind of record stored under a tree key.  Raises ValueError if the key matches no known kind."""
         for kind in cls:
             if tree_key == kind.tree_key() or (kind.prefix.endswith(b"/") and tree_key.startswith(kind.tree_key())):
                 return kind
-        raise ValueError(f"no system record has the key {tree_key[:64].hex()}")
+        raise ValueError(f"unknown system record with the key {tree_key[:64].hex()}")
 
 
 class SystemRecords:
-    """The system records of one state: under the state's Merkle root, and out of the service's reach."""
+    """The system records of one state.  They are covered by its Merkle root, but the service cannot access them."""
 
     def __init__(self, keys: KeySpace) -> None:
         self._keys: Final = keys
@@ -75,11 +75,11 @@ class SystemRecords:
         return self._keys.get(kind.prefix + suffix)
 
     def put(self, kind: SystemRecord, value: bytes | None, suffix: bytes = b"") -> None:
-        """Write a record; None removes the record."""
+        """Write a system record, or delete it if `value` is None."""
         self._keys.set(kind.prefix + suffix, value)
 
     def items(self, kind: SystemRecord) -> Iterator[tuple[bytes, bytes]]:
-        """Yield suffix and value of each record of a kind, in the order of the suffixes."""
+        """Yield the suffix and value of each record of a kind, ordered by suffix."""
         for key, value in self._keys.range(kind.prefix):
             if not key.startswith(kind.prefix):
                 return

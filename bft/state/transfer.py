@@ -1,4 +1,4 @@
-"""State transfer: the answers of a source, and the receiver, which stores the verified blocks of a certified tree."""
+"""Both sides of a state transfer: serving blocks, and verifying and storing the blocks of a certified tree."""
 
 from collections.abc import Iterable
 from heapq import heappop, heappush
@@ -9,12 +9,12 @@ from bft.state.remnants import END, PAGE_BYTES, Remnant, Remnants, Span, spans_i
 from bft.state.snapshot import Snapshot, top_name_of
 
 TOP: Final = b""  # stands for the name of the top block, of which the receiver knows only the hash
-_SEARCHED_BYTES_MAX: Final = 16 << 20  # of the receiver's own blocks, for each answer of a source
-_VISIT_BYTES: Final = 4 << 10  # to look for a block takes as long as hashing so many bytes
+_SEARCHED_BYTES_MAX: Final = 16 << 20  # how much of its own store the receiver searches per answer from a source
+_VISIT_BYTES: Final = 4 << 10  # looking up a block takes as long as hashing this many bytes
 
 
 def answer_for(snapshot: Snapshot, name: bytes) -> bytes | None:
-    """Return the block that a source sends for `name`, which may be any bytes; None if the source has none."""
+    """Return the block that a source sends in response to the untrusted `name`, or None if there is none."""
     if name == TOP:
         return snapshot.blocks.read(snapshot.name)
     if len(name) != NAME_BYTES or generation_of(name) > snapshot.generation:
@@ -25,14 +25,14 @@ def answer_for(snapshot: Snapshot, name: bytes) -> bytes | None:
 class StateSync:
     """Fetches the snapshot with `root` into the blocks of `remnants`, from the top down and in key order.
 
-    A quorum certified `root`, so the blocks that hash to `root` are the blocks of correct replicas.  A hostile source
-    can withhold blocks or send wrong blocks, which `accept` refuses, but cannot change the result, and nothing
-    unverified reaches the store.
+    A quorum certified `root`, so any blocks that hash to it are those of correct replicas.  A hostile source can
+    withhold blocks or send wrong ones, which `accept` refuses, but it cannot change the result.  Nothing unverified
+    reaches the store.
 
-    A block that the store has is not fetched, be it from an earlier state, an earlier target or before a restart.  The
-    blocks below such a block are looked for too, unless a remnant has them all.  So the work for a new target grows
-    with the changes since the last target, and not with the state.  Memory holds the names that are asked for, and the
-    children of a few nodes.
+    Blocks that are already stored are not fetched, whether they come from an earlier state, an earlier target or
+    before a restart.  Their descendants are looked up too, unless a remnant is known to contain them all.  The work
+    for a new target is therefore proportional to the changes since the last one, not to the size of the state.  Only
+    the requested names and the children of a few nodes are kept in memory.
     """
 
     def __init__(self, root: bytes, remnants: Remnants) -> None:
@@ -41,7 +41,7 @@ class StateSync:
         self._blocks: Final = remnants.blocks
         self._target: Remnant | None = None  # once the top block is here
         self._ahead: Final[list[Span]] = []  # a heap of the blocks that are needed, and that the store may have
-        self._absent: Final[dict[bytes, Span]] = {}  # the store lacks them: they are outstanding, or ahead again
+        self._absent: Final[dict[bytes, Span]] = {}  # missing from the store, and either outstanding or requeued
         self._outstanding: Final[set[bytes]] = set()  # handed out by `missing`
         self._search_bytes = 0  # left until the next answer
         self._received = 0
@@ -52,9 +52,9 @@ class StateSync:
             self._note_reach()
 
     def towards(self, root: bytes) -> "StateSync":
-        """Return a sync to another, usually newer, root.
+        """Return a sync that targets a different, usually newer, root.
 
-        For the same root the present sync continues, and asks again for the blocks that did not arrive.
+        If the root is unchanged, this sync continues and requests the blocks that have not arrived again.
         """
         if root != self._root:
             return StateSync(root, self._remnants)
@@ -67,22 +67,25 @@ class StateSync:
 
     @property
     def progress(self) -> tuple[int, int]:
-        """Blocks received, and blocks known to be needed."""
+        """The number of blocks received, and the number known to still be needed."""
         return self._received, (self._target is None) + len(self._ahead) + len(self._outstanding)
 
     def result(self) -> Snapshot:
-        """Return the snapshot of the root.  Raises RuntimeError until the sync is `complete`."""
+        """Return the fetched snapshot.  Raises RuntimeError if the sync is not `complete`."""
         if self._target is None or not self.complete:
             raise RuntimeError("the state is not complete yet")
         self._note_reach()
         return Snapshot(self._blocks, self._target.top)
 
     def missing(self, limit: int, bytes_max: int) -> dict[bytes, int]:
-        """Return the next names to ask for, each with about its block's length; outstanding until accepted or requeued.
+        """Return the next names to request, each with the approximate length of its block.
 
-        At most `limit` names and, after the first, `bytes_max`.  `TOP` is never outstanding: every source may be asked
-        for that.  The search in the store goes on in slices, one for each answer.  So while only the search is left,
-        `TOP` is asked for again, which also makes the sources keep the checkpoint.
+        The names remain outstanding until they are accepted or requeued.  At most `limit` names are returned, totalling
+        at most `bytes_max` unless the first alone exceeds that.
+
+        `TOP` is never outstanding, so it may be requested from every source.  The local store is searched in slices,
+        one per answer.  While only searching remains, `TOP` is therefore requested again, which also makes the sources
+        keep the checkpoint.
         """
         names: dict[bytes, int] = {}
         while self._ahead and len(names) < limit:
@@ -101,20 +104,20 @@ class StateSync:
         return {TOP: PAGE_BYTES} if not names and (self._ahead or self._target is None) else names
 
     def requeue(self, names: Iterable[bytes]) -> None:
-        """Ask for `names` again, after a timeout or a bad answer; ignores names that are not outstanding."""
+        """Request `names` again after a timeout or a bad answer.  Names that are not outstanding are ignored."""
         for name in names:
             if name in self._outstanding:
                 self._outstanding.remove(name)
                 heappush(self._ahead, self._absent[name])
 
     def wants(self, name: bytes) -> bool:
-        """Whether a name that `missing` has returned still lacks its block."""
+        """Return whether the block for a name that `missing` returned is still needed."""
         return self._target is None if name == TOP else name in self._absent
 
     def accept(self, name: bytes, block: bytes) -> bool:
-        """Take a source's answer; False, and nothing is stored, unless the block is wanted and has the right hash.
+        """Store a block from a source.  Return False, storing nothing, if it is not wanted or has the wrong hash.
 
-        A late answer, to a name that was requeued, is taken too.
+        A late answer for a name that has been requeued is also accepted.
         """
         self._search_bytes = _SEARCHED_BYTES_MAX
         if not self.wants(name) or not (hash_of(block) == self._root if name == TOP else is_sound(name, block)):
@@ -147,11 +150,12 @@ class StateSync:
             return
         self._search_bytes -= 2 * _VISIT_BYTES + len(block)
         heappop(self._ahead)
-        for below in () if is_record(block) else spans_in(decode_node(block), span.high):
-            heappush(self._ahead, below)
+        if not is_record(block):
+            for below in spans_in(decode_node(block), span.high):
+                heappush(self._ahead, below)
 
     def _note_reach(self) -> None:
-        """The target is complete up to the first key that a needed block may have."""
+        """Mark the target as complete up to the lowest key that any needed block may contain."""
         if self._target is not None:
             needed = [*self._ahead[:1], *[self._absent[name] for name in self._outstanding]]
             self._target.reached = min([span.low for span in needed], default=END)

@@ -1,4 +1,4 @@
-"""Reads a Merkle B+ tree: an ordered map of byte keys to byte values, in blocks (`bft.state.nodes`)."""
+"""Reading a Merkle B+ tree: an ordered map from byte keys to byte values, stored in blocks (`bft.state.nodes`)."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
@@ -11,14 +11,14 @@ from bft.state.quotas import Usage
 
 
 def child_for(node: TreeNode, key: bytes) -> int:
-    """The place of the child of an inner node below which `key` is, or would be."""
+    """Return the index of the inner node's child that contains `key`, or would contain it."""
     return bisect_right(node.keys, key, 1) - 1
 
 
 class Tree:
-    """The reads that a snapshot and the working tree have in common.  Every method may raise StateDamage.
+    """The read operations shared by snapshots and the working tree.  Any method may raise StateDamage.
 
-    An iterator is valid until the working tree changes.  A range is low <= key < high, where None is no limit.
+    Iterators are valid until the working tree changes.  A range covers low <= key < high, where None means no limit.
     """
 
     def __init__(self, blocks: Blocks, top: bytes | TreeNode) -> None:
@@ -33,7 +33,7 @@ class Tree:
         return self.find(key)[0]
 
     def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
-        """The value of a key, and the bytes that the record counts as."""
+        """Return the value of a key and its accounted size, or (None, None) if the key does not exist."""
         leaf = self._leaf_for(key)
         at = bisect_left(leaf.keys, key)
         if at < len(leaf.keys) and leaf.keys[at] == key:
@@ -41,7 +41,7 @@ class Tree:
         return None, None
 
     def size_of(self, key: bytes) -> int | None:
-        """The bytes that the record of a key counts as; None if there is no record.  Reads no long value."""
+        """Return the accounted size of a key and its value, or None if it does not exist.  Reads no long values."""
         leaf = self._leaf_for(key)
         at = bisect_left(leaf.keys, key)
         return leaf.sizes[at] if at < len(leaf.keys) and leaf.keys[at] == key else None
@@ -51,28 +51,30 @@ class Tree:
         return value if isinstance(value, bytes) else record_value(self.blocks.read(name_of(value, leaf.links[at])))
 
     def items(self, low: bytes = b"", high: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Yield key and value of each record in a range, in order."""
+        """Yield the keys and values in a range, in order."""
         for leaf, places in self.runs(low, high):
             for at in places:
                 yield leaf.keys[at], self.value_at(leaf, at)
 
     def runs(self, low: bytes, high: bytes | None, *, reverse: bool = False) -> Iterator[tuple[TreeNode, range]]:
-        """Yield the leaves of a range in order, each with the places of its records in the range."""
+        """Yield the leaves that cover a range, in order, each with the indexes of its keys that are in the range."""
         return self._runs(self._top, low, high, -1 if reverse else 1)
 
     def usage(self, low: bytes = b"", high: bytes | None = None) -> Usage:
-        """Count the records in a range and the bytes that they count as, by reading two paths."""
+        """Return the number of keys in a range and their accounted size.  This reads only two paths."""
         before = self._usage_before(low)
         until = self._usage_before(high)
         return Usage(until.bytes - before.bytes, until.keys - before.keys)
 
     def path_work(self, key: bytes, paid: PaidNodes, *, is_write: bool) -> int:
-        """Pay for the path to the leaf in which `key` is, or would be: see `bft.state.path_work`."""
+        """Return the work for the path to the leaf for `key`, and mark it as paid.  See `bft.state.path_work`."""
         if paid.has(self._leaf_for(key), is_write=is_write):
             return paid.prices.paid_path
-        path = [node := self._node(self._top)]
+        node = self._node(self._top)
+        path = [node]
         while node.height:
-            path.append(node := self._node(node.links[child_for(node, key)]))
+            node = self._node(node.links[child_for(node, key)])
+            path.append(node)
         return paid.pay(path, is_write=is_write)
 
     def _node(self, link: bytes | TreeNode) -> TreeNode:
@@ -80,7 +82,7 @@ class Tree:
 
     def _leaf_for(self, key: bytes) -> TreeNode:
         link = self._top
-        while True:  # without calls, because every read and write comes here
+        while True:  # helpers are inlined here, because every read and write runs this loop
             node = self.blocks.node(link) if isinstance(link, bytes) else link
             if not node.height:
                 return node

@@ -1,9 +1,9 @@
-"""Changes a Merkle B+ tree by copy-on-write, so that earlier snapshots stay as they are.
+"""Modifying a Merkle B+ tree with copy-on-write, so that earlier snapshots are unaffected.
 
-The tree's shape, and so the root, is a function of the sequence of writes and snapshots.  That sequence is the same at
-all replicas.  The moment at which a node is hashed and stored has no influence.
+The tree's shape, and therefore its root, depends only on the sequence of writes and snapshots, which is the same on all
+replicas.  It does not matter when a node is hashed and stored.
 
-A node that outgrows a page of the disk is split.  Nodes are never merged, and an empty node is removed.  The height
+A node that outgrows a disk page is split.  Nodes are never merged, but an empty node is removed.  The height
 still stays logarithmic in the number of insertions, whatever keys a client chooses (Sen and Tarjan, "Deletion without
 rebalancing in multiway search trees", TODS'14), because each part of a split has at least four entries.
 """
@@ -40,8 +40,8 @@ from bft.state.nodes import (
 from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
-CHANGED_BYTES_MAX: Final = 72 << 20  # of memory, for the changed nodes, which borrow it from the cache of nodes
-CHANGED_NODES_MAX: Final = 10_240  # about; so many full leaves fit that memory, and a status hashes them all at once
+CHANGED_BYTES_MAX: Final = 72 << 20  # the memory for changed nodes, which is borrowed from the node cache
+CHANGED_NODES_MAX: Final = 10_240  # about this many full leaves fit in that memory; a status request hashes them all
 _USUAL_NODE_BYTES: Final = 8 << 10  # of memory, for a full leaf with values of 100 bytes
 _BORROWED_AHEAD_BYTES: Final = 1 << 20
 _NEARLY_FULL: Final = 0.95  # of either limit on the changed nodes
@@ -51,21 +51,24 @@ HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (INLINE_VALUE_BYTES_MAX + 200)  # of memo
 
 
 class WorkingTree(Tree):
-    """The latest snapshot with all later writes.  After StateDamage or a storage error the tree is of no further use.
+    """The latest snapshot plus all later writes.  The tree is unusable after StateDamage or a storage error.
 
-    A *changed* node is in memory only, and so are its ancestors.  The parent links to the node itself.  In a changed
-    leaf, the link of a new short value is None.  A node stays changed for as long as memory and the next checkpoint
-    allow, so that it is encoded, hashed and written once for many writes.
+    A *changed* node exists only in memory, as do its ancestors, and its parent links directly to the node object.  In
+    a changed leaf, the link of a new short value is None.  A node stays changed for as long as memory and the next
+    checkpoint allow, so that it is encoded, hashed and written once for many writes.
 
-    A *hot* key has a short value in a changed leaf.  Another value of the same length and size changes neither the
-    shape nor any generation.  So such a value waits in a map until the leaf is stored, and the key is read and written
-    without a path.
+    A *hot* key has a short value in a changed leaf.  Replacing that value with one of the same length and size affects
+    neither the shape nor any generation.  Such a value is therefore kept in a dictionary until the leaf is stored, so
+    the key can be read and written without walking the tree.
     """
 
     def __init__(
         self, blocks: Blocks, base: Snapshot | None = None, on_drop: Callable[[bytes, int], None] = lambda *_: None
     ) -> None:
-        """Begin with `base`, otherwise empty.  `on_drop` gets each block that the tree loses, and the generation."""
+        """Start from `base`, or from an empty tree.
+
+        `on_drop` is called with the name of each block that the tree drops, and with the current generation.
+        """
         self.generation = 1 if base is None else base.generation + 1  # of the next snapshot
         top = TreeNode(self.generation, 0, [], [], [], [], [], NODE_MEMORY_BYTES) if base is None else base.name
         super().__init__(blocks, top)
@@ -78,25 +81,28 @@ class WorkingTree(Tree):
         self._borrowed_bytes = 0  # from the cache, for the changed nodes
         self._applicants = 0  # leaves that were opened while the changed nodes were nearly at their limit
         self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
-        self.long_keys = 0  # how many the tree has; the owner keeps the number with each snapshot
-        self.grown = 0  # bytes of the records, since the base
-        self.replaced = 0  # bytes of the latest snapshot's blocks that the tree has no more, and the disk still has
+        self.long_keys = 0  # the number of long keys; the owner saves it with each snapshot
+        self.grown = 0  # the growth of the records since the base, in bytes
+        self.replaced = 0  # bytes of the latest snapshot's blocks that have left the tree but are still on disk
 
     # --- reads
 
     @property
     def is_even(self) -> bool:
-        """Whether all paths are short and all nodes small: see `bft.state.path_work`."""
+        """Whether all paths are short and all nodes are small.  See `bft.state.path_work`."""
         return self.long_keys <= EVEN_LONG_KEYS_MAX and self._node(self._top).height <= EVEN_HEIGHT_MAX
 
     @property
     def unstored_bytes(self) -> int:
-        """About the space that the changed nodes will take."""
+        """The approximate disk space that the changed nodes will need."""
         pages = len(self._changed) * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * PART_ENTRIES_MIN)
         return min(pages * PAGE_BYTES, self.changed_bytes)  # a block is always smaller than its decoded node
 
     def foresee(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
-        """About how much these writes (None: a delete) would add to `grown`, and at most to `replaced`."""
+        """Return an estimate of what `writes` would add to `grown`, and an upper bound for `replaced`.
+
+        A value of None stands for a delete.
+        """
         grown = 0
         replaced = 0
         leaves = set()
@@ -123,9 +129,9 @@ class WorkingTree(Tree):
     # --- writes
 
     def put(self, key: bytes, value: bytes, size: int | None = None) -> None:
-        """Set the value of a key; the value and size that the key has already change nothing.
+        """Set the value of a key.  Nothing changes if the key already has this value and size.
 
-        In `usage` the record counts as `size` bytes, by default as the length of key and value.
+        `size` is the accounted size reported by `usage`.  It defaults to the combined length of the key and value.
         """
         size = len(key) + len(value) if size is None else size
         hot = self._hot
@@ -167,9 +173,9 @@ class WorkingTree(Tree):
     def _admit_leaf(self) -> bool:
         """Decide whether a leaf that a write has just changed stays in memory, or is stored immediately.
 
-        If more leaves are written than fit, each new one would evict an old one, which has left the processor's cache
-        by then.  Storing the new one is cheaper.  A few are admitted all the same, so that a leaf that is written often
-        soon stays (bimodal insertion: Qureshi and others, "Adaptive insertion policies", ISCA'07).
+        If more leaves are written than fit, each new one would evict an old one, which has left the CPU cache by then.
+        Storing the new one is cheaper.  A few are admitted anyway, so that a frequently written leaf soon stays in
+        memory (bimodal insertion: Qureshi and others, "Adaptive insertion policies", ISCA'07).
         """
         fill = max(len(self._changed) / CHANGED_NODES_MAX, self.changed_bytes / CHANGED_BYTES_MAX)
         if fill < _NEARLY_FULL:
@@ -189,7 +195,7 @@ class WorkingTree(Tree):
             self.long_keys += 1
 
     def _replace_value(self, leaf: TreeNode, at: int, value: bytes, link: bytes | None) -> None:
-        """`link` is the hash of a record with a long value, otherwise None."""
+        """Replace a value in a leaf.  `link` is the record's hash if the value is long, and otherwise None."""
         old = leaf.values[at]
         short_bytes = len(old) if type(old) is bytes else 0
         self.grown += len(value) - (self._drop_long_value(leaf, at) if type(old) is int else short_bytes)
@@ -201,20 +207,22 @@ class WorkingTree(Tree):
         leaf.links[at] = link
 
     def _drop_long_value(self, leaf: TreeNode, at: int) -> int:
-        """Return the value's length."""
+        """Drop the block of a long value and return the value's length."""
         length = _length_at(leaf, at)
-        self.replaced += length * (leaf.values[at] != self.generation)
+        if leaf.values[at] != self.generation:
+            self.replaced += length
         self._on_drop(name_of(leaf.values[at], leaf.links[at]), self.generation)
         return length
 
     def delete(self, key: bytes) -> None:
-        """Remove a key, if the key exists."""
+        """Remove a key if it exists."""
         self._hot.pop(key, None)
         leaf = self._leaf_for(key)
         at = bisect_left(leaf.keys, key)
         if at == len(leaf.keys) or leaf.keys[at] != key:
             return
-        self.long_keys -= len(key) > LONG_KEY_BYTES
+        if len(key) > LONG_KEY_BYTES:
+            self.long_keys -= 1
         node = self._open_path(key)
         old = node.values[at]
         self.grown -= LEAF_ENTRY_BYTES + len(key) + (self._drop_long_value(node, at) if type(old) is int else len(old))
@@ -235,10 +243,11 @@ class WorkingTree(Tree):
         self.store_nodes(CHANGED_NODES_MAX)
 
     def _open_path(self, key: bytes) -> TreeNode:
-        """Make all nodes from the top to the leaf for `key` changed nodes, and return the leaf."""
+        """Mark every node from the top to the leaf for `key` as changed, and return the leaf."""
         node = self._top = self._top if isinstance(self._top, TreeNode) else self._open(self._top, None)
         while node.height:
-            child = node.links[at := bisect_right(node.keys, key, 1) - 1]
+            at = bisect_right(node.keys, key, 1) - 1
+            child = node.links[at]
             if type(child) is bytes:
                 child = node.links[at] = self._open(child, node)
             node = child
@@ -255,7 +264,7 @@ class WorkingTree(Tree):
         return node
 
     def _forget(self, node: TreeNode) -> TreeNode | None:
-        """The node is changed no longer; returns its parent."""
+        """Stop tracking a node as changed, and return its parent."""
         self.changed_bytes -= node.memory_bytes
         return self._changed.pop(node)
 
@@ -264,14 +273,14 @@ class WorkingTree(Tree):
         self.changed_bytes += memory_bytes
 
     def _remove_entries(self, node: TreeNode, places: slice) -> int:
-        """Returns the memory that the entries took."""
+        """Remove entries from a node and return how much memory they used."""
         memory_bytes = entry_memory_bytes(node.keys[places], node.values[places])
         self._grow(node, -memory_bytes)
         del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
         return memory_bytes
 
     def _note_change(self, node: TreeNode, key: bytes, grown: int, added: int) -> None:
-        """A record of a leaf has `grown` bytes more, and the leaf has `added` records more: tell the ancestors."""
+        """Update a leaf's ancestors after it has gained `grown` bytes and `added` records."""
         while (parent := self._changed[node]) is not None:
             at = child_for(parent, key)
             parent.sizes[at] += grown
@@ -282,9 +291,9 @@ class WorkingTree(Tree):
             node = parent
 
     def _shorten_separators(self, node: TreeNode, deleted: bytes) -> None:
-        """A node has lost its first key: make the separators before the node prefixes of the next key.
+        """Make the separators before a node prefixes of its new first key, after the old first key was deleted.
 
-        Otherwise deleted keys would stay as separators, and take space that no limit counts.
+        Otherwise deleted keys would survive as separators, using space that is not counted against any limit.
         """
         first = node.keys[0]
         at = 0
@@ -297,7 +306,7 @@ class WorkingTree(Tree):
                 node.keys[at] = separator
 
     def _split_if_large(self, node: TreeNode, at: int) -> None:
-        """Split after the entry `at`, but not before the middle.  So keys that come in order leave full nodes."""
+        """Split a large node after entry `at`, but not before the middle, so that sequential keys leave full nodes."""
         if len(node.keys) < 2 * PART_ENTRIES_MIN or _bytes_of(node) <= NODE_BYTES_MAX:
             return
         moved = slice(min(max(at + 1, len(node.keys) // 2), len(node.keys) - PART_ENTRIES_MIN), None)
@@ -308,7 +317,8 @@ class WorkingTree(Tree):
         parent = self._changed[node]
         if parent is None:
             parent = self._top = TreeNode(self.generation, node.height + 1, [b""], [0], [], [0], [node])
-            self._changed[parent], self._changed[node] = None, parent
+            self._changed[parent] = None
+            self._changed[node] = parent
             self._grow(parent, NODE_MEMORY_BYTES + ENTRY_MEMORY_BYTES)
         self._changed[right] = parent
         at = child_for(parent, node.keys[0])
@@ -324,7 +334,7 @@ class WorkingTree(Tree):
     # --- hashing
 
     def store_nodes(self, left: int) -> None:
-        """Hash and store the nodes that are unchanged for longest, until at most `left` remain and fit in memory.
+        """Hash and store the least recently changed nodes until at most `left` remain and they fit in memory.
 
         A leaf of many small records takes longer to hash, so it counts as several nodes, by its memory.
         """
@@ -349,7 +359,7 @@ class WorkingTree(Tree):
         self.blocks.lend_memory(self._borrowed_bytes)
 
     def snapshot(self) -> Snapshot:
-        """Return the tree as it is now.  If anything has changed since the last snapshot, a new generation begins."""
+        """Return a snapshot of the tree.  If anything has changed since the last one, a new generation begins."""
         name = self.top_name()
         self.generation = generation_of(name) + 1
         self.replaced = 0
@@ -370,7 +380,8 @@ class WorkingTree(Tree):
                 self._store_node(child)
         else:
             for _ in range(links.count(None)):
-                key = node.keys[at := links.index(None, at + 1)]
+                at = links.index(None, at + 1)
+                key = node.keys[at]
                 hot = self._hot.pop(key, None)
                 if hot is not None:
                     node.values[at] = hot[0]
@@ -386,19 +397,19 @@ class WorkingTree(Tree):
 
 
 def _length_at(leaf: TreeNode, at: int) -> int:
-    """The length of a value; of a long value, the length that it counts as."""
+    """Return the length of a short value, or the accounted length of a long one."""
     value = leaf.values[at]
     return len(value) if type(value) is bytes else leaf.sizes[at] - len(leaf.keys[at])
 
 
 def _bytes_of(node: TreeNode) -> int:
-    """About the length of a changed node's block.  That decides on splits, so `memory_bytes` has to be exact."""
+    """Return the approximate length of a changed node's block.  It decides splits, so `memory_bytes` must be exact."""
     each = CHILD_ENTRY_BYTES if node.height else LEAF_ENTRY_BYTES
     return node.memory_bytes - NODE_MEMORY_BYTES - (ENTRY_MEMORY_BYTES - each) * len(node.keys)
 
 
 def _separator(left: bytes, right: bytes) -> bytes:
-    """The shortest prefix of `right` that is greater than `left`, which is less than `right`."""
+    """Return the shortest prefix of `right` that is greater than `left`.  Requires `left < right`."""
     length = min(len(left), len(right))
     differing_bits = (int.from_bytes(left[:length]) ^ int.from_bytes(right[:length])).bit_length()
     return right[: length - (differing_bits + 7) // 8 + 1]

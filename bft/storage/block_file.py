@@ -443,10 +443,10 @@ class BlockFile:
         # LMDB treats a short write as an I/O error, so on a full disk it usually reports "Input/output error".
         if is_disk_full(error) or self._disk_space.is_full:
             return DiskFull(
-                f"{self.path}: the disk is full, so the replica is stopping: free disk space, then start it again"
+                f"{self.path}: the disk is full, so the replica stops: free disk space, then start it again"
             )
         return StorageFailure(
-            f"{self.path}: {error}: the disk failed, so the replica is stopping: replace the disk, then start it again"
+            f"{self.path}: {error}: the disk failed, so the replica stops: replace the disk, then start it again"
         )
 
 

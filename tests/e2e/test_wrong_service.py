@@ -43,10 +43,10 @@ def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_sta
     assert call(shop, "sell", "item=vase") == "100"
     code.install(price=90)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
-    assert re.search(r"start is refused.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
-    assert told.count("start is refused") == 1
+    assert re.search(r"refusing to start.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
+    assert told.count("refusing to start") == 1
     assert runs(shop).count(False) == 1
-    assert "the start is refused" in doctor(shop, ExitCode.OK)
+    assert "refusing to start" in doctor(shop, ExitCode.OK)
     shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # the refusal has forgotten nothing
 
     code.install(price=100)
@@ -110,7 +110,7 @@ def test_changed_writes_of_the_last_batch_before_a_crash_stop_the_replica_althou
     code.install(refund="self.refunded.put(ctx, item, 90)")
     launcher.start(shop.replica(3))
     wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == 2)
-    assert re.search(f"replica 3 does not run.*start is refused.* {REFUND}", doctor(shop, ExitCode.OK))
+    assert re.search(f"replica 3 does not run.*refusing to start.* {REFUND}", doctor(shop, ExitCode.OK))
 
 
 @pytest.mark.slow

@@ -1113,8 +1113,8 @@ MUTANTS = (
     Mutant(
         "the agreed clock starts anew after a restart",
         _EXECUTOR,
-        'self.time_ns, self.wall_ns = int.from_bytes(clock, "big"),',
-        "self.time_ns, self.wall_ns = 0,",
+        'self.time_ns = int.from_bytes(clock, "big")',
+        "self.time_ns = 0",
     ),
     Mutant(
         "a restart or a state transfer forgets that the epoch ended",
@@ -2087,15 +2087,15 @@ MUTANTS = (
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
     Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not dry_run.is_exact", ""),
     Mutant("dry run: writes to the real tree", _KEY_SPACE, "scratch._tree = overlay", "scratch._tree = self._tree"),
-    Mutant("dry run: prices a path after a write", "bft/state/overlay.py", "&= not self._written", "&= True"),
+    Mutant("dry run: prices a path after a write", "bft/state/overlay.py", "if self._written:", "if False:"),
     Mutant(
         "work: a restart forgets the long keys", _STATE, 'long_keys=int.from_bytes(long_keys or b"")', "long_keys=0"
     ),
     Mutant(
         "work: a query pays for the batch",
         _KEY_SPACE,
-        "0, None if is_even else PaidNodes(self.rules.prices)",
-        "0, self._paid_by_batch",
+        "self._paid = None if is_even else PaidNodes(self.rules.prices)",
+        "self._paid = self._paid_by_batch",
     ),
     Mutant("dry run: uses up the real quotas", _KEY_SPACE, "else self._quotas.copy()", "else self._quotas"),
     Mutant("late votes: behind any COMMIT", _LATE_VOTES, "self._context.id in before.commits", "bool(before.commits)"),
@@ -2159,8 +2159,8 @@ MUTANTS = (
     Mutant(
         "state: a stored block vouches for the blocks below",
         _STATE_SYNC,
-        "in () if is_record(block) else",
-        "in () if True else",
+        "if not is_record(block):",
+        "if False:",
     ),
     Mutant("remnants: a part beyond the reach is complete", _REMNANTS, " and found[1] <= each.reached:", ":"),
     Mutant("remnants: a swept part is complete", _REMNANTS, " and each.swept <= found[0] and ", " and "),
@@ -2219,7 +2219,7 @@ MUTANTS = (
     Mutant(
         "state: the two rows of a gap are not compared",
         "bft/storage/gaps.py",
-        'raise StateDamage("the index has two rows for a gap that do not agree")',
+        'raise StateDamage("the two index rows that describe a gap do not agree")',
         "pass",
     ),
     Mutant(
@@ -2630,8 +2630,8 @@ MUTANTS = (
     Mutant(
         "service: only the batches in the WAL are compared",
         _RECENT_RESULTS,
-        "if earlier is not None and (step :=",
-        "if self._replayed is not None and earlier is not None and (step :=",
+        "if earlier is not None:",
+        "if self._replayed is not None and earlier is not None:",
     ),
     Mutant(
         "service: a dry run binds the same process",

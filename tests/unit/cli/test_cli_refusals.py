@@ -131,7 +131,7 @@ def test_repair_finds_a_damaged_block_that_a_start_would_not_read(bft: Callable[
         (in_a_record_header, "wal", f"damaged at byte {2 * PAGE}"),
         (in_a_group_header, "wal", f"damaged at byte {2 * PAGE}"),
         (in_a_segment_header, "wal", "damaged at byte 0"),
-        (in_the_head_of_the_saved_state, "state", "is not what was written"),
+        (in_the_head_of_the_saved_state, "state", "is corrupt"),
         (a_segment_that_is_gone, "wal", "missing"),
     ],
 )

@@ -82,7 +82,7 @@ def test_a_damaged_wal_is_named_and_set_aside(bft, replica_dir, name):
     result = bft("replica", "repair", replica_dir)
     assert result.code == ExitCode.OK
     assert f"wal: damaged: {replica_dir / 'data' / name}: damaged at byte 0" in result.out
-    assert "state: sound: none was saved yet" in result.out
+    assert "state: sound: no state has been saved yet" in result.out
     assert f"is in {replica_dir / 'data' / 'discarded-1'}" in result.out
     assert (replica_dir / "data" / "discarded-1" / name).exists()
     assert sorted(path.name for path in (replica_dir / "data").iterdir()) == ["LOCK", "discarded-1"]
@@ -93,7 +93,7 @@ def test_a_sound_record_of_another_version_is_not_thrown_away(bft, replica_dir, 
     append(replica_dir, entry)
     result = bft("replica", "repair", replica_dir)
     assert result.code == ExitCode.DATA_DIRECTORY
-    assert "version that wrote it" in result.err
+    assert "version of bft that wrote it" in result.err
     assert (replica_dir / "data" / "log-0000000001").exists()
 
 
@@ -128,7 +128,7 @@ def test_foreign_data_is_refused_unless_it_is_forced(bft, replica_dir):
     result = bft("replica", "repair", toml.parent)
     assert result.code == ExitCode.DATA_DIRECTORY
     assert "belongs to replica 1" in result.err
-    assert "put its own data back or correct `data`" in result.err
+    assert "own data or correct `data`" in result.err
     assert bft("replica", "repair", toml.parent, "--force").code == ExitCode.OK
     assert (replica_dir / "data" / "discarded-1" / "log-0000000001").exists()
 

@@ -74,5 +74,5 @@ def test_revisions_have_14_digits_at_most_after_a_restore_in_2076(old):
 
 def test_a_backup_whose_revisions_leave_no_room_below_14_digits_is_not_restored(old):
     last = restored(old, now_ns=3_377_836_800 * SECOND)
-    with pytest.raises(OverflowError, match="too near to 10"):
+    with pytest.raises(OverflowError, match="too close to 10"):
         restored(last)

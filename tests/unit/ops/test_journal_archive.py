@@ -116,14 +116,14 @@ def test_a_directory_with_other_files_does_not_become_an_archive(history, tmp_pa
 
 def test_the_journal_of_another_cluster_is_not_added(archive, tmp_path):
     before = files_in(archive)
-    with pytest.raises(ConfigurationError, match="has other keys"):
+    with pytest.raises(ConfigurationError, match="contains different keys"):
         sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas())
     assert files_in(archive) == before
 
 
 def test_a_sync_of_a_restored_cluster_into_the_old_archive_asks_for_a_new_directory(archive, tmp_path):
     restored = replace(make_world(tmp_path / "cluster").config, cluster="restored")
-    with pytest.raises(ConfigurationError, match="also a restored one, needs a new directory"):
+    with pytest.raises(ConfigurationError, match="use a new directory for each cluster"):
         sync_archive(archive, Origin(Epochs((restored,)), b"", Replicas([])))
 
 
@@ -404,7 +404,7 @@ def test_an_archive_that_has_lost_all_records_is_not_valid(first, archive):
 def test_a_pipe_in_place_of_a_file_is_not_waited_for(first, archive, name):
     (archive / name).unlink()
     os.mkfifo(archive / name)
-    with pytest.raises(VerificationFailed, match=f"{name} is no regular file"):
+    with pytest.raises(VerificationFailed, match=f"{name} is not a regular file"):
         verify_archive(archive, first)
 
 
@@ -431,7 +431,7 @@ def test_other_entries_before_a_gap_are_found_in_the_public_part(history, other,
 def test_an_end_that_was_cut_off_with_its_range_is_found(history, first, archive, tmp_path):
     sync(tmp_path / "short", history.replicas(last=576, signers=(2, 3)))
     shutil.copy(archive / "public/checkpoint", tmp_path / "short/public")
-    with pytest.raises(VerificationFailed, match="lacks batch 608"):
+    with pytest.raises(VerificationFailed, match="does not include batch 608"):
         verify_archive(tmp_path / "short", first)
 
 
@@ -527,7 +527,7 @@ def test_a_copy_that_was_made_during_a_sync_keeps_its_segments_through_a_repair(
 def test_a_repair_does_not_put_another_cluster_into_an_archive_that_has_lost_its_pin(archive, tmp_path):
     (archive / "cluster.toml").unlink()
     before = files_in(archive)
-    with pytest.raises(ConfigurationError, match="has signed none of its checkpoints"):
+    with pytest.raises(ConfigurationError, match="none of its checkpoints is signed"):
         sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas(), repair=True)
     assert files_in(archive) == before
 

@@ -68,7 +68,7 @@ def test_a_failed_read_is_remembered(monkeypatch):
 def test_a_block_that_is_no_node_where_a_node_is_due_is_damage():
     blocks = Blocks()
     blocks.write(b"name", b"changed before the checksum was made")
-    with pytest.raises(StateDamage, match="is no node"):
+    with pytest.raises(StateDamage, match="not a valid tree node"):
         blocks.node(b"name")
 
 

@@ -32,5 +32,5 @@ def test_a_restore_keeps_a_record_if_and_only_if_the_table_says_so(kind):
 
 @pytest.mark.parametrize("key", [b"of-newer-code", b"policy-of-newer-code"])
 def test_a_restore_refuses_a_record_that_is_not_in_the_table_instead_of_losing_it(key):
-    with pytest.raises(ValueError, match="no system record"):
+    with pytest.raises(ValueError, match="unknown system record"):
         restored_content([(system_key(key), b"value")], now_ns=0)

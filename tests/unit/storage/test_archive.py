@@ -51,7 +51,7 @@ def test_a_reader_yields_nothing_that_only_another_history_has(history, other, a
 
 def test_an_archive_does_not_open_under_the_checkpoint_of_another_history(history, other, archive):
     (archive / "public/checkpoint").write_bytes(other.note(64))
-    with pytest.raises(VerificationFailed, match="not the checkpoint of the archive's entries"):
+    with pytest.raises(VerificationFailed, match="does not match the archive's entries"):
         Archive.open(archive, history.epochs)
 
 
@@ -60,7 +60,7 @@ def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
     forged = stretch._replace(end=Edge(320, (bytes(32), bytes(32))))
     for folder in ("public", "private"):
         (archive / folder / "ranges").write_bytes(encode_stretches([forged]))
-    with pytest.raises(VerificationFailed, match="does not end with the root"):
+    with pytest.raises(VerificationFailed, match="root at the end of a range"):
         verify_archive(archive, history.epochs)
     assert Archive.open(archive, history.epochs).root_at(320) == merkle.root(history.leaves)
 
@@ -71,7 +71,7 @@ def test_a_reader_proves_both_sides_of_a_gap_and_nothing_in_it(history, tmp_path
     opened = Archive.open(tmp_path, history.epochs)
     assert opened.ranges == [range(1, 65), range(129, 321)]
     assert [opened.root_at(size) for size in (64, 128)] == [merkle.root(history.leaves[:size]) for size in (64, 128)]
-    with pytest.raises(VerificationFailed, match="does not have batch 65"):
+    with pytest.raises(VerificationFailed, match="does not contain batch 65"):
         list(opened.batches(60, 130))
 
 

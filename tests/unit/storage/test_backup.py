@@ -70,7 +70,7 @@ def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
 @pytest.mark.parametrize("forgery", FORGERIES)
 def test_only_the_certified_blocks_in_their_order_are_a_backup(config, tmp_path, forgery):
     backup.write(tmp_path / "b", PROVENANCE, certificate(), FORGERIES[forgery])
-    with pytest.raises(VerificationFailed, match=r"the file is damaged|the certificate says"):
+    with pytest.raises(VerificationFailed, match=r"the file is damaged|the certificate requires"):
         backup.verify(tmp_path / "b", config)
 
 
@@ -167,10 +167,10 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
 def test_a_genesis_that_was_cut_short_is_damage_of_the_data_directory(tmp_path):
     backup.write_genesis(tmp_path / "g", BLOCKS)
     os.truncate(tmp_path / "g", 1000)
-    with pytest.raises(DataDirectoryError, match="the file is damaged: it ends too early"):
+    with pytest.raises(DataDirectoryError, match="the file is damaged: unexpected end of file"):
         list(backup.read_genesis(tmp_path / "g"))
 
 
 def test_a_missing_genesis_is_said(tmp_path):
-    with pytest.raises(EnvironmentFailure, match="names a genesis_root"):
+    with pytest.raises(EnvironmentFailure, match="specifies a genesis_root"):
         list(backup.read_genesis(tmp_path / "g"))

@@ -61,7 +61,7 @@ def content(directory: Path) -> dict[str, bytes]:
 )
 def test_a_replay_that_differs_is_refused(start: Start, before: BatchTrace, now: BatchTrace) -> None:
     start().on_batch(before)
-    with pytest.raises(ServiceError, match="the start is refused"):
+    with pytest.raises(ServiceError, match="refusing to start"):
         start(now)
 
 

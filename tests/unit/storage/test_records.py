@@ -97,7 +97,7 @@ def test_an_unknown_record_type_is_refused():
 
 
 def test_a_record_that_cannot_be_read_is_refused():
-    with pytest.raises(ForeignDataError, match=r"cannot be read.*version that wrote it"):
+    with pytest.raises(ForeignDataError, match=r"could not decode.*that wrote it"):
         decode_record(WalEntry(RecordType.PREPARED, 0, b"\x90"), LIMITS)
 
 
@@ -105,5 +105,5 @@ def test_a_record_that_cannot_be_read_is_refused():
     ("type_", "payload"), [(RecordType.FETCHED, pack(((),))), (RecordType.FETCHED_BODY, pack((1, pack(((),)))))]
 )
 def test_a_record_of_a_fetched_batch_without_a_batch_is_refused(type_, payload):
-    with pytest.raises(ForeignDataError, match="0 batches instead of one"):
+    with pytest.raises(ForeignDataError, match="one batch, got 0"):
         decode_record(WalEntry(type_, 1, payload), LIMITS)

@@ -206,7 +206,7 @@ for more in (0, 1 << 20, 8 << 20, 60 << 20, 500 << 20):
         store.close()
         outcomes.add("read")
     except EnvironmentFailure as error:
-        assert "too little memory or address space" in str(error), error
+        assert "not enough memory or address space" in str(error), error
         outcomes.add("refused")
 print(*sorted(outcomes))
 """

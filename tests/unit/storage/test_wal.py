@@ -236,7 +236,7 @@ async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
     """The segment had its full size before the first write, so this is no torn tail."""
     file = await written(tmp_path, entries(1), entries(2))
     os.truncate(file, 2 * PAGE)
-    with pytest.raises(DataDirectoryError, match=f"damaged at byte {2 * PAGE}: the file ends here"):
+    with pytest.raises(DataDirectoryError, match=f"damaged at byte {2 * PAGE}: the file is truncated"):
         open_log(tmp_path)
 
 

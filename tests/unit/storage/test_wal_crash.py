@@ -206,7 +206,7 @@ async def test_a_segment_whose_last_groups_are_lost_is_refused_if_the_wal_goes_o
     whole = path.read_bytes()
     for page in range(PAGE, len(whole) - PAGE, PAGE):
         path.write_bytes(whole[:page] + bytes(len(whole) - page))
-        with pytest.raises(DataDirectoryError, match="its end is not what was written"):
+        with pytest.raises(DataDirectoryError, match="its end marker is corrupt"):
             read(tmp_path)
 
 
@@ -219,6 +219,6 @@ async def test_a_missing_file_is_refused(tmp_path, monkeypatch):
         if path == ahead:
             assert read(tmp_path) == entries
         else:
-            with pytest.raises(DataDirectoryError, match="missing, though"):
+            with pytest.raises(DataDirectoryError, match="missing, although"):
                 read(tmp_path)
         path.write_bytes(whole)

@@ -1,4 +1,4 @@
-"""Everything that the author of a replicated service imports; `bft.testing` has the tools for the tests."""
+"""The public API for writing a replicated service.  See `bft.testing` for the tools to test one."""
 
 from msgspec import Meta
 

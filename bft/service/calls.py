@@ -26,9 +26,9 @@ _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
 class Method:
-    """A decorated method.  Usable once the service's class is defined."""
+    """A decorated method of a typed service.  It can be used once the service's class has been defined."""
 
-    has_callers: ClassVar[bool] = True  # otherwise only the service itself passes the arguments
+    has_callers: ClassVar[bool] = True  # false if only the service itself passes the arguments
 
     def __init__(self, function: Callable[..., Any], *, since: int = 1, retired: int | None = None) -> None:
         if retired is not None:
@@ -39,10 +39,16 @@ class Method:
         self.__doc__ = function.__doc__
 
     def declare(self, name: str, where: str) -> None:
-        """Called when the service's class is defined.  Raises TypeError."""
+        """Inspect the method's signature when the service's class is defined.
+
+        Raises TypeError if the signature is invalid or uses an unsupported type.
+        """
         function = self.function
         if iscoroutinefunction(function) or isasyncgenfunction(function) or isgeneratorfunction(function):
-            raise TypeError(f"{where} has to be a plain method: an operation runs to its end without waiting")
+            raise TypeError(
+                f"{where} must be a plain method, not a coroutine or a generator: operations run to completion without "
+                "waiting"
+            )
         try:
             hints = get_type_hints(function, include_extras=True)
         except NameError as error:
@@ -51,11 +57,14 @@ class Method:
         parameters = list(whole.parameters.values())
         context = hints.get(parameters[1].name, ReadContext) if len(parameters) > 1 else None
         if not (isinstance(context, type) and issubclass(context, ReadContext)):
-            raise TypeError(f"{where} takes `self`, then `ctx`, then the arguments")
+            raise TypeError(f"{where} must take `self` and then `ctx` (a Context or ReadContext) before its arguments")
         self.context_type = context
         self.context_name = parameters[1].name
         if "return" not in hints or any(p.name not in hints or p.kind not in _NAMED for p in parameters[2:]):
-            raise TypeError(f"{where} needs a name and a type for each argument, and the type of its result")
+            raise TypeError(
+                f"{where} must have a type annotation for each argument and for its result, and cannot have *args, "
+                "**kwargs or positional-only arguments"
+            )
         fields: list[Any] = [
             (p.name, hints[p.name], *([] if p.default is p.empty else [p.default])) for p in parameters[2:]
         ]
@@ -66,7 +75,8 @@ class Method:
         self.arguments: Codec[Any] = Codec(arguments, where, from_callers=self.has_callers)
         self.result: Codec[Any] = Codec(hints["return"], f"the result of {where}")
         is_plain = not self.arguments.has_retired and self.arguments.write_scalars is None
-        self._plain_since = self.arguments.newest if is_plain else inf  # the version from which msgspec judges as we do
+        # From this version on, msgspec accepts the same calls as our own validation.
+        self._plain_since = self.arguments.newest if is_plain else inf
         self._signature = whole.replace(parameters=parameters[2:])
         self._decode_call = msgspec.json.Decoder(tuple[str, arguments]).decode  # type: ignore[valid-type]
         self._decode_as_sent = msgspec.json.Decoder(tuple[str, as_sent]).decode  # type: ignore[valid-type]
@@ -88,20 +98,22 @@ class Method:
         return {"arguments": self.arguments.declaration(version), "result": self.result.declaration(version)}
 
     def bound(self, /, *arguments: Any, **named: Any) -> Any:
-        """The arguments of a Python call as a record, with the defaults.  Raises TypeError."""
+        """Bind the arguments of a Python call to a record, filling in defaults.  Raises TypeError."""
         return self._record(**self._signature.bind(*arguments, **named).arguments)
 
     def encode(self, /, *arguments: Any, **named: Any) -> bytes:
-        """The bytes of a call.  Raises TypeError as a Python call does, and ApplicationError as a replica would.
+        """Encode a call to this method with the given arguments.
 
-        The call is one of the earliest version that has it, so a client can have a newer class than the cluster.
+        The call is encoded for the earliest version that supports it, so a client can use a newer class than the
+        cluster.  Raises TypeError if the arguments do not match the signature, and ApplicationError if a replica would
+        refuse them.
         """
         given = dict(self._signature.bind(*arguments, **named).arguments)
         try:
             encoded = self._as_json(given)
         except ValueError:
             raise TypedRefusal.ARGUMENT_NOT_ENCODABLE.error(name=self.name, digits_max=DIGITS_MAX) from None
-        if holds_newer(given):  # only the replicas can check what this class does not declare
+        if holds_newer(given):  # only the replicas can validate what this class does not declare
             return dumps_in_order([self.name, {name: encoded[name] for name in given}])
         call = self._earliest_call(encoded)
         try:
@@ -121,7 +133,10 @@ class Method:
             raise TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE.error(name=self.name, error=str(error)) from None
 
     def _earliest_call(self, given: object) -> bytes:
-        """Raises ApplicationError, in the words of the newest version, if no version accepts the arguments."""
+        """Encode a call for the earliest version that accepts the arguments.
+
+        If no version does, raises the ApplicationError that the newest version would.
+        """
         newest = self.arguments.newest
         for version in range(1, newest):
             schema = self.arguments.schema(version)
@@ -132,11 +147,11 @@ class Method:
         return encode_call(self.name, given, self.arguments.schema(newest))
 
     def arguments_of(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
-        """The arguments of a call that begins with `head`, which may be any bytes.  Raises ApplicationError.
+        """Decode the arguments of a call, which may be any bytes that begin with `head`.  Raises ApplicationError.
 
-        Our own check decides.  It is left out for the usual call, on which it cannot disagree with msgspec: a short one
-        without escapes that is encoded as we would encode it.  The work depends on the bytes alone, because code that
-        knows a later version makes the check where earlier code leaves it out.
+        Our own validation is authoritative.  It is skipped in the common case where it cannot disagree with msgspec: a
+        short call without escapes that is already in canonical form.  The work charged depends only on the bytes,
+        because code that knows a later version may validate a call that earlier code skips.
         """
         prices = ctx.store.rules.prices
         work = work_of(call, prices)
@@ -147,7 +162,7 @@ class Method:
                 decoded = self._decode_call(call)
                 if dumps(decoded) == call or dumps(self._decode_as_sent(call)) == call:
                     return asdict(decoded[1])
-            except Exception:  # noqa: BLE001, S110 - such as from a record's `__post_init__`: the check comes first
+            except Exception:  # noqa: BLE001, S110 - e.g. from a record's `__post_init__`; validation must come first
                 pass
         return self._checked_arguments(ctx.version, call)
 
@@ -168,7 +183,7 @@ class Method:
 
 
 def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
-    """The bytes of a call, from arguments that are decoded JSON.  Raises ApplicationError as a replica would."""
+    """Encode a call whose arguments are decoded JSON.  Raises ApplicationError if a replica would refuse them."""
     try:
         return dumps_in_order([name, conform(arguments, schema, name)])
     except Mismatch as mismatch:
@@ -176,5 +191,5 @@ def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
 
 
 def malformed_call() -> ApplicationError:
-    """The refusal of bytes that are not a call in canonical form."""
+    """Return the refusal for bytes that are not a call in canonical form."""
     return TypedRefusal.CALL_MALFORMED.error(depth_max=JSON_DEPTH_MAX, digits_max=DIGITS_MAX)

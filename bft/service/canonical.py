@@ -1,6 +1,7 @@
-"""The bytes of a typed service: JSON without blanks, fractions or needless escapes, so that a value has one encoding.
+"""The canonical encoding of a typed service: JSON without whitespace, fractions or unnecessary escapes.
 
-A call is `["pay",{"to":"south","amount":30}]`.  docs/reference/typed-encoding.md has the rules.
+Every value has exactly one encoding.  For example, a call is `["pay",{"to":"south","amount":30}]`.  The rules are in
+docs/reference/typed-encoding.md.
 """
 
 import re
@@ -13,38 +14,42 @@ from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.prices import Prices
 from bft.service.users import USER
 
-NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # of an operation, a table or a field
-BACKSLASH: Final = ord("\\")  # Python finds a number in bytes several times as fast as a string of one byte
+NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # a valid name for an operation, a table or a field
+BACKSLASH: Final = ord("\\")  # searching bytes for an int is several times faster than for a one-byte string
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _LONG_NUMBER: Final = b"0" * (DIGITS_MAX + 1)
 
 dumps: Final[Callable[[object], bytes]] = msgspec.json.Encoder(order="deterministic").encode
-"""Encodes a declared value: a record's fields in their order, and a dict's keys sorted."""
+"""Encode a declared value, with a record's fields in declaration order and a dict's keys sorted."""
 
 dumps_in_order: Final[Callable[[object], bytes]] = msgspec.json.Encoder().encode
-"""Encodes lists, dicts and scalars as they are."""
+"""Encode lists, dicts and scalars without reordering anything."""
 
 
 def loads(data: bytes) -> Any:
-    """The lists, dicts and scalars that `data` encodes.  Raises ValueError unless `dumps_in_order` gives `data` again.
+    """Decode canonical JSON into lists, dicts and scalars.
 
-    The limits are checked before a library sees the bytes, so no verdict depends on the library or on the stack.
+    Raises ValueError unless `dumps_in_order` would reproduce `data` exactly.  The limits are checked before any library
+    sees the bytes, so the outcome never depends on the library or on the depth of the stack.
     """
     if not is_shallow(data) or has_long_number(data):
-        raise ValueError("nested too deeply, or a number is too long")
+        raise ValueError("the JSON is nested too deeply or contains a number that is too long")
     without_words = _without_strings(data).replace(b"true", b"").replace(b"false", b"").replace(b"null", b"")
     if without_words.translate(None, b"[]{}:,-0123456789"):
-        raise ValueError("a blank, a fraction, or no JSON")
+        raise ValueError("the data is not JSON, or contains whitespace or a fraction")
     value = msgspec.json.decode(data)
     if dumps_in_order(value) != data:
-        raise ValueError("a needless escape, or a key twice")
+        raise ValueError("the JSON contains an unnecessary escape or a duplicate key")
     return value
 
 
 def is_shallow(data: bytes) -> bool:
-    """Whether the brackets of a JSON text pair up within `JSON_DEPTH_MAX` levels.  Takes linear time, and no stack."""
+    """Return whether the brackets in JSON are balanced and nested at most `JSON_DEPTH_MAX` levels deep.
+
+    This runs in linear time and does not recurse.
+    """
     brackets = _without_strings(data).translate(_AS_ARRAYS, _NO_BRACKETS)
     for _ in range(JSON_DEPTH_MAX):
         brackets = brackets.replace(b"[]", b"")
@@ -52,7 +57,10 @@ def is_shallow(data: bytes) -> bool:
 
 
 def has_long_number(data: bytes) -> bool:
-    """Whether a JSON text has a number of more than `DIGITS_MAX` digits.  Python's own limit is a setting."""
+    """Return whether JSON contains a number with more than `DIGITS_MAX` digits.
+
+    We cannot rely on Python's own limit, because it is configurable.
+    """
     zeros = data.translate(_AS_ZEROS)
     return _LONG_NUMBER in zeros and _LONG_NUMBER in _without_strings(zeros)
 
@@ -62,14 +70,14 @@ def _without_strings(data: bytes) -> bytes:
 
 
 def work_of(data: bytes, prices: Prices) -> int:
-    """The work to decode or encode `data`; see `ReadStore.charge`."""
+    """Return the work that is charged for decoding or encoding `data`; see `ReadStore.charge`."""
     size = len(data)
     items = size - len(data.translate(None, b',["{'))
     return size + prices.json_item * items + prices.json_escape * data.count(BACKSLASH)
 
 
 def values_in(data: bytes) -> int:
-    """At least the number of values in `data`, since a bracket, a brace or a comma precedes each of them."""
+    """Return an upper bound on the number of values in `data`, each of which follows a bracket, brace or comma."""
     return len(data) - len(data.translate(None, b",[{"))
 
 
@@ -78,11 +86,11 @@ class Call(NamedTuple):
 
     name: str
     arguments: dict[str, Any]
-    user: str = ""  # within the client's member: see `bft.service.users`
+    user: str = ""  # local to the client's member: see `bft.service.users`
 
 
 def call_in(operation: bytes) -> Call | None:
-    """The parts of a typed call; None for any other bytes."""
+    """Parse a typed call, or return None if the bytes are not one."""
     try:
         call = loads(operation) if operation.startswith(b'["') else None
     except ValueError:
@@ -98,9 +106,9 @@ def call_in(operation: bytes) -> Call | None:
 
 
 def readable_call(operation: bytes) -> str | None:
-    """`pay(to='south', amount=30)` for a typed call; None for any other bytes.
+    """Format a typed call as `pay(to='south', amount=30)`, or return None if the bytes are not a typed call.
 
-    The text is printable ASCII.  Otherwise a payment to a name with a Cyrillic o would read as a payment to south.
+    The text is printable ASCII.  Otherwise a payment to a name with a Cyrillic o would look like a payment to south.
     """
     call = call_in(operation)
     if call is None:

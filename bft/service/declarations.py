@@ -1,8 +1,8 @@
 """Compares the declarations of two releases of a typed service: operations, tables, indexes, topics and so on.
 
-Replicas with an older and a newer release execute the same requests side by side.  So the newer release has to declare
-the version in force exactly as the older one does, and mark everything else with `since` or `retired`.  Only a new
-table, topic or timer needs no mark, because no caller can reach it.
+Replicas running an older and a newer release execute the same requests side by side.  The newer release must therefore
+declare the version in force exactly as the older one does, and mark every difference with `since` or `retired`.  Only
+new tables, topics and timers need no mark, because callers cannot reach them directly.
 """
 
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from bft.service.schema import Schema, alternatives
 Declarations: TypeAlias = dict[str, dict[str, dict[str, Any]]]  # by kind, such as "tables", and then by name
 
 DECLARATIONS: Final = b'["$declarations",{}]'  # the query for the declarations in force
-BOUND_KEYWORDS: Final = {  # of JSON Schema, with the names that `Meta` has for them
+BOUND_KEYWORDS: Final = {  # JSON Schema keywords, mapped to the corresponding arguments of `Meta`
     "exclusiveMinimum": "gt",
     "minimum": "ge",
     "exclusiveMaximum": "lt",
@@ -32,18 +32,18 @@ BOUND_KEYWORDS: Final = {  # of JSON Schema, with the names that `Meta` has for 
 }
 _KINDS: Final = ("operations", "tables", "topics", "timers")
 _PARTS: Final = {"arguments": "", "result": ".result", "row": ".row", "event": ".event"}
-_ANOTHER_FIELD: Final = "keep it as it was, and add another field with `since(NEXT)`"
+_ANOTHER_FIELD: Final = "leave it unchanged and add a new field with `since(NEXT)`"
 
 
 class Change(NamedTuple):
     """One difference between two sets of declarations."""
 
     what: str
-    advice: str  # how to write the change for version NEXT; "" if it needs no version
+    advice: str  # how to declare the change for version NEXT, or "" if it does not require a new version
 
 
 def changes_between(old: Declarations, new: Declarations) -> list[Change]:
-    """Return every difference, with the place at which it is declared."""
+    """Return every difference between two sets of declarations, each with the place where it is declared."""
     changes = [change for kind in _KINDS for change in _of_kind(kind, old[kind], new[kind])]
     return [
         *changes,
@@ -53,7 +53,7 @@ def changes_between(old: Declarations, new: Declarations) -> list[Change]:
 
 
 def conflicts_between(in_force: Declarations, of_code: Declarations, version: int) -> list[str]:
-    """Return a line for each way in which code declares `version` differently than the cluster, with the remedy."""
+    """Describe each way in which the code's declaration of `version` differs from the cluster's, and how to fix it."""
     conflicts = [change for change in changes_between(in_force, of_code) if change.advice]
     return [f"{what}: {advice.replace('NEXT', str(version + 1))}" for what, advice in conflicts]
 
@@ -62,41 +62,47 @@ def _of_kind(kind: str, old: dict[str, dict[str, Any]], new: dict[str, dict[str,
     noun = kind.removesuffix("s")
     for name in sorted(old.keys() | new.keys()):
         if name not in new and noun == "timer":
-            yield Change(f"the timer {name} is gone", "keep the timer under this name, because calls of it may wait")
+            advice = "keep the timer under this name, because calls to it may still be scheduled"
+            yield Change(f"the timer {name} was removed", advice)
         elif name not in new:
-            yield Change(f"the {noun} {name} is gone", f"keep the {noun} under this name, and give it `retired=NEXT`")
+            advice = f"keep the {noun} under this name and declare it with `retired=NEXT`"
+            yield Change(f"the {noun} {name} was removed", advice)
         elif name not in old:
-            yield Change(f"the {noun} {name} is new", "give it `since=NEXT`" if noun == "operation" else "")
+            advice = "declare it with `since=NEXT`" if noun == "operation" else ""
+            yield Change(f"the {noun} {name} is new", advice)
         else:
             yield from _of_declaration(noun, name, old[name], new[name])
 
 
 def _of_table_parts(kind: str, noun: str, old: Declarations, new: Declarations) -> Iterator[Change]:
-    """An index or a migration changes what a table writes, so it needs a version unless the table is new too."""
+    """Yield the changes to indexes or migrations.
+
+    Both affect what a table writes, so they require a new version unless the table itself is new.
+    """
     for name in sorted(old[kind].keys() | new[kind].keys()):
         before = old[kind].get(name)
         after = new[kind].get(name)
         if after is None:
-            advice = "keep it under this name, because the rows depend on it; an index can have `retired=NEXT`"
-            yield Change(f"the {noun} {name} is gone", advice)
+            advice = "keep it under this name, because the rows depend on it; to retire an index, use `retired=NEXT`"
+            yield Change(f"the {noun} {name} was removed", advice)
         elif before is None:
-            writes_at_once = after["table"] in old["tables"] or after["since"] > 1 or after.get("retired")
-            advice = "give it `since=NEXT`" if writes_at_once else ""
-            yield Change(
-                f"the {'unique ' if after.get('unique') else ''}{noun} {name} of {after['table']} is new", advice
-            )
+            needs_version = after["table"] in old["tables"] or after["since"] > 1 or after.get("retired")
+            advice = "declare it with `since=NEXT`" if needs_version else ""
+            description = f"unique {noun}" if after.get("unique") else noun
+            yield Change(f"the {description} {name} of {after['table']} is new", advice)
         elif before | {"retired": True} == after != before:
             yield Change(f"the index {name} is retired", "only a later version can retire it, with `retired=NEXT`")
         elif before != after:
-            yield Change(f"the {noun} {name} changes", "keep it as it was, and add another with `since=NEXT`")
+            yield Change(f"the {noun} {name} changes", "leave it unchanged and add a new one with `since=NEXT`")
 
 
 def _of_declaration(noun: str, name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[Change]:
-    another = f"keep it as it was, and add another {noun}"
+    another = f"leave it unchanged and add a new {noun}"
     if old.get("query") != new.get("query"):
-        yield Change(f"{name} is now {'a query' if new['query'] else 'an operation that may write'}", another)
+        description = "a query" if new["query"] else "an operation that may write"
+        yield Change(f"{name} is now {description}", another)
     if old.get("role") != new.get("role"):
-        advice = "keep the role; to require a further one, call `ctx.require` if `ctx.version >= NEXT`"
+        advice = "keep the role; to require an additional one, call `ctx.require` if `ctx.version >= NEXT`"
         yield Change(f"the role that {name} requires changes from {old['role']} to {new['role']}", advice)
     if old.get("key") != new.get("key"):
         yield Change(f"the key of the table {name} changes from {old['key']} to {new['key']}", another)
@@ -125,7 +131,7 @@ def _of_type(where: str, old: Schema, new: Schema) -> Iterator[Change]:
 
 
 def _name_of(member: Schema) -> str:
-    """What tells the members of a union apart: the type and, for a record with a tag, the tag."""
+    """Return a name that distinguishes a member within its union: its type, or its tag if it is a tagged record."""
     if "x-tag" in member:
         return f"the record {member['x-tag']!r}"
     if "properties" in member:
@@ -152,7 +158,7 @@ def _of_member(where: str, old: Schema, new: Schema) -> Iterator[Change]:
     if _bounds_of(old) != _bounds_of(new):
         yield Change(
             f"the bounds of {where} change from {_bounds_of(old)} to {_bounds_of(new)}",
-            f"a wider bound needs `since(NEXT, before={_bounds_of(old)})`; check a narrower one in the operation",
+            f"to widen a bound, add `since(NEXT, before={_bounds_of(old)})`; to narrow one, check it in the operation",
         )
     if "properties" in old:
         yield from _of_fields(where, old, new)
@@ -189,15 +195,15 @@ def _of_fields(where: str, old_record: Schema, new_record: Schema) -> Iterator[C
     for name in old | new:
         place = f"{where}.{name}"
         if name not in new:
-            advice = "never remove or rename a field: keep it, if need be with `retired(NEXT)`, and add another"
-            yield Change(f"the field {name} of {where} is gone", advice)
+            advice = "never remove or rename a field: keep it, with `retired(NEXT)` if necessary, and add a new one"
+            yield Change(f"the field {name} of {where} was removed", advice)
         elif name not in old:
-            advice = "mark it, and give it a default, as in Annotated[str, since(NEXT)] = ''"
+            advice = "mark it and give it a default, as in Annotated[str, since(NEXT)] = ''"
             yield Change(f"the field {name} of {where} is new", advice)
         else:
             yield from _of_field(place, old[name], new[name])
     if [name for name in old if name in new] != [name for name in new if name in old]:
-        yield Change(f"the fields of {where} have another order", f"keep the order {', '.join(old)}")
+        yield Change(f"the fields of {where} were reordered", f"keep the order {', '.join(old)}")
 
 
 def _of_field(where: str, old: Schema, new: Schema) -> Iterator[Change]:

@@ -1,4 +1,4 @@
-"""The events that a service emits: their limits, and the encoding of a subscriber's question and of the answer."""
+"""The events that a service emits: their limits, and the encoding of subscription requests and their answers."""
 
 import struct
 from collections.abc import Callable
@@ -20,42 +20,46 @@ _OFFSETS: Final = struct.Struct(">QQ")
 
 
 class Offset(int):
-    """A place in the order of a service's operations and events; ``int(offset)`` is the number to store.
+    """A position in the sequence of a service's operations and events.  To store one, use ``int(offset)``.
 
-    The revisions of the key-value store are another counter.  So the SDK refuses an Offset in place of a revision.
+    Offsets are unrelated to the revisions of the key-value store, so the SDK rejects an Offset that is passed as a
+    revision.
     """
 
     __slots__ = ()
 
     def __add__(self, steps: int) -> "Offset":
-        return Offset(moved) if (moved := super().__add__(steps)) is not NotImplemented else moved
+        moved = super().__add__(steps)
+        return moved if moved is NotImplemented else Offset(moved)
 
     __radd__ = __add__
 
     def __sub__(self, other: int) -> int:
-        """An Offset, or the distance to another Offset."""
+        """Return an earlier Offset or, if `other` is an Offset, the distance between the two."""
         moved = super().__sub__(other)
         return moved if moved is NotImplemented or isinstance(other, Offset) else Offset(moved)
 
 
 class EventsGone(BftError):
-    """The subscriber is too late: the replicas keep all events only from `offset` on."""
+    """The requested events are no longer available.  The replicas have a complete sequence only from `offset` on."""
 
     def __init__(self, offset: int) -> None:
-        super().__init__(f"the events before offset {offset} are gone: read the present state, and subscribe again")
+        super().__init__(
+            f"the events before offset {offset} are no longer available: read the current state and subscribe again"
+        )
         self.offset = Offset(offset)
 
 
 class ServiceEvent(NamedTuple):
     """An event that a service emitted.  To resume after it, subscribe with ``offset + 1``."""
 
-    offset: Offset  #: of this event alone
+    offset: Offset  #: The offset of this event, which no other event shares.
     topic: bytes
     data: bytes
 
 
 class EventRetention(NamedTuple):
-    """How long an event stays, on the agreed clock, and how many bytes of events one tenant holds at most."""
+    """How long events are retained, on the agreed clock, and how many bytes of events each tenant may hold."""
 
     seconds: int = EVENT_RETENTION_S
     tenant_bytes_max: int = EVENT_BYTES_PER_TENANT
@@ -65,15 +69,18 @@ class Emit(Protocol):
     """The type of `Context.emit`."""
 
     def __call__(self, topic: bytes, data: bytes, *, tenant: str | None = None) -> None:
-        """Emit an event, which lasts only if the operation returns.  A topic has up to 256 bytes, data up to 64 KiB.
+        """Emit an event, which is published only if the operation succeeds.
 
-        The event counts for `tenant`, by default the client's.  Raises ApplicationError `events_full` if that tenant
-        holds too much (`StateMachine.event_retention`), and `bad_event` for a topic or data that is too long.
+        The topic can be up to 256 bytes long and the data up to 64 KiB.  The event counts against the limit of
+        `tenant`, which defaults to the client's tenant.
+
+        Raises ApplicationError `events_full` if that tenant has reached its limit (see `StateMachine.event_retention`),
+        and `bad_event` if the topic or the data is too long.
         """
 
 
 class Subscription(NamedTuple):
-    """A subscriber's question: the events from offset `since` on whose topic begins with `topic_prefix`."""
+    """A request for the events whose topic begins with `topic_prefix`, starting at offset `since`."""
 
     first: int  # the offset with which the subscription began
     since: int
@@ -84,7 +91,7 @@ class Subscription(NamedTuple):
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Subscription":
-        """Raises ApplicationError."""
+        """Decode a subscription.  Raises ApplicationError if it is malformed."""
         if not 0 <= len(encoded) - _OFFSETS.size <= TOPIC_BYTES_MAX:
             raise RefusalKind.SUBSCRIPTION_MALFORMED.error(bytes_max=TOPIC_BYTES_MAX)
         first, since = _OFFSETS.unpack_from(encoded)
@@ -92,21 +99,21 @@ class Subscription(NamedTuple):
 
 
 class EventPage(NamedTuple):
-    """All events that a `Subscription` asks for, up to offset `next` but not including that offset."""
+    """All events that match a `Subscription`, up to but not including offset `next`."""
 
     events: tuple[ServiceEvent, ...]
     next: int
 
 
 def encode_answer(answer: EventPage | int) -> bytes:
-    """Encode a page or, for a subscriber that is too late, the first offset from which on all events are kept."""
+    """Encode a page of events or, if the requested events are gone, the offset from which all events are available."""
     if isinstance(answer, int):
         return pack(answer)
     return pack(([(int(offset), topic, data) for offset, topic, data in answer.events], answer.next))
 
 
 def decode_answer(encoded: bytes) -> EventPage | int:
-    """See `encode_answer`.  Raises ValueError."""
+    """Decode an answer that was encoded by `encode_answer`.  Raises ValueError if it is malformed."""
     answer = _read_answer(encoded)
     if isinstance(answer, int):
         return answer

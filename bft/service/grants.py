@@ -1,4 +1,4 @@
-"""The access rights of a client, which a service finds in `ctx.grants`."""
+"""The access rights of a client, available to a service as `ctx.grants`."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -7,10 +7,10 @@ from typing import Final, Literal, TypeAlias
 
 from bft.rules.refusals import RefusalKind, quoted_key
 
-ROOT: Final = "root"  #: the built-in role that has every right and every other role
+ROOT: Final = "root"  #: The built-in role that includes every right and every other role.
 
-Access: TypeAlias = Literal["read", "write"]  #: the kinds of access to a key
-Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
+Access: TypeAlias = Literal["read", "write"]  #: The kinds of access to a key.
+Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; an end of None means no upper bound
 ACCESSES: Final[dict[str, tuple[Access, ...]]] = {
     "read": ("read",),
     "write": ("write",),
@@ -20,7 +20,7 @@ _EVERYTHING: Final[Range] = (b"", None)
 
 
 class Grants:
-    """The access rights of a certified name while access control is enabled."""
+    """The roles and key permissions that a certified name has while access control is enabled."""
 
     __slots__ = ("_ranges", "_roles", "name")
 
@@ -34,13 +34,16 @@ class Grants:
         }
 
     def _given_to(self, name: str) -> "Grants":
-        """The same rights for another name, in a time that does not depend on the number of permissions."""
+        """Return the same rights for another name, in time independent of the number of permissions."""
         other = Grants(name, self._roles, ())
         other._ranges.update(self._ranges)
         return other
 
     def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
-        """Whether every key with start <= key < end is granted; several permissions may cover the range together."""
+        """Return whether `access` is granted for every key with start <= key < end.
+
+        The range may be covered by a combination of several permissions.
+        """
         granted = self.around(access, start)
         if granted is None:
             return False
@@ -48,7 +51,7 @@ class Grants:
         return last is None or (end is not None and end <= last)
 
     def around(self, access: Access, key: bytes) -> Range | None:
-        """Return the longest range around `key` that is granted as a whole; None if the key is not granted."""
+        """Return the largest fully granted range that contains `key`, or None if the key is not granted."""
         starts, ends = self._ranges[access]
         place = bisect_right(starts, key) - 1
         if place < 0:
@@ -57,32 +60,34 @@ class Grants:
         return (starts[place], last) if last is None or key < last else None
 
     def alike(self, access: Access, key: bytes) -> Range:
-        """Return the longest range around `key` in which every key is granted, or none."""
+        """Return the largest range containing `key` in which either all keys are granted or none are."""
         granted = self.around(access, key)
         if granted is not None:
             return granted
         starts, ends = self._ranges[access]
         place = bisect_right(starts, key)
-        return (place and ends[place - 1]) or b"", starts[place] if place < len(starts) else None
+        gap_start = ends[place - 1] if place else None
+        gap_end = starts[place] if place < len(starts) else None
+        return gap_start or b"", gap_end
 
     def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
-        """Raise ApplicationError unless `may`; the error names the missing right."""
+        """Check that `access` is granted for the whole range.  Raises ApplicationError describing the missing right."""
         if not self.may(access, start, end):
             kind, keys = _denial(start, end)
             raise kind.error(name=self.name, access=access, **keys)
 
     @property
     def writes(self) -> bool:
-        """Whether the name may write any key at all."""
+        """Whether the client is allowed to write at least one key."""
         return bool(self._ranges["write"][0])
 
     def holds(self, role: str) -> bool:
-        """Whether the name has `role`; root has every role."""
+        """Return whether the client has `role`.  The root role includes every role."""
         return role in self._roles or ROOT in self._roles
 
 
 def _denial(start: bytes, end: bytes | None) -> tuple[RefusalKind, dict[str, str]]:
-    """The refusal that describes the range best, and its fields for the range."""
+    """Return the refusal that best describes the range, and the values of its fields."""
     if end == start + b"\0":
         return RefusalKind.KEY_DENIED, {"key": quoted_key(start)}
     if end is None and not start:
@@ -95,7 +100,7 @@ def _denial(start: bytes, end: bytes | None) -> tuple[RefusalKind, dict[str, str
 
 
 def _merged(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
-    """Starts and ends, ascending, of the ranges; ranges that overlap or touch are merged."""
+    """Merge overlapping and adjacent ranges, and return their starts and ends in ascending order."""
     starts: list[bytes] = []
     ends: list[bytes | None] = []
     for start, end in sorted(ranges, key=itemgetter(0)):

@@ -1,4 +1,4 @@
-"""FROZEN: the bytes of a table's key, and of a value in an index.  docs/reference/typed-encoding.md has the rules."""
+"""FROZEN: the encoding of table keys and index values.  The rules are in docs/reference/typed-encoding.md."""
 
 from collections.abc import Callable
 from datetime import date, datetime, timedelta
@@ -26,11 +26,11 @@ class KeyPart(NamedTuple):
     type: str  # for the declarations
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
-    weight: int = 1  # times `Prices.table_key`
+    weight: int = 1  # multiplied by `Prices.table_key`
 
 
 def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
-    """Return the encoding of a part of this type.  Raises TypeError."""
+    """Return the encoding for one part of a key with the declared type.  Raises TypeError if it is unsupported."""
     kind = kinds.AnyType() if declared is ... else kinds.type_info(declared)
     match kind.type if isinstance(kind, kinds.Metadata) else kind:
         case kinds.IntType():
@@ -40,8 +40,8 @@ def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
     schema = scalars.schema_of(kind, f"a key of {where}")
     if schema is None:
         raise TypeError(
-            f"a key of {where} is a str, an int, a Decimal, a datetime, a date, a timedelta, a UUID, or a tuple of a "
-            "fixed number of them"
+            f"a key of {where} must be a str, an int, a Decimal, a datetime, a date, a timedelta, a UUID, or a "
+            "fixed-length tuple of them"
         )
     part = _scalar_part(schema["format"], schema.get("x-places", 0))
 
@@ -53,7 +53,7 @@ def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
 
 
 def _scalar_part(name: str, places: int) -> KeyPart:
-    """Each of these has a fixed width, and so sorts as its values do."""
+    """Return the encoding of a scalar type.  Each has a fixed width, so that keys sort in the order of the values."""
     match name:
         case "date-time":
             return KeyPart(name, _moment_key, lambda text: datetime.fromisoformat(text.decode()))
@@ -72,7 +72,7 @@ def _scalar_part(name: str, places: int) -> KeyPart:
 
 
 def _number_key(number: int) -> bytes:
-    """Twenty digits, which sort as the numbers do."""
+    """Encode a number as twenty digits, so that numbers sort correctly as bytes."""
     if type(number) is not int:
         raise TypeError(f"this part of a key is an int, not {type(number).__name__}")
     if not -_NUMBER_END <= number < _NUMBER_END:
@@ -93,22 +93,23 @@ def _moment_key(moment: datetime) -> bytes:
 
 
 def escaped(part: str) -> bytes:
-    """A part of a key or topic without a slash, so that no client can reach into another part."""
+    """Encode a part of a key or topic with its slashes escaped, so that a client cannot reach into another part."""
     return str.encode(part).replace(b"%", b"%25").replace(b"/", b"%2F")
 
 
 def unescaped(part: bytes) -> str:
-    """The inverse of `escaped`."""
+    """Decode a part of a key or topic, reversing `escaped`."""
     return part.replace(b"%2F", b"/").replace(b"%25", b"%").decode()
 
 
 # --- indexes
 
 
-def sortable(value: object) -> bytes:  # noqa: PLR0911 - one case a type
-    """Return bytes that sort as the values do, and of which none is the beginning of another.  Raises TypeError.
+def sortable(value: object) -> bytes:  # noqa: PLR0911 - one case for each type
+    """Encode a value so that the encodings sort in the order of the values, and none is a prefix of another.
 
-    The first byte tells the type, and is never 255.  None comes first, and an Enum sorts as its value.
+    The first byte identifies the type and is never 255.  None sorts first, and an Enum sorts by its value.  Raises
+    TypeError for an unsupported type.
     """
     match value:
         case None:
@@ -140,7 +141,7 @@ def _terminated(data: bytes) -> bytes:
 
 
 def _sortable_number(number: Decimal) -> bytes:
-    """The sign, the position of the first digit, and the digits without the last zeros."""
+    """Encode a number as its sign, the position of its first digit, and its digits without trailing zeros."""
     if not number.is_finite():
         raise TypeError(f"a value in an index must be a number, got {number}")
     if not number:

@@ -9,13 +9,13 @@ from msgspec import Meta
 from msgspec import inspect as kinds
 from msgspec.structs import replace
 
-_KEY: Final = "bft.mark "  # msgspec merges the `extra` of several annotations, so each mark has a key of its own
+_KEY: Final = "bft.mark "  # msgspec merges the `extra` of several annotations, so each mark needs a unique key
 _CONSTRAINTS: Final = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern")
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """What `since` or `retired` says about the annotated type."""
+    """The information that `since` or `retired` attaches to an annotated type."""
 
     version: int
     is_retirement: bool
@@ -29,7 +29,9 @@ class Mark:
 
 
 def since(version: int, *choices: object, before: Meta | None = None) -> Meta:
-    """Mark something that a later `version` of the service adds.  It does not exist until that version is in force.
+    """Mark something as added in `version` of the service.  It does not exist until that version is in force.
+
+    You can mark:
 
     - A field or an argument: ``Annotated[str, since(2)] = ""``.
     - Values of an Enum or a Literal: ``Annotated[Status, since(2, Status.PLEDGED)]``.
@@ -41,10 +43,10 @@ def since(version: int, *choices: object, before: Meta | None = None) -> Meta:
 
 
 def retired(version: int, *choices: object) -> Meta:
-    """Mark a field, an argument, values or members that callers can no longer send from `version` on.
+    """Mark a field, an argument, enum values or union members that callers can no longer send from `version` on.
 
-    It is written in the same places as `since`.  A retired field accepts only its default.  Rows, results and events
-    are not affected, because older rows may still contain what was retired.
+    Use it in the same places as `since`.  A retired field accepts only its default value.  Rows, results and events are
+    not affected, because older rows may still contain what was retired.
     """
     return _annotation(Mark(version, is_retirement=True, choices=choices))
 
@@ -55,13 +57,13 @@ def _annotation(mark: Mark) -> Meta:
 
 
 def require_version(version: object, where: str) -> None:
-    """Raise TypeError unless `version` can be a version of a service."""
+    """Raise TypeError unless `version` is a valid version number for a service."""
     if type(version) is not int or version < 1:
         raise TypeError(f"{where}: expected a version of the service, such as 2, got {version!r}")
 
 
 def marks_of(kind: kinds.Type) -> list[Mark]:
-    """Return the marks on a type, the newest first."""
+    """Return the marks on a type, newest first."""
     extra = kind.extra if isinstance(kind, kinds.Metadata) else None
     marks = [mark for mark in (extra or {}).values() if isinstance(mark, Mark)]
     return sorted(marks, key=lambda mark: mark.version, reverse=True)
@@ -73,7 +75,7 @@ def without_marks(kind: kinds.Type) -> kinds.Type:
 
 
 def leaves_of(kind: kinds.Type) -> list[kinds.Type]:
-    """Return the members of a union, including those of nested unions, or the type itself; all without marks."""
+    """Return the members of a union, flattening nested unions, or just the type itself.  Marks are removed."""
     kind = without_marks(kind)
     if isinstance(kind, kinds.UnionType):
         return [leaf for member in kind.types for leaf in leaves_of(member)]
@@ -110,21 +112,21 @@ def _is_member(kind: kinds.Type, choice: Any) -> bool:
 
 
 def with_bounds(kind: kinds.Type, before: Meta, where: str) -> kinds.Type:
-    """Return the type with the bounds of an earlier version.  Raises TypeError unless the present ones are wider."""
+    """Return the type with the bounds of an earlier version.  Raises TypeError if the current bounds are narrower."""
     names = [name for name in _CONSTRAINTS if name in kind.__struct_fields__]
     if not names or any(getattr(before, name) is not None for name in _CONSTRAINTS if name not in names):
         raise TypeError(f"{where}: the bounds in `before` do not apply to this type; in a union, mark the member")
     earlier = replace(kind, **{name: getattr(before, name) for name in names})
     if not _includes(kind, earlier):
         raise TypeError(
-            f"{where}: the type is narrower than `before`, which has to list all bounds of the earlier versions; a "
-            "bound may only become wider, so check a narrower one in the operation, if `ctx.version` is high enough"
+            f"{where}: the type is narrower than `before`, which must list all bounds of the earlier versions; bounds "
+            "can only be widened, so enforce a narrower one in the operation when `ctx.version` is high enough"
         )
     return earlier
 
 
 def _includes(wide: Any, narrow: Any) -> bool:
-    """Whether `wide` allows every value of `narrow`.  Two patterns cannot be compared, so the author is trusted."""
+    """Return whether `wide` allows every value that `narrow` does.  Patterns cannot be compared and are trusted."""
     wide_low, wide_high = _interval(wide)
     narrow_low, narrow_high = _interval(narrow)
     if narrow_low < wide_low or narrow_high > wide_high:
@@ -135,7 +137,7 @@ def _includes(wide: Any, narrow: Any) -> bool:
 
 
 def _interval(kind: Any) -> tuple[float, float]:
-    """The least and the greatest value of an integer, or length of anything else."""
+    """Return the minimum and maximum value of an integer type, or the minimum and maximum length of any other type."""
     if not isinstance(kind, kinds.IntType):
         return kind.min_length or 0, inf if kind.max_length is None else kind.max_length
     lows = [-inf if kind.ge is None else kind.ge, -inf if kind.gt is None else kind.gt + 1]

@@ -1,11 +1,11 @@
-"""Brings the rows of a table to its newest generation after an upgrade, one slice in each batch.
+"""Converts the rows of a table to its newest generation after an upgrade, one slice in each batch.
 
-A table's *generation* is the latest version of the service that adds a migration or an index to it, or retires an
-index.  Each row says which generation it has.  A reader converts an older row for itself, so no operation waits for
-this work, except to read a new index.
+A table's *generation* is the latest version of the service that added a migration or an index to it, or retired one of
+its indexes.  Each row is stamped with its generation.  Older rows are converted on the fly when they are read, so
+operations never wait for this background work unless they read a new index.
 
-A slice is a transaction.  If it raises, the next slice is half as long, until the row that fails is the only one.  That
-row is then tried again after a pause, until an operation has replaced it or a later version converts it.
+Each slice is a transaction.  If it raises, the next slice is half as long, until only the failing row is left.  That
+row is then retried after a delay, until an operation replaces it or a later version is able to convert it.
 """
 
 from collections.abc import Iterable
@@ -40,7 +40,7 @@ def next_pending(tables: Iterable[Table[Any, Any]], store: ReadStore, version: i
 
 
 def migrate_slice(ctx: Context, pending: Pending) -> None:
-    """Convert the next rows.  Raises whatever a migration or an index raises."""
+    """Convert the next slice of rows.  Exceptions from a migration or an index function are propagated."""
     table, progress = pending
     start = progress.start
     rows = 0
@@ -65,7 +65,7 @@ def migrate_slice(ctx: Context, pending: Pending) -> None:
 
 
 def note_failure(ctx: Context, pending: Pending) -> None:
-    """The slice has raised, and was rolled back."""
+    """Record that a slice raised and was rolled back, by halving the next slice or scheduling a retry."""
     table, progress = pending
     if progress.slice_rows > 1:
         progress = progress._replace(slice_rows=progress.slice_rows // 2)
@@ -77,19 +77,19 @@ def note_failure(ctx: Context, pending: Pending) -> None:
 
 
 class Report(NamedTuple):
-    """A table's migration, for people."""
+    """The status of a table's migration, for display to operators."""
 
     table: str
-    version: int  # that it belongs to
+    version: int  # the version of the service that the migration belongs to
     is_complete: bool
     rows_done: int
     rows_left: int
     duplicates: int
-    failing_key: str  # of the row at which it waits, as in the store; "" if it does not wait
+    failing_key: str  # the store key of the row that the migration is stuck on, or "" if it is not stuck
 
 
 def report_on(table: Table[Any, Any], store: ReadStore, version: int) -> Report | None:
-    """Return None for a table that needs no migration."""
+    """Return the status of a table's migration, or None if the table needs no migration."""
     generation = table._generation(version)
     if generation == 1:
         return None

@@ -1,7 +1,7 @@
-"""How a client reads a value of a newer version of the service than its own class, and sends it back without loss.
+"""Lets a client read values from a newer version of the service than its own class, and send them back without loss.
 
-The rules are those of Protocol Buffers.  Bounds are not checked.  A value or a member that the class does not declare
-arrives as `Unknown`, or as the plain value for a Literal.  A record remembers the fields that its class lacks.
+The rules follow Protocol Buffers.  Bounds are not checked.  An enum value or a union member that the class does not
+declare arrives as `Unknown`, or as the plain value in the case of a Literal.  A record preserves unknown fields.
 
 Only clients use this module, so no result depends on it.
 """
@@ -21,7 +21,7 @@ from bft.service.canonical import dumps
 from bft.service.marks import leaves_of
 from bft.service.scalars import PYTHON_TYPES
 
-_RECEIVED: Final = "bft_received"  # the extra field of a record from a newer version: the whole object, as JSON
+_RECEIVED: Final = "bft_received"  # the extra field in which a record from a newer version keeps its original JSON
 _JSON_TYPES: Final[dict[type, type]] = {
     kinds.NoneType: type(None),
     kinds.BoolType: bool,
@@ -34,26 +34,26 @@ _JSON_TYPES: Final[dict[type, type]] = {
     kinds.DictType: dict,
     **dict.fromkeys(PYTHON_TYPES, str),
 }
-# The classes of the records that this process has received with further fields.  `Unknown` stands for anything else
-# from a newer version.  While the set is empty, no argument can contain such a thing.
+# The record classes for which this process has received unknown fields.  `Unknown` represents anything else from a
+# newer version.  As long as the set is empty, no argument can contain data from a newer version.
 _outgrown: Final[set[type]] = set()
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Unknown:
-    """A value of an Enum, or a member of a union, that a newer version of the service has added.
+    """An Enum value or a union member that was added by a newer version of the service.
 
-    It equals nothing that the client's class declares.  It can be sent back to the service as it is.
+    It is not equal to any value that the client's class declares.  It can be sent back to the service unchanged.
     """
 
-    json: Any  #: the value as decoded JSON
+    json: Any  #: The value as decoded JSON.
 
     def __post_init__(self) -> None:
         _outgrown.add(Unknown)
 
 
 class OlderClassWarning(UserWarning):
-    """A client sends a record that it created itself, although the service's version of the record has more fields."""
+    """Issued when a client sends a record that it created itself, but the service's version has additional fields."""
 
 
 def from_newer(value: Any, kind: kinds.Type) -> Any:
@@ -131,7 +131,10 @@ def _fields_of(record: Any, declared: Any) -> dict[str, Any]:
 
 @cache
 def _subclass_of(declared: Any) -> Any:
-    """A subclass with one more field, so that `copy` and `replace` keep it.  It compares and prints as its base."""
+    """Create a subclass with one extra field, which `copy` and `replace` preserve.
+
+    Its instances compare and print like those of the base class.
+    """
 
     def plain(record: Any) -> Any:
         return declared(**_fields_of(record, declared))
@@ -160,7 +163,7 @@ def _subclass_of(declared: Any) -> Any:
 
 
 def holds_newer(value: Any) -> bool:
-    """Whether the value contains something that `from_newer` has kept."""
+    """Return whether the value contains data from a newer version that `from_newer` has preserved."""
     if not _outgrown:
         return False
     if isinstance(value, Unknown) or hasattr(value, _RECEIVED):
@@ -181,9 +184,9 @@ def _decoded(value: object) -> Any:
 
 
 def as_json(value: Any, convert: Callable[[object], Any] = _decoded) -> Any:
-    """Convert a value to decoded JSON, including what `from_newer` has kept.  Raises as `dumps` does.
+    """Convert a value to decoded JSON, including any data that `from_newer` has preserved.
 
-    `convert` gets the parts that contain nothing of the kind.
+    `convert` is applied to the parts that contain no such data.  Raises the same errors as `dumps`.
     """
     if not _outgrown:
         return convert(value)
@@ -200,16 +203,16 @@ def as_json(value: Any, convert: Callable[[object], Any] = _decoded) -> Any:
 
 
 def _from_record(record: Any, convert: Callable[[object], Any]) -> dict[str, Any]:
-    """The received fields come first, because a call has to keep the order of the newer class."""
-    made = type(record)
-    if made in _outgrown:
+    """Convert a record to a dict.  The received fields come first, because a call must use the newer class's order."""
+    cls = type(record)
+    if cls in _outgrown:
         warnings.warn(
-            f"the service's {made.__name__} has more fields than this client's class, and this new {made.__name__} "
-            "gives them their defaults: to keep them, use `msgspec.structs.replace` on the record that you read",
+            f"the service's {cls.__name__} has more fields than this client's class, and sending a new {cls.__name__} "
+            "resets them to their defaults: to preserve them, use `msgspec.structs.replace` on the record you read",
             OlderClassWarning,
             stacklevel=1,
         )
-    fields = _fields_of(record, made)
+    fields = _fields_of(record, cls)
     encoded = dict(fields.pop(_RECEIVED, None) or {})
     names = {name: name for name in fields}
     if isinstance(record, Struct):

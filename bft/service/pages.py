@@ -1,4 +1,4 @@
-"""`Page`: a part of a table or an index, with a cursor that a client can hold."""
+"""`Page`: a slice of a table or an index, with a cursor that a client can use to fetch the next one."""
 
 import re
 from collections.abc import Callable, Iterator
@@ -18,21 +18,24 @@ _CURSOR: Final = re.compile(f"(?:[0-9a-f]{{2}}){{0,{STORE_KEY_BYTES_MAX}}}")
 
 
 class Item(Record, Generic[K, V]):
-    """A row with its key."""
+    """A row together with its key."""
 
     key: K
     row: V
 
 
 class Page(Record, Generic[K, V]):
-    """Some rows of a table or an index; a query may return it as it is.  The last page has no cursor."""
+    """One page of rows from a table or an index, which a query can return directly.  The last page has no cursor."""
 
     items: list[Item[K, V]]
     cursor: str | None
 
 
 def after_cursor(cursor: str | None, prefix: bytes, start: bytes, end: bytes, *, reverse: bool) -> tuple[bytes, bytes]:
-    """Return the part of a range that follows the cursor, which cannot lead out of it.  Raises ApplicationError."""
+    """Return the part of a range that follows the cursor.
+
+    The result always lies within the range, whatever the cursor is.  Raises ApplicationError for a malformed cursor.
+    """
     if cursor is None:
         return start, end
     if not _CURSOR.fullmatch(cursor):
@@ -42,7 +45,7 @@ def after_cursor(cursor: str | None, prefix: bytes, start: bytes, end: bytes, *,
 
 
 def page_size(limit: int) -> int:
-    """Return the most rows of a page for which a client may have asked with any number."""
+    """Clamp the limit that a client requested to the allowed number of rows in a page."""
     return min(max(limit, 1), PAGE_ROWS_MAX)
 
 
@@ -52,9 +55,9 @@ def page_of(
     limit: int,
     decode: Callable[[ReadContext, bytes, bytes], tuple[K, V]],
 ) -> Page[K, V]:
-    """Collect a page from the cursor, the key and the data of each of up to `limit` + 1 rows.
+    """Build a page from up to `limit` + 1 rows, each a tuple of its cursor, key and data.
 
-    The page ends early enough for the query to return it, whatever other clients have written into the rows.
+    The page is cut short if necessary, so that the query can return it no matter what other clients have written.
     """
     prices = ctx.store.rules.prices
     items: list[Item[K, V]] = []

@@ -1,4 +1,4 @@
-"""Checks of a value that its decoding does not make.  They run for every row and result, so they have to be fast."""
+"""Checks on a value that decoding does not perform.  They run for every row and result, so they must be fast."""
 
 import re
 from base64 import b64decode
@@ -26,20 +26,21 @@ _PYTHON_TYPES: Final = {
 
 
 def require_python_type(value: object, declared: Any) -> None:
-    """Raise ValueError if a part of `value` has another type than declared, although its JSON fits.
+    """Raise ValueError if any part of `value` has the wrong Python type, even though its JSON form is valid.
 
-    JSON writes a str, bytes, a date and a UUID all as strings.  Without this check, a hex digest that is given for
-    bytes would be read as base64, and become other bytes.  A tuple may stand for a list, and a dict for a record.
+    JSON represents a str, bytes, a date and a UUID all as strings.  Without this check, a hex digest passed where
+    bytes are expected would be decoded as base64 and silently turn into different bytes.  A tuple is accepted in place
+    of a list, and a dict in place of a record.
     """
     plain = msgspec.to_builtins(value, builtin_types=_WRITTEN_AS_STRINGS)
     msgspec.convert(plain, declared, builtin_types=_WRITTEN_AS_STRINGS)
 
 
 def predicate_for(schema: Schema) -> Predicate:
-    """Return a function that tells whether decoded JSON has only the choices and the bounds that the schema allows.
+    """Return a function that checks whether decoded JSON stays within the choices and bounds of the schema.
 
-    It is for a value that fits a later version of the schema, and has lost the later fields.  It judges as msgspec
-    does in the code of the earlier version.
+    It is meant for values that match a later version of the schema and have had the later fields removed.  It accepts
+    the same values as msgspec does in the code of the earlier version.
     """
     members = alternatives(schema)
     if len(members) == 1:

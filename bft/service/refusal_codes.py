@@ -1,4 +1,4 @@
-"""Finds the codes with which a method may refuse, for the documentation of a service.  No result depends on them."""
+"""Finds the error codes that a method may raise, for a service's documentation.  No result depends on them."""
 
 import dis
 from collections.abc import Callable, Iterator
@@ -13,10 +13,10 @@ from bft.service.tables import Table
 
 
 def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
-    """Return each constant code in ``ApplicationError("code", ...)``, in the method and in what it calls by name.
+    """Return the literal codes in ``ApplicationError("code", ...)`` in a method and the functions it calls by name.
 
-    A call of `Table.require` counts too.  The search covers the service's methods and the functions of their modules,
-    so the list may be incomplete.
+    Calls to `Table.require` are recognised too.  Only the service's methods and the functions in their modules are
+    searched, so the list may be incomplete.
     """
     codes: set[str] = set()
     seen: set[FunctionType] = set()
@@ -30,7 +30,7 @@ def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
             codes.update(_raised_in(code, function.__globals__, service))
             for name in code.co_names:
                 member = getattr_static(service, name, None) or function.__globals__.get(name)
-                called = getattr(member, "function", member)  # of an operation
+                called = getattr(member, "function", member)  # unwrap an operation
                 if isinstance(called, FunctionType) and not called.__module__.startswith("bft."):
                     waiting.append(called)
     return sorted(codes)

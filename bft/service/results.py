@@ -1,7 +1,7 @@
-"""The encoding of an operation's result: `0x00 value`, or `0x01` and MessagePack `[code, message]`.
+"""The encoding of an operation's result: `0x00` followed by the value, or `0x01` and MessagePack `[code, message]`.
 
 The message depends on the version of execution: see `bft.rules.messages`.
-In the answer to a query, `0x02` and a SHA-256 digest may stand for a large result.
+In the answer to a query, a large result may be replaced by `0x02` and its SHA-256 digest.
 """
 
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from bft.rules.limits import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
 from bft.rules.versions import RULES, Rules
 from bft.service.wording import sentence_for
 
-SHORT_RESULT_BYTES_MAX: Final = 1024  # a digest in place of so few bytes would save nothing
+SHORT_RESULT_BYTES_MAX: Final = 1024  # replacing a result of this size with a digest would save almost nothing
 _OK: Final = b"\x00"
 _ERROR: Final = b"\x01"
 _DIGEST: Final = b"\x02"
@@ -30,7 +30,7 @@ class Ok:
 
 @dataclass(frozen=True, slots=True)
 class NotOk:
-    """The operation was refused and changed nothing.  A value, where a caller gets an ApplicationError."""
+    """The operation was refused and changed nothing.  Callers see this result as an ApplicationError."""
 
     code: str
     message: str
@@ -51,17 +51,17 @@ def encode_refusal(error: ApplicationError, rules: Rules) -> bytes:
 
 
 def encode_error(code: str, message: str) -> bytes:
-    """Return a result with this very text, cut if it is long.  Raises ValueError for an invalid code."""
+    """Return a refusal with exactly this message, truncated if it is long.  Raises ValueError for an invalid code."""
     return encode_refusal(ApplicationError(code, message), RULES[1])
 
 
 def _require_valid(code: str) -> None:
     if not (0 < len(code) <= CODE_LENGTH_MAX and code.isascii() and code.isprintable()):
-        raise ValueError(f"an error code is 1..{CODE_LENGTH_MAX} printable ASCII characters, not {code!a}")
+        raise ValueError(f"an error code must be 1 to {CODE_LENGTH_MAX} printable ASCII characters, got {code!a}")
 
 
 def decode_result(encoded: bytes) -> Ok | NotOk:
-    """Return the result that `encoded` holds, with the sentence for a refusal; ValueError for any other bytes."""
+    """Decode a result, converting a refusal to a readable sentence.  Raises ValueError if the bytes are invalid."""
     kind = encoded[:1]
     if kind == _OK:
         return Ok(encoded[1:])
@@ -69,11 +69,11 @@ def decode_result(encoded: bytes) -> Ok | NotOk:
         match _unpacked(encoded[1:]):
             case [str(code), str(message)]:
                 return NotOk(code, sentence_for(code, message))
-    raise ValueError("not an encoded result")
+    raise ValueError("the bytes are not a valid encoded result")
 
 
 def is_ok(encoded: bytes) -> bool:
-    """Return whether the encoded result is that of an operation that took effect."""
+    """Return whether an encoded result indicates that the operation took effect."""
     return encoded.startswith(_OK)
 
 
@@ -83,12 +83,12 @@ def has_code(encoded: bytes, code: str) -> bool:
 
 
 def abridge(encoded: bytes) -> bytes:
-    """Return a short result as it is, and the digest of a large result."""
+    """Return a short result unchanged, or the digest of a large one."""
     return encoded if len(encoded) <= SHORT_RESULT_BYTES_MAX else _DIGEST + sha256(encoded).digest()
 
 
 def is_digest(abridged: bytes) -> bool:
-    """Return whether `abridged` only stands for a result."""
+    """Return whether `abridged` is a digest rather than the result itself."""
     return abridged[:1] == _DIGEST
 
 
@@ -97,4 +97,4 @@ def _unpacked(error: bytes) -> Any:
         text_max = max(CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX) * _UTF8_BYTES_MAX
         return unpack_bounded(error, array_max=2, text_max=text_max, bytes_max=0)
     except ValueError as malformed:
-        raise ValueError("not an encoded error result") from malformed
+        raise ValueError("the bytes are not a valid encoded error result") from malformed

@@ -1,7 +1,7 @@
-"""Dates, times, UUIDs and decimals: values that JSON holds as strings, each with one text.
+"""Dates, times, UUIDs and decimals: values that JSON represents as strings, each with one canonical text.
 
-Msgspec only reads these texts.  It neither writes them nor reads what a client sent, because it rounds nanoseconds up,
-moves an instant whose zone has an offset with seconds, and gives a small decimal an exponent.
+msgspec is used only to read the canonical texts.  It neither writes them nor parses client input, because it rounds
+nanoseconds up, shifts an instant whose UTC offset includes seconds, and formats small decimals with an exponent.
 """
 
 import decimal
@@ -27,7 +27,7 @@ Writer: TypeAlias = Callable[[Any], Any]
 SCALARS: Final = (datetime, date, timedelta, UUID, Decimal)
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND: Final = timedelta(microseconds=1)
-ARITHMETIC: Final = decimal.Context(  # each call into a service begins with a copy, from version 2 of execution on
+ARITHMETIC: Final = decimal.Context(  # since version 2 of execution, each call into a service starts with a copy
     prec=ARITHMETIC_DIGITS,
     rounding=decimal.ROUND_HALF_EVEN,
     Emin=-999_999,
@@ -38,10 +38,10 @@ ARITHMETIC: Final = decimal.Context(  # each call into a service begins with a c
     traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
 )
 
-_SCALING: Final = ARITHMETIC.copy()  # an operation sets its context's flags, which no service may see
+_SCALING: Final = ARITHMETIC.copy()  # arithmetic sets the flags of its context, which a service must not see
 _SCALAR_TEXT: Final = re.compile(rb'"(?:-?[0-9]|-?PT|[0-9a-f]{8}-)')
 _PLACES_KEY: Final = "bft.places"
-_BOUNDS: Final = {  # by our keyword in a schema, because JSON Schema has none for a number in a string
+_BOUNDS: Final = {  # our own schema keywords, because JSON Schema has none for a number inside a string
     "x-gt": (operator.gt, ">"),
     "x-ge": (operator.ge, ">="),
     "x-lt": (operator.lt, "<"),
@@ -69,9 +69,10 @@ def places(
     lt: int | Decimal | None = None,
     le: int | Decimal | None = None,
 ) -> Meta:
-    """Declare how many digits follow a Decimal's point, and its bounds: ``Annotated[Decimal, places(2, gt=0)]``.
+    """Declare the number of decimal places of a Decimal, and optionally its bounds.
 
-    `count` is at most 18, and a value has at most 38 digits.  A value with more places is never rounded, but refused.
+    For example: ``Annotated[Decimal, places(2, gt=0)]``.  `count` can be at most 18, and a value can have at most 38
+    digits in total.  A value with too many decimal places is refused, never rounded.
     """
     if type(count) is not int or not 0 <= count <= DECIMAL_PLACES_MAX:
         raise TypeError(f"`places` expects a number from 0 to {DECIMAL_PLACES_MAX}, got {count!r}")
@@ -85,17 +86,20 @@ def places(
 
 
 def nanoseconds_of(moment: datetime) -> int:
-    """Return the time since 1970 in UTC.  Raises TypeError for a datetime without a zone."""
+    """Return the nanoseconds since 1970 (UTC).  Raises TypeError for a datetime without a time zone."""
     return (_aware(moment) - EPOCH) // MICROSECOND * 1000
 
 
 def moment_at(time_ns: int) -> datetime:
-    """Return the datetime in UTC, rounded down to a microsecond."""
+    """Convert nanoseconds since 1970 to a datetime in UTC, rounded down to a microsecond."""
     return EPOCH + time_ns // 1000 * MICROSECOND
 
 
 def scaled(number: Decimal, count: int) -> int:
-    """Return `number` times 10 to the `count`.  Raises TypeError unless that is exact, or ApplicationError."""
+    """Return `number` multiplied by 10 ** `count`, as an integer.
+
+    Raises TypeError if the result would not be exact, and ApplicationError if it has too many digits.
+    """
     if not number.is_finite():
         raise TypeError(f"expected a number, got {number}")
     if number and number.adjusted() >= DECIMAL_DIGITS_MAX - count:
@@ -107,7 +111,7 @@ def scaled(number: Decimal, count: int) -> int:
 
 
 def unscaled(whole: int, count: int) -> Decimal:
-    """The inverse of `scaled`."""
+    """Return `whole` divided by 10 ** `count`, reversing `scaled`."""
     return Decimal(whole).scaleb(-count, _SCALING)
 
 
@@ -121,7 +125,7 @@ def _aware(moment: datetime) -> datetime:
 
 
 def in_utc(moment: datetime) -> datetime:
-    """Return the same instant in UTC.  Raises TypeError without a zone, or outside the years 1 to 9999."""
+    """Convert a datetime to UTC.  Raises TypeError if it has no time zone or is outside the years 1 to 9999."""
     try:
         return _aware(moment).astimezone(UTC)
     except OverflowError:
@@ -129,14 +133,14 @@ def in_utc(moment: datetime) -> datetime:
 
 
 def _microseconds(fraction: str | None) -> int:
-    """Further digits are dropped, so that 23:59:59.999999999 stays in its day."""
+    """Convert a fraction of a second to microseconds, truncating so that 23:59:59.999999999 stays on the same day."""
     return int((fraction or "")[:6].ljust(6, "0"))
 
 
 def _parts(pattern: re.Pattern[str], text: str) -> re.Match[str]:
     match = pattern.fullmatch(text)
     if match is None:
-        raise ValueError("the text has another format")
+        raise ValueError("the text does not have the expected format")
     return match
 
 
@@ -179,7 +183,7 @@ class _Format(NamedTuple):
     write: Callable[[Any, _Schema], str]
 
 
-_FORMATS: Final = {  # by the keyword "format" of JSON Schema
+_FORMATS: Final = {  # keyed by JSON Schema's "format"
     "date-time": _Format(datetime, kinds.DateTimeType, _read_datetime, _write_datetime),
     "date": _Format(
         date, kinds.DateType, lambda text: date.fromisoformat(_parts(_DAY, text)[0]), lambda day, _: date.isoformat(day)
@@ -194,13 +198,19 @@ PYTHON_TYPES: Final = {each.kind: each.python_type for each in _FORMATS.values()
 
 
 def schema_of(kind: kinds.Type, where: str) -> _Schema | None:
-    """Return the schema of one of these types, and None for any other.  Raises TypeError."""
+    """Return the schema of a date, time, duration, UUID or decimal type, or None for any other type.
+
+    Raises TypeError if the declaration is invalid.
+    """
     keywords = (kind.extra or {}).get(_PLACES_KEY) if isinstance(kind, kinds.Metadata) else None
     bare = kind.type if isinstance(kind, kinds.Metadata) else kind
     if isinstance(bare, kinds.DecimalType) != (keywords is not None):
-        raise TypeError(f"{where}: a Decimal, and nothing else, needs its places: Annotated[Decimal, places(2)]")
+        raise TypeError(
+            f"{where}: `places` is required for a Decimal and is not allowed for any other type: write "
+            "Annotated[Decimal, places(2)]"
+        )
     if isinstance(bare, kinds.DateTimeType) and bare.tz is False:
-        raise TypeError(f"{where}: a datetime always has a zone")
+        raise TypeError(f"{where}: a datetime must have a time zone, so `tz=False` is not supported")
     for name, each in _FORMATS.items():
         if isinstance(bare, each.kind):
             return {"type": "string", "format": name, **(keywords or {})}
@@ -208,18 +218,18 @@ def schema_of(kind: kinds.Type, where: str) -> _Schema | None:
 
 
 def is_scalar(schema: _Schema) -> bool:
-    """Whether the schema is one that `schema_of` returns."""
+    """Return whether the schema describes a date, time, duration, UUID or decimal."""
     return schema.get("format") in _FORMATS
 
 
 def expectation_of(schema: _Schema) -> str:
-    """Describe the values of such a schema, for a refusal."""
+    """Describe the values that a scalar's schema allows, for use in a refusal."""
     bounds = [f" {symbol} {schema[keyword]}" for keyword, (_, symbol) in _BOUNDS.items() if keyword in schema]
     return FORMAT_WORDS[schema["format"]].format(bounds=" and".join(bounds), places=schema.get("x-places"))
 
 
 def canonical_text(text: str, schema: _Schema) -> str:
-    """Return the one text for a value that a client has written in any usual way.  Raises ValueError."""
+    """Return the canonical text of a value that a client wrote in any accepted form.  Raises ValueError."""
     each = _FORMATS[schema["format"]]
     try:
         return each.write(each.read(text), schema)
@@ -228,29 +238,30 @@ def canonical_text(text: str, schema: _Schema) -> str:
 
 
 def require_type(value: object, schema: _Schema) -> None:
-    """Raise TypeError unless the value has the Python type of such a schema.  A datetime is not a date."""
+    """Raise TypeError unless the value has the Python type of a scalar's schema.  A datetime is not a valid date."""
     expected = _FORMATS[schema["format"]].python_type
     if not isinstance(value, expected) or (expected is date and isinstance(value, datetime)):
         raise TypeError(f"expected a {expected.__name__}, got {type(value).__name__}")
 
 
-# --- the values within a larger one
+# --- scalars nested in a larger value
 
 
 def scalars_in(json: bytes) -> int:
-    """Return at least the number of scalars in canonical JSON, from its bytes alone."""
+    """Return an upper bound on the number of scalars in canonical JSON, without parsing it."""
     return len(_SCALAR_TEXT.findall(json))
 
 
 def with_scalars(value: object) -> Any:
-    """Convert a value to lists, dicts and plain values, but keep the dates, UUIDs and decimals as they are."""
+    """Convert a value to lists, dicts and plain values, leaving dates, UUIDs and decimals unchanged."""
     return msgspec.to_builtins(value, builtin_types=SCALARS, order="deterministic")
 
 
 def writer_for(schema: _Schema) -> Writer | None:
-    """Return a function that replaces the scalars in a result of `with_scalars` with their texts; None if it has none.
+    """Return a function that replaces the scalars in the output of `with_scalars` with their canonical texts.
 
-    The function raises TypeError for a scalar that does not fit.  It leaves other mismatches to the decoder.
+    Returns None if the schema contains no scalars.  The function raises TypeError for a scalar that does not match the
+    schema, and leaves all other mismatches for the decoder to report.
     """
     if is_scalar(schema):
         return _of_scalar(schema)
@@ -280,7 +291,8 @@ def _of_scalar(schema: _Schema) -> Writer:
 
 
 def _of_record(properties: dict[str, _Schema]) -> Writer | None:
-    writers = [(name, write) for name, field in properties.items() if (write := writer_for(field))]
+    candidates = [(name, writer_for(field)) for name, field in properties.items()]
+    writers = [(name, write) for name, write in candidates if write is not None]
 
     def write_fields(record: Any) -> Any:
         if not isinstance(record, dict):
@@ -309,7 +321,8 @@ def _of_tuple(parts: list[_Schema]) -> Writer | None:
 
 
 def _of_union(members: list[_Schema]) -> Writer | None:
-    writers = [(member, write) for member in members if (write := writer_for(member))]
+    candidates = [(member, writer_for(member)) for member in members]
+    writers = [(member, write) for member, write in candidates if write is not None]
 
     def write_member(value: Any) -> Any:
         for member, write in writers:
@@ -321,7 +334,10 @@ def _of_union(members: list[_Schema]) -> Writer | None:
 
 
 def _is_of_member(value: object, member: _Schema) -> bool:
-    """A union has one member that is a string and one that is an array; its records differ in their first field."""
+    """Return whether `value` belongs to this member of a union.
+
+    A union has at most one string member and one array member, and its records differ in their first field.
+    """
     if member["type"] == "string":
         return isinstance(value, SCALARS)
     if member["type"] == "array":

@@ -1,7 +1,7 @@
-"""The types that a typed service may declare, as JSON Schema, and the check of a value against such a schema.
+"""Converts the types that a typed service declares to JSON Schema, and validates values against those schemas.
 
-The schemas and the texts of the check are our own, because they reach clients as results: replicas have to agree on
-them under every version of msgspec and of Python.
+We write the schemas and the validation messages ourselves because they are returned to clients as results, so replicas
+must agree on them regardless of their versions of msgspec and Python.
 """
 
 import operator
@@ -25,10 +25,10 @@ from bft.service.marks import Mark, marks_of, with_bounds, without_choice, witho
 
 Schema: TypeAlias = dict[str, Any]
 
-_EMPTY_CONTAINERS: Final = (list, dict, tuple)  # the only factories of defaults; msgspec turns `= []` into one
-_LEVELS_MAX: Final = JSON_DEPTH_MAX - 2  # a call and its arguments are two more
+_EMPTY_CONTAINERS: Final = (list, dict, tuple)  # the only default factories allowed; msgspec turns `= []` into one
+_LEVELS_MAX: Final = JSON_DEPTH_MAX - 2  # a call and its arguments add two more levels
 _NUMBER_END: Final = 10**DIGITS_MAX
-_UNICODE_SYNTAX: Final = re.compile(r"\\[wdsb]|\(\?[a-z-]", re.IGNORECASE)  # in a pattern; a flag may be one too
+_UNICODE_SYNTAX: Final = re.compile(r"\\[wdsb]|\(\?[a-z-]", re.IGNORECASE)  # classes and flags that depend on Unicode
 _BOUNDS: Final = {"gt": "exclusiveMinimum", "ge": "minimum", "lt": "exclusiveMaximum", "le": "maximum"}
 _RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], TypedRefusal]]] = {
     "exclusiveMinimum": (operator.gt, TypedRefusal.NOT_GREATER),
@@ -49,7 +49,7 @@ _ADVICE: Final[dict[type, str]] = {
     kinds.FloatType: "a float, whose arithmetic differs between machines: use Annotated[Decimal, places(2)], or an int",
     kinds.SetType: "a set, whose order differs between processes: use a list or a dict",
     kinds.FrozenSetType: "a set, whose order differs between processes: use a list or a dict",
-    kinds.AnyType: "Any, or a container without the type of its items, which has no bounded depth: name the type",
+    kinds.AnyType: "Any, or a container without an item type, whose depth is unbounded: specify the type",
 }
 _SUPPORTED: Final = (
     "None, bool, int, str, bytes, Decimal, datetime, date, timedelta, UUID, Literal, Enum, list, tuple, "
@@ -58,14 +58,14 @@ _SUPPORTED: Final = (
 
 
 class Record(Struct):
-    """The base class for a value with named fields: an argument, a result, a row of a table, or an event.
+    """The base class for values with named fields, such as arguments, results, table rows and events.
 
-    It is a `msgspec.Struct`.  Any other Struct serves as well, and so does a dataclass with ``slots=True``.
+    It is a `msgspec.Struct`.  You can also use any other Struct, or a dataclass with ``slots=True``.
     """
 
 
 class Mismatch(ValueError):
-    """A value does not fit its schema.  The text says where and why, and is the same at every replica."""
+    """A value does not match its schema.  The message says where and why, and is identical on every replica."""
 
     def __init__(self, kind: TypedRefusal, **fields: int | str) -> None:
         self.refusal: Final = kind.error(**fields)
@@ -76,11 +76,11 @@ class Mismatch(ValueError):
 
 
 class SchemaWriter:
-    """Writes the schemas of one version of a service.
+    """Generates the schemas for one version of a service.
 
-    Names of classes, docstrings and defaults are only in a `documented` schema.  With `with_defaults` a schema has
-    every default, and no other notes.  With `from_callers` it lacks what is retired.  Raises TypeError for a type that
-    a service may not declare.
+    Class names, docstrings and defaults are included only if `documented` is true.  If `with_defaults` is true, the
+    schema includes every default but no other documentation.  If `from_callers` is true, it excludes anything that is
+    retired.  Raises TypeError for a type that a service may not declare.
     """
 
     def __init__(
@@ -90,10 +90,10 @@ class SchemaWriter:
         self._is_documented = documented
         self._has_defaults = with_defaults
         self._is_from_callers = from_callers
-        self.newest = 1  # the latest version that a mark names
+        self.newest = 1  # the latest version that any mark refers to
         self.has_later_choices = False  # some version adds a value or a member, or widens a bound
         self.has_retired = False
-        self.computed_defaults: list[str] = []  # the fields whose default each replica would compute for itself
+        self.computed_defaults: list[str] = []  # the fields whose default each replica would compute separately
 
     def of(self, declared: object, where: str) -> Schema:
         try:
@@ -101,21 +101,27 @@ class SchemaWriter:
         except NameError as error:
             raise TypeError(f"{where}: {error}: define the type before the service") from None
         except (TypeError, ValueError) as error:
-            advice = ": bound a Decimal as in places(2, ge=0)" if "Decimal" in str(error) else ""
+            advice = (
+                ": specify the bounds of a Decimal in `places`, as in places(2, ge=0)"
+                if "Decimal" in str(error)
+                else ""
+            )
             raise TypeError(f"{where}: {error}{advice}") from None
         schema = self._of(kind, where, 0)
         _require_values(schema, where)
         return schema
 
-    def _of(self, kind: kinds.Type, where: str, level: int) -> Schema:  # noqa: PLR0911 - one case a type
+    def _of(self, kind: kinds.Type, where: str, level: int) -> Schema:  # noqa: PLR0911 - one case for each type
         if level > _LEVELS_MAX:
-            raise TypeError(f"{where} is recursive, or has more than {_LEVELS_MAX} levels: keep a tree in a Table")
+            raise TypeError(
+                f"{where} is recursive or nested more than {_LEVELS_MAX} levels deep: store a tree in a Table instead"
+            )
         match kind:
             case kinds.Metadata():
                 if any(mark.is_whole for mark in marks_of(kind)):
                     raise TypeError(
-                        f"{where}: without further arguments, `since` or `retired` marks a whole field or a member of "
-                        "a union, as in Annotated[str | None, since(2)]"
+                        f"{where}: without further arguments, `since` and `retired` can only mark a whole field or a "
+                        "member of a union, as in Annotated[str | None, since(2)]"
                     )
                 return self._of_marked(kind, where, level)
             case kinds.NoneType():
@@ -140,7 +146,7 @@ class SchemaWriter:
         return scalars.schema_of(kind, where) or self._of_container(kind, where, level + 1)
 
     def _is_absent(self, mark: Mark) -> bool:
-        """Whether this version lacks what is marked."""
+        """Return whether the marked item is absent from this version."""
         self.newest = max(self.newest, mark.version)
         if mark.is_retirement:
             self.has_retired = True
@@ -148,14 +154,15 @@ class SchemaWriter:
         return self._version < mark.version
 
     def _of_marked(self, kind: kinds.Type, where: str, level: int) -> Schema:
-        """The schema with the choices and bounds of this version.  The caller handles marks on the whole."""
+        """Return the schema with this version's choices and bounds.  The caller handles marks on the whole type."""
         present = without_marks(kind)
-        # This also checks the parts that only other versions have.
+        # This also validates the parts that exist only in other versions.
         schema = scalars.schema_of(kind, where) or self._of(present, where, level)
         for mark in marks_of(kind):
             if mark.is_whole:
                 continue
-            self.has_later_choices |= not mark.is_retirement
+            if not mark.is_retirement:
+                self.has_later_choices = True
             without = present
             for choice in mark.choices:
                 without = without_choice(without, choice, where)
@@ -167,10 +174,11 @@ class SchemaWriter:
         return schema | self._notes(kind)
 
     def _of_member(self, kind: kinds.Type, where: str, level: int) -> Schema:
-        """The schema of a union's member, which has no alternatives if this version lacks the member."""
+        """Return the schema of a union's member.  It has no alternatives if the member is absent from this version."""
         schema = self._of_marked(kind, where, level)
         whole = [mark for mark in marks_of(kind) if mark.is_whole]
-        self.has_later_choices |= any(not mark.is_retirement for mark in whole)
+        if any(not mark.is_retirement for mark in whole):
+            self.has_later_choices = True
         absences = [self._is_absent(mark) for mark in whole]
         return {"anyOf": []} if any(absences) else schema
 
@@ -182,13 +190,17 @@ class SchemaWriter:
             case kinds.TupleType():
                 places = [self._of(each, where, level) for each in kind.item_types]
                 return _given(type="array", prefixItems=places or None, minItems=len(places), maxItems=len(places))
-            case kinds.DictType() if _is_str(kind.key_type, keys := self._of(kind.key_type, where, level)):
-                lengths = {"minProperties": kind.min_length, "maxProperties": kind.max_length}
-                values = self._of(kind.value_type, where, level)
-                return _given(type="object", propertyNames=keys, additionalProperties=values, **lengths)
+            case kinds.DictType():
+                keys = self._of(kind.key_type, where, level)
+                if _is_str(kind.key_type, keys):
+                    lengths = {"minProperties": kind.min_length, "maxProperties": kind.max_length}
+                    values = self._of(kind.value_type, where, level)
+                    return _given(type="object", propertyNames=keys, additionalProperties=values, **lengths)
             case kinds.DataclassType() | kinds.StructType(array_like=False):
                 return self._of_record(kind, where, level)
-        raise TypeError(f"{where} is {_ADVICE.get(type(kind), f'none of {_SUPPORTED}')}")
+        if type(kind) in _ADVICE:
+            raise TypeError(f"{where} is {_ADVICE[type(kind)]}")
+        raise TypeError(f"{where} has an unsupported type: expected {_SUPPORTED}")
 
     def _of_record(self, kind: kinds.StructType | kinds.DataclassType, where: str, level: int) -> Schema:
         _require_one_encoding(kind, where)
@@ -209,7 +221,7 @@ class SchemaWriter:
         return {"type": "object", **notes, "properties": properties, "required": required}
 
     def _of_field(self, field: kinds.Field, place: str, level: int) -> Schema | None:
-        """None if a later version adds the field."""
+        """Return the schema of a field, or None if the field is added in a later version."""
         schema = self._of_marked(field.type, place, level)
         whole = [mark for mark in marks_of(field.type) if mark.is_whole]
         for mark in whole:
@@ -217,10 +229,10 @@ class SchemaWriter:
                 raise TypeError(f"{place} has no default, so it cannot be retired: retire the operation instead")
             if field.required and mark.version > 1:
                 raise TypeError(
-                    f"{place} is new in version {mark.version}: give it a default, for older callers and records"
+                    f"{place} is new in version {mark.version}, so it needs a default for older callers and stored data"
                 )
         if not NAME.fullmatch(field.encode_name):
-            raise TypeError(f"{place}: a name has up to 64 of A-Z a-z 0-9 _")
+            raise TypeError(f"{place} has an invalid name: it must be at most 64 characters from A-Z a-z 0-9 _")
         if field.default_factory not in (NODEFAULT, *_EMPTY_CONTAINERS):
             self.computed_defaults.append(place)
         absences = [mark for mark in whole if self._is_absent(mark)]
@@ -238,11 +250,13 @@ class SchemaWriter:
         notes = (getattr(kind, "extra_json_schema", None) or {}) if self._is_documented else {}
         kept = {keyword: notes[keyword] for keyword in ("description", "examples") if keyword in notes}
         bare = without_marks(kind)
-        return kept | {"title": bare.cls.__name__} if self._is_documented and isinstance(bare, kinds.EnumType) else kept
+        if self._is_documented and isinstance(bare, kinds.EnumType):
+            return kept | {"title": bare.cls.__name__}
+        return kept
 
 
 def _title_of(record: Any) -> str:
-    """`PageOfLot` for `Page[int, Lot]`, so that generators can tell a generic record's uses apart."""
+    """Return `PageOfLot` for `Page[int, Lot]`, so that code generators can distinguish the uses of a generic record."""
     last = get_args(record)[-1] if get_origin(record) else None
     return (
         f"{record.__name__}Of{last.__name__.capitalize()[:1]}{last.__name__[1:]}"
@@ -252,7 +266,7 @@ def _title_of(record: Any) -> str:
 
 
 def _default_of(field: kinds.Field, schema: Schema) -> Any:
-    """The default as decoded JSON; None if it is computed."""
+    """Return the field's default as decoded JSON, or None if the default is computed."""
     if field.default_factory in _EMPTY_CONTAINERS:
         return {} if field.default_factory is dict else []
     if field.default is NODEFAULT:
@@ -265,7 +279,7 @@ def _default_of(field: kinds.Field, schema: Schema) -> Any:
 def _require_values(schema: Any, where: str) -> None:
     """Raise TypeError if the schema, or a part of it, allows no value at all."""
     if schema.get("anyOf") == []:
-        raise TypeError(f"{where} has no values that are a str or an int, or none in some version")
+        raise TypeError(f"{where} must have at least one value of type str or int in every version")
     parts = [schema[keyword] for keyword in ("items", "additionalProperties", "propertyNames") if keyword in schema]
     for part in (*parts, *schema.get("anyOf", ()), *schema.get("prefixItems", ())):
         _require_values(part, where)
@@ -274,20 +288,27 @@ def _require_values(schema: Any, where: str) -> None:
 
 
 def _checked_pattern(pattern: str | None, where: str) -> str | None:
-    """Msgspec applies a pattern too, with the Unicode tables of its Python.  A search takes quadratic time."""
+    """Return the pattern, or raise TypeError if it is not safe to use.
+
+    msgspec also applies the pattern, using the Unicode tables of the running Python, which differ between versions.
+    An unanchored search can take quadratic time.
+    """
     if pattern is not None and (pattern[:1] != "^" or _UNICODE_SYNTAX.search(pattern.replace("\\\\", ""))):
-        raise TypeError(rf"{where}: a pattern begins with ^, and has no flags, \d, \w, \s or \b: write [0-9] for \d")
+        raise TypeError(
+            rf"{where}: a pattern must begin with ^ and must not contain flags, \d, \w, \s or \b: for example, write "
+            r"[0-9] instead of \d"
+        )
     return pattern
 
 
 def _values_of(choices: type[Enum], where: str) -> list[object]:
     if getattr_static(choices, "_missing_") is not getattr_static(Enum, "_missing_"):
-        raise TypeError(f"{where} is a Flag or has `_missing_`, so it has values that it does not declare")
+        raise TypeError(f"{where} is a Flag or defines `_missing_`, so it accepts values that it does not declare")
     return [member.value for member in choices]
 
 
 def _is_str(kind: kinds.Type, schema: Schema) -> bool:
-    """Whether the values are instances of str, which alone msgspec can sort as keys."""
+    """Return whether the values are instances of str, which are the only keys that msgspec can sort."""
     kind = without_marks(kind)
     if isinstance(kind, kinds.EnumType):
         return issubclass(kind.cls, str)
@@ -295,17 +316,17 @@ def _is_str(kind: kinds.Type, schema: Schema) -> bool:
 
 
 def _require_one_encoding(kind: kinds.StructType | kinds.DataclassType, where: str) -> None:
-    """Refuse a record in which msgspec writes a default or leaves it out, depending on how the record was made."""
-    made: Any = get_origin(kind.cls) or kind.cls
+    """Reject a record type for which msgspec includes or omits a default depending on how the record was created."""
+    cls: Any = get_origin(kind.cls) or kind.cls
     if isinstance(kind, kinds.StructType):
-        if made.__struct_config__.omit_defaults:
-            raise TypeError(f"{where} has `omit_defaults`, which gives equal records different bytes")
-    elif made.__dictoffset__ and any(field.default is not NODEFAULT for field in kind.fields):
-        raise TypeError(f"{where} is a dataclass with a default: give it `slots=True`, or make it a Record")
+        if cls.__struct_config__.omit_defaults:
+            raise TypeError(f"{where} must not use `omit_defaults`, because equal records could be encoded differently")
+    elif cls.__dictoffset__ and any(field.default is not NODEFAULT for field in kind.fields):
+        raise TypeError(f"{where} is a dataclass with a default: declare it with `slots=True`, or use a Record")
 
 
 def summary_of(documented: object) -> str | None:
-    """The docstring of a class or function, without indentation."""
+    """Return the docstring of a class or function with its indentation removed, or None if it has none."""
     return cleandoc(documented.__doc__) if documented.__doc__ else None
 
 
@@ -318,9 +339,10 @@ def _choice(value: object) -> Schema:
 
 
 def _union(members: list[Schema], where: str) -> Schema:
-    """One member for each JSON type, or one for each tag.
+    """Return the schema of a union, with one member for each JSON type or for each tag.
 
-    The order is ours: Python caches unions, and may give `int | str` for `str | int` if another module came first.
+    We sort the members because Python caches unions: `str | int` may come back as `int | str` if another module used
+    that form first.
     """
     leaves = [leaf for each in members for leaf in alternatives(each)]
     merged: list[Schema] = []
@@ -331,10 +353,10 @@ def _union(members: list[Schema], where: str) -> Schema:
             merged.append(_given(type=name, enum=values, title=same[0].get("title") if len(same) == 1 else None))
         elif len(same) <= 1 or name == "null":
             merged += same[:1]
-        elif name == "object":  # msgspec has made sure that they have tags
+        elif name == "object":  # msgspec has already checked that they have tags
             merged += sorted(same, key=_tag)
         else:
-            raise TypeError(f"{where} is a union in which two members are {TYPE_WORDS[name]}")
+            raise TypeError(f"{where} is an ambiguous union: two of its members are encoded as {TYPE_WORDS[name]}")
     return merged[0] if len(merged) == 1 else {"anyOf": merged}
 
 
@@ -346,10 +368,10 @@ def _tag(record: Schema) -> Any:
 
 
 def conform(value: Any, schema: Schema, where: str) -> Any:
-    """`value`, which is decoded JSON, in its canonical form.  Raises Mismatch.
+    """Validate decoded JSON against a schema and return it in canonical form.  Raises Mismatch.
 
-    That is the order of every object's keys, and the text of every date, UUID and decimal.  An unknown field is a
-    mismatch: otherwise a receipt could show an argument that the service never saw.
+    The canonical form fixes the order of every object's keys and the text of every date, UUID and decimal.  An unknown
+    field is a mismatch, because otherwise a receipt could show an argument that the service never saw.
     """
     if "const" in schema and value != schema["const"]:
         raise Mismatch(TypedRefusal.FIELD_RETIRED, where=where)
@@ -371,9 +393,9 @@ def conform(value: Any, schema: Schema, where: str) -> Any:
 
 
 def without_later_fields(value: Any, schema: Schema) -> Any:
-    """`value`, which fits a later version of the schema, without the fields that were added since.
+    """Return `value`, which matches a later version of the schema, without the fields that later versions added.
 
-    Nothing is checked, because the code of the earlier version would not have checked it either.
+    Nothing is validated, because the code of the earlier version would not have validated it either.
     """
     if type(value) not in (list, dict):
         return value
@@ -387,7 +409,7 @@ def without_later_fields(value: Any, schema: Schema) -> Any:
 
 
 def alternatives(schema: Schema) -> list[Schema]:
-    """The schemas of a union's members, or the schema itself."""
+    """Return the schemas of a union's members, or a list of just the schema if it is not a union."""
     members: list[Schema] = schema.get("anyOf", [schema])
     return members
 
@@ -398,7 +420,10 @@ def _item(schema: Schema, at: int) -> Schema:
 
 
 def _alternative(value: Any, schema: Schema, where: str) -> Schema:
-    """The members of a union differ in their JSON type or, if they are records, in their first field: the tag."""
+    """Return the member of a union that applies to `value`.
+
+    Members differ in their JSON type or, if they are records, in their first field, which is the tag.
+    """
     kind = _JSON_TYPES.get(type(value))
     if kind is not None and schema.get("type") == kind:
         return schema
@@ -416,7 +441,7 @@ def _alternative(value: Any, schema: Schema, where: str) -> Schema:
 
 
 def _fields(value: dict[str, Any], schema: Schema, where: str) -> dict[str, tuple[Schema, str]]:
-    """The schema and the place of each key of an object, in the canonical order."""
+    """Return the schema and the path of each key of an object, in canonical order."""
     if "properties" not in schema:
         _check_length(len(value), schema, "Properties", where)
         place = KEY_PLACE.format(where=where)
@@ -468,15 +493,17 @@ def _check_string(value: str, schema: Schema, where: str) -> None:
 
 
 def _check_length(length: int, schema: Schema, keyword: str, where: str) -> None:
-    own = "x-" * (keyword == "Bytes")  # JSON Schema has no keyword for the length of decoded bytes
-    if length < (least := schema.get(f"{own}min{keyword}", 0)):
+    prefix = "x-" if keyword == "Bytes" else ""  # JSON Schema has no keyword for the length of decoded bytes
+    least = schema.get(f"{prefix}min{keyword}", 0)
+    if length < least:
         raise Mismatch(TypedRefusal.TOO_SHORT, where=where, bound=least, unit=LENGTH_UNITS[keyword])
-    if length > (most := schema.get(f"{own}max{keyword}", length)):
+    most = schema.get(f"{prefix}max{keyword}", length)
+    if length > most:
         raise Mismatch(TypedRefusal.TOO_LONG, where=where, bound=most, unit=LENGTH_UNITS[keyword])
 
 
 @lru_cache(maxsize=256)
 def _compiled(pattern: str) -> re.Pattern[str]:
-    """A pattern as JSON Schema reads it: `$` does not match before a last line feed."""
+    """Compile a pattern with the semantics of JSON Schema, where `$` does not match before a trailing newline."""
     strict = re.sub(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|\$", lambda part: r"\Z" if part[0] == "$" else part[0], pattern)
     return re.compile(strict)

@@ -1,7 +1,7 @@
-"""Values that only some members can read, and that a service can check when somebody reveals them.
+"""Values that only selected members can read, and that a service can verify when they are revealed.
 
-This is the service's part, which has no secret.  `bft.sealing` seals and opens.  docs/coding/private-values.md has the
-construction.
+This module is the service's side, which handles no secrets.  Clients seal and open values with `bft.sealing`.  The
+construction is described in docs/coding/private-values.md.
 """
 
 from typing import Annotated, Final, Generic, TypeAlias, TypeVar
@@ -19,7 +19,8 @@ from bft_crypto.digests import tagged
 T = TypeVar("T")
 
 Place: TypeAlias = tuple[str | int, ...]
-PublicKey: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]  #: of a member, for sealed values
+#: The public key with which values are sealed for a member.
+PublicKey: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Hash: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _Box: TypeAlias = Annotated[bytes, Meta(max_length=SEALED_BYTES_MAX + 512)]
 _Member: TypeAlias = Annotated[str, Meta(max_length=64)]
@@ -33,32 +34,32 @@ class Sealed(Record):
 
 
 class Opening(Record):
-    """Reveals a sealed value: the value as JSON, and the salt of its commitment."""
+    """The data needed to reveal a sealed value: the value as JSON, and the salt of its commitment."""
 
     salt: _Hash
     json: Annotated[str, Meta(max_length=SEALED_BYTES_MAX)]
 
 
 class Seal(Generic[T]):
-    """A kind of sealed value, declared beside the service: ``BID = Seal("bid", Bid)``.
+    """A kind of sealed value, declared next to the service: ``BID = Seal("bid", Bid)``.
 
-    Each value is sealed for a *place*, such as ``(lot, bidder)``.  It can be neither opened nor revealed for another
-    place, so a place has to name the party that submits the value.
+    Each value is sealed for a *place*, such as ``(lot, bidder)``, and cannot be opened or revealed for any other place.
+    The place must therefore identify the party that submits the value.
     """
 
     def __init__(self, name: str, declared: type[T]) -> None:
         if not NAME.fullmatch(name):
-            raise TypeError(f"invalid name {name!r} of a Seal: expected up to 64 of A-Z a-z 0-9 _")
+            raise TypeError(f"invalid Seal name {name!r}: expected at most 64 characters from A-Z a-z 0-9 _")
         self.name: Final = name
         self._values: Final[Codec[T]] = Codec(declared, name)
         if self._values.newest > 1:  # a value is sealed under one version, and may be revealed under another
-            raise TypeError(f"the type of the Seal {name} cannot change with a version: declare another Seal")
+            raise TypeError(f"the type of the Seal {name} cannot change between versions: declare a new Seal instead")
 
     def reveal(self, ctx: ReadContext, sealed: Sealed, opening: Opening, place: Place) -> T:
-        """Return the value that was sealed for this place.
+        """Verify an opening and return the value that was sealed for this place.
 
-        Raises ApplicationError: `bad_opening` for any other value, salt or place, and `bad_argument` if the sealed
-        value does not fit the type.
+        Raises ApplicationError `bad_opening` if the value, the salt or the place does not match the commitment, and
+        `bad_argument` if the sealed value does not have the declared type.
         """
         data = opening.json.encode()
         prices = ctx.store.rules.prices
@@ -72,17 +73,17 @@ class Seal(Generic[T]):
     # --- shared with `bft.sealing`
 
     def _label(self, place: Place) -> bytes:
-        """The name and the place as JSON, to which the commitment and each box are bound."""
+        """Return the name and the place as JSON.  The commitment and each box are bound to this label."""
         if type(place) is not tuple or any(type(part) not in (str, int) for part in place):
             raise TypeError(f"a place must be a tuple of strings and integers, got {place!r}")
         return dumps_in_order([self.name, *place])
 
     def _commitment(self, opening: Opening, place: Place) -> bytes:
-        """SHA-256 of the place, the salt and the value."""
+        """Return the SHA-256 hash of the place, the salt and the value."""
         return tagged(b"bft-sealed-v1", self._label(place), opening.salt, opening.json.encode())
 
     def _value_in(self, opening: Opening) -> T:
-        """Check what a client has sealed as strictly as an argument.  Raises ApplicationError."""
+        """Decode a value that a client sealed, validating it as strictly as an argument.  Raises ApplicationError."""
         try:
             checked = conform(loads(opening.json.encode()), self._values.schema(1), self.name)
             return self._values.decode(dumps_in_order(checked))

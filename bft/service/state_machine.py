@@ -1,7 +1,7 @@
 """The interface between a replicated service and the framework: `StateMachine` and the contexts.
 
-A service is a deterministic function over `ctx.store`.  It may depend only on the context and the operation,
-keeps nothing between calls except in the store, and reads no clock, randomness or file.
+A service is a deterministic function of `ctx.store`.  It must depend only on the context and the operation, keep all
+of its state in the store, and never read a clock, a source of randomness or a file.
 """
 
 from abc import ABC, abstractmethod
@@ -22,90 +22,102 @@ from bft_crypto.names import member_of, tenant_of
 
 
 class ReadStore(Protocol):
-    """Ordered byte keys, read-only.
+    """Read-only access to an ordered mapping from byte strings to byte strings.
 
-    Each call is counted as work, and so are the returned bytes.  An operation or query that does too much gets
-    ApplicationError `too_much_work` from the store, at every replica at the same call.  See
-    docs/coding/own-services.md.
+    Each call is charged as work, as are the bytes that it returns.  If an operation or query does too much work, the
+    store raises ApplicationError `too_much_work`, at the same call on every replica.  See docs/coding/own-services.md.
     """
 
     @property
     def work(self) -> int:
-        """The cost of the operation or query so far."""
+        """The work that the current operation or query has been charged so far."""
         ...
 
     @property
     def rules(self) -> Rules:
-        """The version of bft's rules that is in force.  This is for bft's own code, and may change in any release."""
+        """The version of bft's rules that is in force.  This is for internal use and may change in any release."""
         ...
 
     @property
     def deferred(self) -> Sequence[Any]:
-        """The notes of this batch so far: see `ReadWriteStore.defer`."""
+        """The notes that have been deferred so far in this batch; see `ReadWriteStore.defer`."""
         ...
 
-    def get(self, key: bytes) -> bytes | None: ...
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value stored under `key`, or None if the key does not exist."""
+        ...
 
     def peek(self, key: bytes) -> bytes | None:
-        """As `get`, but the value's length costs a quarter, in whole 8 KiB: for a caller that looks at a few bytes."""
+        """Return the value stored under `key`, for a caller that only inspects a few of its bytes.
+
+        Unlike `get`, this charges only a quarter of the usual price for the value's length, in whole units of 8 KiB.
+        """
         ...
 
     def count(self, start: bytes = b"", end: bytes | None = None) -> tuple[int, int]:
-        """Return the number of keys with start <= key < end, and their bytes as the store's limit counts them.
+        """Return the number of keys with start <= key < end, and their size as counted against the store's limit.
 
         The cost does not depend on the size of the range.
         """
         ...
 
     def charge(self, work: int) -> None:
-        """Count work that the store does not see, such as a loop over the bytes of a value; one unit is about 2 ns."""
+        """Charge for work that the store cannot see, such as a loop over a value's bytes.  One unit is about 2 ns."""
         ...
 
     def surcharge(self, work: int) -> None:
-        """As `charge`, for a price of bft's own that may be 0.  Then it does nothing, even after too much work."""
+        """Charge one of bft's own prices, which may be 0.
+
+        Unlike `charge`, this does nothing if `work` is 0, even when the limit has already been exceeded.
+        """
         ...
 
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (key, value) for start <= key < end in key order (`end=None`: to the last key), at most `limit`.
+        """Yield up to `limit` pairs of key and value with start <= key < end, in key order.
 
-        The caller may write to the store meanwhile: the range skips a key that was deleted ahead of the cursor, and may
-        miss a key that was added.  Every replica sees the same.
+        If `end` is None, the range has no upper bound.  The caller may write to the store while iterating: keys that
+        are deleted ahead of the cursor are skipped, and keys that are added may be missed.  The outcome is the same on
+        every replica.
         """
         ...
 
 
 class ReadWriteStore(ReadStore, Protocol):
-    """Ordered byte keys; writes last only if the operation returns.  Keys 1..4096 bytes, values up to 2 MiB."""
+    """Read and write access to the store.  Writes are kept only if the operation succeeds.
+
+    Keys must be 1 to 4096 bytes long, and values at most 2 MiB.
+    """
 
     @property
     def keeping_work(self) -> int:
-        """The work that is added to `work` if the operation returns now, for keeping its writes."""
+        """The additional work that will be charged for committing the writes if the operation returns now."""
         ...
 
     def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
-        """Write `value`.  For the store's limit and for quotas the value counts as `counts_as` bytes, if given.
+        """Store `value` under `key`.
 
-        So a record can stand for data that the service keeps under a prefix in `StoreHooks.uncounted`.
+        If `counts_as` is specified, the value counts as that many bytes against the store's limit and quotas.  This
+        lets one entry account for data that the service keeps under a prefix listed in `StoreHooks.uncounted`.
         """
         ...
 
     def delete(self, key: bytes) -> bool:
-        """Remove `key`; False if the key did not exist."""
+        """Delete `key`, and return whether it existed."""
         ...
 
     def defer(self, note: object, size: int) -> None:
-        """Leave a note for `StoreHooks.end_batch`, which is going to write about `size` bytes for it.
+        """Leave a note for `StoreHooks.end_batch`, which will write about `size` bytes for it.
 
-        The operation pays for those bytes.  The note is dropped if the operation is undone, and must not change once
-        the operation has returned.
+        The operation is charged for those bytes.  The note is dropped if the operation is rolled back, and must not be
+        modified after the operation has returned.
         """
         ...
 
 
 class ReadView:
-    """A read-only view of a key space: the store that a query gets."""
+    """A read-only view of a key space.  This is the store that a query receives."""
 
     __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range", "surcharge")
 
@@ -123,39 +135,46 @@ class ReadView:
     def work(self) -> int:
         return self._store.work
 
-    rules = property(attrgetter("_store.rules"))  # without a frame, because a call reads it several times
+    rules = property(attrgetter("_store.rules"))  # avoids a Python frame, because each call reads it several times
 
 
 class ReadContext(Struct, frozen=True, kw_only=True):
-    """Everything that a query may depend on: the client, and store, seq and time after the last ordered operation."""
+    """Everything that a query may depend on.
+
+    This consists of the client's identity, and the store, sequence number and time as of the last ordered operation.
+    """
 
     store: ReadStore
-    #: The agreed clock: increases with every batch, and advances as time passes at correct replicas.  It measures
-    #: durations, as of a lease, and is not a calendar, because outages of the cluster do not count.  See `now`.
+    #: The agreed clock, which increases with every batch and advances as time passes on correct replicas.  Use it to
+    #: measure durations, such as that of a lease.  It does not tell the date, because it stops while the cluster is
+    #: down; use `now` for that.
     time_ns: int
-    now_ns: int = 0  #: `now` in nanoseconds since 1970; 0 under version 1 of execution
-    seq: int  #: of the batch, so shared by several operations; a restored cluster starts counting again
-    #: In a cluster that was restored from a backup: offsets that the old cluster may have given out after the
-    #: backup.  A client may remember such an offset, which never existed in the restored cluster.
+    now_ns: int = 0  #: `now` in nanoseconds since 1970, or 0 under version 1 of execution.
+    #: The sequence number of the batch, which several operations may share.  It restarts when a cluster is restored.
+    seq: int
+    #: If the cluster was restored from a backup, the offsets that the old cluster may have assigned after the backup
+    #: was taken.  A client may remember such an offset even though it never existed in the restored cluster.
     lost_offsets: range
-    client: bytes  #: raw 32-byte Ed25519 public key
-    client_name: str  #: as the client's certificate says
-    #: The person for whom the client calls a typed service, after the client's member: `north/alice`.  It is empty if
-    #: the client acts for itself, and in a timer.
+    client: bytes  #: The client's raw 32-byte Ed25519 public key.
+    client_name: str  #: The name in the client's certificate.
+    #: The user on whose behalf the client is calling a typed service, prefixed with the client's member:
+    #: `north/alice`.  It is empty if the client is acting for itself, and inside a timer.
     user: str = ""
-    grants: Grants | None  #: on keys; None while access control is disabled, when every client may use every key
-    is_full: bool  #: the store has refused a write with `no_space`, and has no more space than it had then
-    version: int  #: of the service's rules, in force at every replica: see `StateMachine.version`
-    #: The names that the policy suspends.  A typed service refuses such operations and queries, and postpones such
-    #: timers.  A service in bytes decides for itself what a name stands for.
+    #: The client's access rights.  None while access control is disabled, in which case every client may use every key.
+    grants: Grants | None
+    is_full: bool  #: Whether the store has refused a write with `no_space` and has not gained any space since.
+    version: int  #: The version of the service that is in force on every replica; see `StateMachine.version`.
+    #: The names that the policy has suspended.  A typed service refuses operations and queries with these names, and
+    #: postpones such timers.  An untyped service decides for itself what each name means.
     suspended: frozenset[str] = frozenset()
 
     @property
     def now(self) -> datetime:
-        """The date and time in UTC: the greatest wall clock of any batch so far, so it never steps back.
+        """The current date and time in UTC.
 
-        A faulty primary can move it up to 30 s (`clock_bound_ns`) from the correct replicas' clocks.  Raises
-        RuntimeError under version 1 of execution.
+        This is the latest wall-clock time of any batch so far, so it never moves backwards.  A faulty primary can shift
+        it by up to 30 s (`clock_bound_ns`) from the clocks of the correct replicas.  Raises RuntimeError under version
+        1 of execution.
         """
         if not self.store.rules.has_calendar:
             raise RuntimeError("`ctx.now` requires version 2 of execution: run `bft cluster upgrade`")
@@ -165,7 +184,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     def tenant(self) -> str:
         """The tenant of the client: `north/` for `north/alice`, and `alice` for `alice`.
 
-        Count a limit for the tenant and not for `client_name`, because a member issues any number of names.
+        Enforce limits per tenant rather than per `client_name`, because a member can issue any number of names.
         """
         return tenant_of(self.client_name)
 
@@ -175,9 +194,9 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         return member_of(self.client_name)
 
     def require(self, role: str) -> None:
-        """Refuse the operation unless the client has `role`, by ApplicationError `permission_denied`.
+        """Check that the client has `role`.  Raises ApplicationError `permission_denied` if it does not.
 
-        While access control is disabled no client has a role, so that a forgotten `access_control` opens nothing.
+        While access control is disabled, no client has any role, so forgetting to set `access_control` exposes nothing.
         """
         if self.grants is None:
             raise RefusalKind.ROLES_DISABLED.error(role=f"{role}")
@@ -190,106 +209,118 @@ def _no_savepoint() -> AbstractContextManager[None]:
 
 
 class Context(ReadContext, frozen=True, kw_only=True):
-    """Everything that an ordered operation may depend on besides its own bytes.  Valid during `apply` only."""
+    """Everything that an ordered operation may depend on besides its own bytes.  It is valid only during `apply`."""
 
     store: ReadWriteStore
-    #: Of this operation and its first event: from 1, ascending in the agreed order, never reused.  A plain int, which
-    #: every encoder takes; subscribers get it as an `Offset`.
+    #: The offset of this operation and of its first event.  Offsets start at 1, increase in the agreed order, and are
+    #: never reused.  This is a plain int, so that any encoder accepts it; subscribers receive it as an `Offset`.
     offset: int
-    emit: Emit  #: `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
-    grants_of: Callable[[str], Grants | None]  #: as `grants`, of any certified name: `on_due` has no client
-    #: ``with ctx.atomic():`` is a savepoint.  If an exception leaves the block, the block's writes, events and timers
-    #: are undone, and the operation may catch the exception and continue.  The block's work still counts.
+    emit: Emit  #: `emit(topic, data)` publishes an event to subscribers, unless the operation is rolled back.
+    #: Returns the access rights of any certified name.  This is useful in `on_due`, which has no client.
+    grants_of: Callable[[str], Grants | None]
+    #: ``with ctx.atomic():`` creates a savepoint.  If the block raises, its writes, events and timers are rolled back,
+    #: and the operation may catch the exception and continue.  The block's work is still charged.
     atomic: Callable[[], AbstractContextManager[None]] = _no_savepoint
 
     def read_only(self) -> ReadContext:
-        """The context of a query in the same state."""
+        """Return a read-only context for running a query against the same state."""
         shared = {name: getattr(self, name) for name in ReadContext.__struct_fields__}
         return ReadContext(**shared | {"store": ReadView(self.store)})
 
 
 class DueTimes(NamedTuple):
-    """When `on_due` is to be called next: as soon as either clock has reached its time.  None means never."""
+    """The next time at which `on_due` should be called on each clock, or None for never.  The earlier one applies."""
 
-    time_ns: int | None = None  #: on the agreed clock
-    now_ns: int | None = None  #: in the calendar
+    time_ns: int | None = None  #: A time on the agreed clock, compared with `ctx.time_ns`.
+    now_ns: int | None = None  #: A calendar time, compared with `ctx.now_ns`.
 
 
 class StateMachine(ABC):
-    """A service: a deterministic function over `ctx.store`; created once per process.
+    """The base class of all services.  A service is a deterministic function of `ctx.store`.
 
-    The constructor gets the cluster's `[service_options]` as keyword arguments, the same at every replica.
+    One instance is created in each process.  The constructor receives the cluster's `[service_options]` as keyword
+    arguments, which are the same on every replica.
     """
 
     version: int = 1
-    """The newest rules that this code knows.
+    """The newest version of the service's rules that this code implements.
 
-    Raise the version when the same operations shall have other results or other writes, and keep the old behaviour:
-    `apply` looks at `ctx.version`, which `bft cluster upgrade` raises at all replicas at once, when all run the new
-    code.
+    Increase it whenever an existing operation should produce different results or writes, and keep the old behaviour
+    for older versions by checking `ctx.version`.  Once all replicas run the new code, `bft cluster upgrade` increases
+    `ctx.version` on all of them simultaneously.
     """
 
     due_calls_max: int = 1
-    """How often `on_due` is called in one batch while something is due and the calls have done little work."""
+    """The maximum number of calls to `on_due` in one batch, as long as something is due and little work was done."""
 
     @abstractmethod
     def apply(self, ctx: Context, operation: bytes) -> bytes:
-        """Execute one ordered operation and return the result, at most 2 MiB.
+        """Execute one ordered operation and return its result, which must be at most 2 MiB.
 
-        A client may send any bytes as `operation`: treat them as hostile.  Raise `ApplicationError` to refuse the
-        operation.  Any other exception, even a `BaseException`, is a bug of the service: the writes are rolled
-        back as well, the client gets `internal`, and the replica logs the exception.  An operation that
-        recurses more than 500 calls deep is refused with `too_deep`.  `MemoryError` depends on the host, not on the
-        operation, and stops the replica.
+        A client can send any bytes as `operation`, so treat them as untrusted.  Raise `ApplicationError` to refuse the
+        operation.  Any other exception, even a `BaseException`, is treated as a bug in the service: the writes are also
+        rolled back, the client receives the error `internal`, and the replica logs the exception.
+
+        An operation that recurses more than 500 calls deep is refused with `too_deep`.  A `MemoryError` stops the
+        replica, because it depends on the host rather than on the operation.
         """
 
     def due_ns(self, store: ReadStore) -> int | None:
-        """When something next expires, on the agreed clock: `on_due` is then called, even if no client asks."""
+        """Return the time on the agreed clock at which `on_due` should next be called, or None if nothing is pending.
+
+        `on_due` is called at that time even if no client sends a request.
+        """
         return None
 
     def due_ns_by_clock(self, store: ReadStore, version: int) -> DueTimes:
-        """As `due_ns`, for a service that also waits for dates.  Called from version 2 of execution on."""
+        """Return when `on_due` should next be called on the agreed clock and on the calendar.
+
+        Override this instead of `due_ns` if the service also waits for dates.  It is called from version 2 of execution
+        on.
+        """
         return DueTimes(self.due_ns(store))
 
     def on_due(self, ctx: Context) -> None:  # noqa: B027 - most services have nothing to do
-        """Write the changes that time alone causes; `ctx.client` is empty.
+        """Apply the changes that are caused by the passage of time, such as expiry.
 
-        Called at the beginning of each batch while something is due.  No tenant pays for the work, and every request
-        waits for it: do a few milliseconds of work at most, and leave the rest for the next call.
+        Called at the beginning of each batch while something is due, with an empty `ctx.client`.  No tenant is charged
+        for the work, and every request has to wait for it, so do at most a few milliseconds of work and leave the rest
+        for the next call.
         """
 
     def postpone_due(self, ctx: Context) -> bool:
-        """`on_due` has raised, and was rolled back: move what was due to a later time, and return True.
+        """Reschedule whatever was due after `on_due` has raised and been rolled back, and return True.
 
-        By default nothing is moved, and all timers pause: for a second, and after further failures up to a minute.
+        The default implementation reschedules nothing and returns False.  All timers then pause for a second, or for up
+        to a minute after repeated failures.
         """
         return False
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        """Answer a read; nothing can be written.
+        """Answer a read-only request and return the result.
 
-        A read is ordered for a receipt, or when the replicas do not agree in time.  It then runs between the operations
-        of a batch, before `end_batch`, and the client gets an exception as it does from `apply`.
+        A read is ordered if the client requests a receipt, or if the replicas do not agree in time.  It then runs
+        between the operations of a batch, before `end_batch`, and exceptions are reported to the client as for `apply`.
         """
         raise RefusalKind.NO_QUERIES.error()
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
-        """Whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.
+        """Return whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.
 
-        By default every client may while access control is disabled, and no client otherwise.  Replicas ask again
-        before each answer, and from time to time, so a subscription ends when the right does.
+        By default, all clients may subscribe while access control is disabled, and none may while it is enabled.
+        Replicas check again periodically and before each answer, so a subscription ends when the right is withdrawn.
         """
         return ctx.grants is None
 
     def event_retention(self, version: int) -> EventRetention:
-        """The retention of the events that are emitted under this `version` of the service's rules."""
+        """Return the retention limits for events that are emitted under this `version` of the service."""
         return EventRetention()
 
     def provable(self, key: bytes) -> bool:
-        """Whether every client may have the stored value of `key`, with a proof; by default no client may.
+        """Return whether every client may fetch the stored value of `key` with a proof.  The default is False.
 
-        A proof has hashes of other records, and a proof that nothing is stored under `key` shows the neighbouring keys.
-        So return True only if all clients of the cluster may read everything.  While access control is enabled, a
-        client that may not read all keys gets no proof anyway.
+        A proof contains hashes of other entries, and a proof that `key` does not exist reveals the neighbouring keys.
+        Return True only if all clients of the cluster are allowed to read everything.  While access control is enabled,
+        a client that cannot read all keys never receives a proof in any case.
         """
         return False

@@ -1,10 +1,10 @@
-"""A typed service's data: `Table`, a sorted mapping in the store, with its indexes and migrations.
+"""The data of a typed service: `Table`, a sorted mapping in the store, and its indexes and migrations.
 
-    TABLE/KEY                   the row; after `GENERATION:` if that is above 1 (see `bft.service.migrations`)
+    TABLE/KEY                   the row, prefixed with `GENERATION:` if that is above 1 (see `bft.service.migrations`)
     $indexes/INDEX/VALUE KEY    KEY
 
-A row has an entry in exactly the indexes that exist in its generation, and the entry is computed from the row as it is
-stored.  So a row can always be replaced or deleted, even if a migration fails on it.
+A row has entries in exactly those indexes that exist in its generation, and each entry is computed from the row as it
+is stored.  A row can therefore always be replaced or deleted, even if a migration fails on it.
 """
 
 import re
@@ -24,7 +24,7 @@ V = TypeVar("V")
 D = TypeVar("D")
 T = TypeVar("T")
 
-_STAMP: Final = re.compile(rb"([0-9]+):")  # no JSON begins like this
+_STAMP: Final = re.compile(rb"([0-9]+):")  # valid JSON never begins like this
 
 
 class Migration(Generic[K, V]):
@@ -36,15 +36,18 @@ class Migration(Generic[K, V]):
     def __init__(self, table: "Table[K, V]", convert: Callable[[K, V, int], V], since: int) -> None:
         require_version(since, "`since` of a migration")
         if since == 1:
-            raise TypeError("a migration belongs to a later version than the first: give it `since=2`")
+            raise TypeError("`since` of a migration must be at least 2, got 1: there are no earlier rows to convert")
         self.table: Final = table
         self.convert: Final = convert
         self.since: Final = since
 
     def declare(self, name: str, where: str) -> None:
-        """Called when the service's class is defined.  Raises TypeError."""
+        """Register the migration with its table when the service's class is defined.
+
+        Raises TypeError if the table already has a migration for the same version.
+        """
         if any(other.since == self.since for other in self.table._migrations):
-            raise TypeError(f"{where}: a table has one migration for each version: combine the functions")
+            raise TypeError(f"{where}: a table can have only one migration for each version: combine the functions")
         self.name = name
         self.table._migrations.append(self)
         self.table._migrations.sort(key=lambda each: each.since)
@@ -57,13 +60,16 @@ class _Stored(NamedTuple):
 
 
 class Table(Generic[K, V]):
-    """Rows of the type V under keys of the type K, declared in a service's class: ``balances = Table[str, int]()``.
+    """A sorted mapping from keys of type K to rows of type V.
 
-    A key is a str, an int, a Decimal, a datetime, a date, a timedelta, a UUID, or a tuple of them.  In the store a row
-    has the key ``balances/north``, or ``payments/north/invoice-17`` for a tuple, so the policy's quotas can bound a
-    table or a part of it.  Every read returns a new object: a change to it lasts only if you `put` it.
+    Declare it as an attribute of the service's class: ``balances = Table[str, int]()``.
 
-    From the version `retired` on, rows can still be read and deleted, but `put` raises TypeError.
+    A key can be a str, an int, a Decimal, a datetime, a date, a timedelta, a UUID, or a tuple of these.  A row is
+    stored under a key such as ``balances/north``, or ``payments/north/invoice-17`` for a tuple, so the policy's quotas
+    can limit a whole table or a part of it.  Every read returns a new object, and changes to that object are saved only
+    if you `put` it back.
+
+    If `retired` is specified, then from that version on rows can still be read and deleted, but `put` raises TypeError.
     """
 
     _prefix: bytes
@@ -75,18 +81,22 @@ class Table(Generic[K, V]):
         if retired is not None:
             require_version(retired, "`retired` of a table")
         self.retired: Final = retired
-        self._indexes: Final[list[Index[Any, K, V]]] = []  # by name
-        self._migrations: Final[list[Migration[K, V]]] = []  # by version
-        self._steps: Final[set[int]] = set()  # the versions in which either of them changes
-        self._parts_made = 0  # indexes and migrations, including those that were given no name
+        self._indexes: Final[list[Index[Any, K, V]]] = []  # sorted by name
+        self._migrations: Final[list[Migration[K, V]]] = []  # sorted by version
+        self._steps: Final[set[int]] = set()  # the versions in which the indexes or the migrations change
+        self._parts_made = 0  # the number of indexes and migrations, including those never assigned to an attribute
 
     def declare(self, name: str, where: str) -> None:
-        """Called when the service's class is defined.  Raises TypeError."""
+        """Set the table's name and types when the service's class is defined.
+
+        Raises TypeError if the types are missing or unsupported.
+        """
         declared = get_args(getattr(self, "__orig_class__", None))
         if not declared:
-            raise TypeError(f"{where} needs the types of its keys and rows, as in Table[str, int]()")
+            raise TypeError(f"{where} must specify the types of its keys and rows, as in Table[str, int]()")
         self.name = name
-        self._prefix, self._is_tuple = name.encode() + b"/", get_origin(declared[0]) is tuple
+        self._prefix = name.encode() + b"/"
+        self._is_tuple = get_origin(declared[0]) is tuple
         parts = get_args(declared[0]) if self._is_tuple else declared[:1]
         self._parts = tuple([key_part(each, where, is_last=at == len(parts)) for at, each in enumerate(parts, 1)])
         self.key_types = [part.type for part in self._parts]
@@ -97,19 +107,22 @@ class Table(Generic[K, V]):
     def index(
         self, value_of: Callable[[V], T | None], *, unique: bool = False, since: int = 1, retired: int | None = None
     ) -> "Index[T, K, V]":
-        """Declare an index, in the table's class: ``by_owner = warrants.index(lambda warrant: warrant.owner)``.
+        """Declare an index on this table: ``by_owner = warrants.index(lambda warrant: warrant.owner)``.
 
-        `value_of` may depend only on the row, and must never change.  It returns a value or a flat tuple, or None to
-        leave the row out.  With `unique`, `put` refuses a second row with the same value, with `duplicate`.
+        The index must be declared in the same class as the table.  `value_of` returns a value or a flat tuple of
+        values, or None to omit the row from the index.  It must depend only on the row, and must never change.
+
+        If `unique` is true, `put` refuses a second row with the same value by raising ApplicationError `duplicate`.
         """
         self._parts_made += 1
         return Index(self, value_of, unique=unique, since=since, retired=retired)
 
     def migration(self, convert: Callable[[K, V, int], V], *, since: int) -> Migration[K, V]:
-        """Declare, in the table's class, that the rows from before the version `since` are to be converted.
+        """Declare a conversion for the rows that were written before version `since`.
 
-        ``convert(key, row, version)`` returns the new row, and may depend only on its arguments.  `version` is the one
-        in force, for a later correction.  It must not change a row's value in an index that existed before.
+        The migration must be declared in the same class as the table.  ``convert(key, row, version)`` returns the new
+        row, and must depend only on its arguments.  `version` is the version in force, which allows a later version to
+        correct the conversion.  The conversion must not change a row's value in any index that already existed.
         """
         self._parts_made += 1
         return Migration(self, convert, since)
@@ -123,7 +136,7 @@ class Table(Generic[K, V]):
     def get(self, ctx: ReadContext, key: K, default: D) -> V | D: ...
 
     def get(self, ctx: ReadContext, key: K, default: D | None = None) -> V | D | None:
-        """The row under `key`, or `default`."""
+        """Return the row stored under `key`, or `default` if there is none."""
         data = ctx.store.get(self._key(key))
         self._charge_key(ctx)
         if data is None:
@@ -131,7 +144,7 @@ class Table(Generic[K, V]):
         return self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
 
     def require(self, ctx: ReadContext, key: K) -> V:
-        """The row under `key`.  Refuses the operation with ApplicationError `not_found` if there is none."""
+        """Return the row stored under `key`.  Raises ApplicationError `not_found` if there is none."""
         data = ctx.store.get(self._key(key))
         self._charge_key(ctx)
         if data is None:
@@ -139,19 +152,22 @@ class Table(Generic[K, V]):
         return self._current(ctx, key, data)
 
     def has(self, ctx: ReadContext, key: K) -> bool:
-        """Whether there is a row under `key`."""
+        """Return whether a row is stored under `key`."""
         data = ctx.store.get(self._key(key))
         self._charge_key(ctx)
         return data is not None
 
     def put(self, ctx: Context, key: K, row: V) -> None:
-        """Write a row.  Raises TypeError if the key or the row has another type than declared.
+        """Insert or replace a row.
 
-        A unique index raises ApplicationError, and then nothing is written: `duplicate`, or `migrating` for a new value
-        while the index is being filled.
+        Raises TypeError if the key or the row does not have the declared type.
+
+        If the table has a unique index, this can also raise ApplicationError, in which case nothing is written.  The
+        code is `duplicate` if another row has the same value, or `migrating` if the value is new and the index is still
+        being built.
         """
         if self.retired is not None and ctx.version >= self.retired:
-            raise TypeError(f"the table {self.name} is retired since version {self.retired}")
+            raise TypeError(f"cannot write to the table {self.name}: it was retired in version {self.retired}")
         if self._steps and ctx.version >= min(self._steps):
             self._put_with_indexes(ctx, key, row)
         else:
@@ -159,7 +175,7 @@ class Table(Generic[K, V]):
         self._charge_key(ctx)
 
     def delete(self, ctx: Context, key: K) -> bool:
-        """Remove a row; False if there was none."""
+        """Delete the row stored under `key`, and return whether it existed."""
         place = self._key(key)
         if self._steps and ctx.version >= min(self._steps):
             old = self._values_in(ctx, ctx.store.get(place))
@@ -173,13 +189,17 @@ class Table(Generic[K, V]):
     def items(
         self, ctx: ReadContext, *leading: Any, after: K | None = None, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
-        """Yield keys and rows in the order of the keys in the store, at most `limit`.
+        """Yield up to `limit` pairs of key and row, in the order of the keys in the store.
 
-        With `leading`, only the keys that are tuples with these first parts.  With `after`, only those that follow it.
+        If the keys are tuples, pass `leading` to select only those that begin with these parts.  Pass `after` to select
+        only the keys that follow it.
         """
         start, end = self._range(leading)
         if after is not None:
-            start, end = (start, min(end, self._key(after))) if reverse else (max(start, self._key(after) + b"\0"), end)
+            if reverse:
+                end = min(end, self._key(after))
+            else:
+                start = max(start, self._key(after) + b"\0")
         rows = ctx.store.range(start, max(start, end), limit=limit, reverse=reverse)
         ctx.store.surcharge(ctx.store.rules.prices.table_range)
         for place, data in rows:
@@ -190,9 +210,10 @@ class Table(Generic[K, V]):
     def page(
         self, ctx: ReadContext, *leading: Any, cursor: str | None = None, limit: int = 100, reverse: bool = False
     ) -> Page[K, V]:
-        """As `items`, for a client, which passes the `cursor` of one page to get the next.
+        """Return one page of rows, selected and ordered as in `items`.
 
-        A page has at most 1,000 rows and about 256 KiB, whatever `limit` is.  A cursor shows the last row's key.
+        A client passes the `cursor` of one page to fetch the next.  A page contains at most 1,000 rows and about
+        256 KiB, regardless of `limit`.  Note that the cursor reveals the key of the last row.
         """
         start, end = after_cursor(cursor, self._prefix, *self._range(leading), reverse=reverse)
         limit = page_size(limit)
@@ -202,13 +223,13 @@ class Table(Generic[K, V]):
         return page_of(ctx, ((place[skipped:], place[skipped:], data) for place, data in found), limit, self._decoded)
 
     def count(self, ctx: ReadContext, *leading: Any) -> int:
-        """How many rows `items` would yield; the cost does not depend on their number."""
+        """Return the number of rows that `items` would yield.  The cost does not depend on that number."""
         return ctx.store.count(*self._range(leading))[0]
 
-    # --- for indexes and migrations; here a key is the bytes that follow the table's name in the store
+    # --- for indexes and migrations; in this section a key is the bytes that follow the table's name in the store
 
     def _generation(self, version: int) -> int:
-        """The generation of the rows that are written under this version of the service."""
+        """Return the generation of the rows that are written under this version of the service."""
         return max([step for step in self._steps if step <= version], default=1)
 
     def _stored(self, store: ReadStore, start: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -227,7 +248,7 @@ class Table(Generic[K, V]):
         return typed, self._current(ctx, typed, data)
 
     def _migrate_row(self, ctx: Context, key: bytes, data: bytes) -> bool:
-        """Bring a row to the newest generation; return whether a new unique index has met a duplicate."""
+        """Convert a row to the newest generation, and return whether it is a duplicate in a new unique index."""
         if _stored(data).generation == self._generation(ctx.version):
             return False
         ctx.store.charge(ctx.store.rules.prices.migrated_row)
@@ -240,7 +261,7 @@ class Table(Generic[K, V]):
         return is_duplicate
 
     def _current(self, ctx: ReadContext, key: K, data: bytes) -> V:
-        """The row as the migrations up to the version in force leave it."""
+        """Decode a row and apply the migrations that it has missed, up to the version in force."""
         generation, json = _stored(data)
         row = self.rows.read(ctx, json)
         missed = [each for each in self._migrations if generation < each.since <= ctx.version]
@@ -254,8 +275,8 @@ class Table(Generic[K, V]):
         for index in self._indexes:
             if index._exists_in(generation) and index._exists_in(ctx.version) and before.get(index) != after.get(index):
                 raise TypeError(
-                    f"a migration changes a value in the index {index.name}: give a new index the migration's `since`, "
-                    "or retire an old one and add another"
+                    f"a migration must not change a value in the index {index.name}: if the index is new, declare it "
+                    "with the migration's `since`; otherwise retire it and add another"
                 )
         return row
 
@@ -278,13 +299,13 @@ class Table(Generic[K, V]):
             ctx.store.put(place, self._stamped(ctx, json))
 
     def _had_value(self, ctx: Context, index: "Index[Any, K, V]", value: bytes, key: K, data: bytes | None) -> bool:
-        """Whether a row that is older than the index has this value already."""
+        """Return whether the stored row predates the index and already has this value."""
         if data is None or index._exists_in(_stored(data).generation):
             return False
         return index._encoded_value(ctx, self._current(ctx, key, data)) == value
 
     def _values_in(self, ctx: ReadContext, data: bytes | None) -> "_Values":
-        """The values under which a stored row has entries."""
+        """Return the values under which a stored row is currently indexed."""
         if data is None:
             return {}
         generation, json = _stored(data)
@@ -341,10 +362,10 @@ def _stored(data: bytes) -> _Stored:
 
 
 class Index(Generic[T, K, V]):
-    """The rows of a table in the order of their values of the type T, and then of their keys; see `Table.index`.
+    """A view of a table's rows, sorted by a value of type T and then by key; see `Table.index`.
 
-    Until a new index has been filled, every method raises ApplicationError `migrating`.  Outside the versions that have
-    the index, every method raises TypeError.
+    Until a new index has been built, every method raises ApplicationError `migrating`.  In a version of the service
+    that does not have the index, every method raises TypeError.
     """
 
     name: str
@@ -363,7 +384,7 @@ class Index(Generic[T, K, V]):
         self._value_of: Final = value_of
 
     def declare(self, name: str, _where: str) -> None:
-        """Called when the service's class is defined."""
+        """Register the index with its table when the service's class is defined."""
         self.name = name
         self._prefix = b"$indexes/%s/" % name.encode()
         self.table._indexes.append(self)
@@ -371,7 +392,10 @@ class Index(Generic[T, K, V]):
         self.table._steps.update([self.since, self.retired or self.since])
 
     def get(self, ctx: ReadContext, value: T) -> tuple[K, V] | None:
-        """The key and the row with this value, or None.  Raises ApplicationError `duplicate` if there are several."""
+        """Return the key and the row that have this value, or None if there is no such row.
+
+        Raises ApplicationError `duplicate` if several rows have the value.
+        """
         start = self._prefix + self._encoded(ctx, value)
         found = list(self._rows(ctx, start, start[:-1] + b"\x01", limit=2, reverse=False))
         if len(found) > 1:
@@ -387,10 +411,11 @@ class Index(Generic[T, K, V]):
         limit: int | None = None,
         reverse: bool = False,
     ) -> Iterator[tuple[K, V]]:
-        """Yield keys and rows, at most `limit`.
+        """Yield up to `limit` pairs of key and row, in the order of the index.
 
-        With `leading`, only the rows with this value, or whose tuple begins with these parts.  With `start` and `stop`,
-        only those whose value, or next part, is at least `start` and less than `stop`.
+        Pass `leading` to select only the rows that have this value, or whose tuple begins with these parts.  Pass
+        `start` and `stop` to select only the rows whose value (or the part after `leading`) is at least `start` and
+        less than `stop`.
         """
         for _, key, data in self._rows(ctx, *self._range(ctx, leading, start, stop), limit=limit, reverse=reverse):
             yield self.table._decoded(ctx, key, data)
@@ -405,13 +430,13 @@ class Index(Generic[T, K, V]):
         limit: int = 100,
         reverse: bool = False,
     ) -> Page[K, V]:
-        """As `items`, for a client; see `Table.page`."""
+        """Return one page of the rows that `items` would yield.  See `Table.page` for cursors and limits."""
         first, end = after_cursor(cursor, self._prefix, *self._range(ctx, leading, start, stop), reverse=reverse)
         limit = page_size(limit)
         return page_of(ctx, self._rows(ctx, first, end, limit=limit + 1, reverse=reverse), limit, self.table._decoded)
 
     def count(self, ctx: ReadContext, *leading: Any, start: Any = None, stop: Any = None) -> int:
-        """How many rows `items` would yield; the cost does not depend on their number."""
+        """Return the number of rows that `items` would yield.  The cost does not depend on that number."""
         self._require_complete(ctx)
         first, end = self._range(ctx, leading, start, stop)
         return ctx.store.count(first, max(first, end))[0]
@@ -429,20 +454,23 @@ class Index(Generic[T, K, V]):
         return self._encoded(ctx, value)
 
     def _holds(self, ctx: ReadContext, value: bytes) -> bool:
-        """Whether some row has this encoded value."""
+        """Return whether any row has this encoded value."""
         return (
             next(ctx.store.range(self._prefix + value, self._prefix + value[:-1] + b"\x01", limit=1), None) is not None
         )
 
     def _require_complete(self, ctx: ReadContext) -> None:
         if not self._exists_in(ctx.version):
-            raise TypeError(f"version {ctx.version} of the service has no index {self.name}: check `ctx.version`")
+            raise TypeError(
+                f"the index {self.name} does not exist in version {ctx.version} of the service: check `ctx.version` "
+                "before using it"
+            )
         is_filled = self.since == 1 or progress_of(ctx.store, self.table.name).complete >= self.since
         if not is_filled and self.table._count_stored(ctx.store, b""):
             raise TypedRefusal.MIGRATING.error(index=self.name)
 
     def _encoded(self, ctx: ReadContext, value: object) -> bytes:
-        """The parts, and a zero, with which no part begins."""
+        """Encode the parts of a value, terminated by a zero byte.  No part begins with a zero byte."""
         return self._parts(ctx, value if isinstance(value, tuple) else (value,)) + b"\0"
 
     def _parts(self, ctx: ReadContext, parts: tuple[object, ...]) -> bytes:
@@ -458,24 +486,28 @@ class Index(Generic[T, K, V]):
         return shared + first, shared + end
 
     def _require_type_of_part(self, ctx: ReadContext, shared: bytes, bounds: list[object]) -> None:
-        """A bound of another type than the entries would select all of them, or none."""
+        """Check that the bounds have the same type as the entries; otherwise they would select all entries or none."""
         entry = next(ctx.store.range(shared + sortable(None) + b"\xff", shared + b"\xff", limit=1), None)
         for bound in bounds:
             if entry is not None and sortable(bound)[0] != entry[0][len(shared)]:
                 raise TypeError(
-                    f"the index {self.name} has values of another type than the bound, a {type(bound).__name__}"
+                    f"the bound has the type {type(bound).__name__}, but the values in the index {self.name} have a "
+                    "different type"
                 )
 
     def _rows(
         self, ctx: ReadContext, start: bytes, end: bytes, *, limit: int | None, reverse: bool
     ) -> Iterator[tuple[bytes, bytes, bytes]]:
-        """The cursor, the key and the data of each row."""
+        """Yield the cursor, the key and the data of each row."""
         self._require_complete(ctx)
         ctx.store.surcharge(ctx.store.rules.prices.table_range)
         for entry, key in ctx.store.range(start, max(start, end), limit=limit, reverse=reverse):
             data = self.table._stored_under(ctx.store, key)
             if data is None:
-                raise TypeError(f"the function of the index {self.name} has changed: retire it, and add another")
+                raise TypeError(
+                    f"the index {self.name} refers to a missing row because its function has changed: retire the index "
+                    "and add another"
+                )
             yield entry[len(self._prefix) :], key, data
 
 

@@ -1,13 +1,13 @@
-"""A typed service's timers: calls that wait in the store until the agreed clock, or the calendar, reaches their time.
+"""The timers of a typed service: calls that are kept in the store until the agreed clock or the calendar reaches them.
 
-Each tenant has a queue, in the order of time, and the tenants whose first call is due take turns.  With one queue for
-all, a tenant could put a million calls for the same moment ahead of another tenant's call.
+Each tenant has its own queue, ordered by time, and the tenants whose first call is due take turns.  With a single
+shared queue, one tenant could schedule a million calls for the same moment ahead of another tenant's call.
 
     $timers/TENANT/TIME/DIGEST   a call
     $turns/TIME/TENANT           the tenant's next turn
-    $turn/TENANT                 that TIME
+    $turn/TENANT                 the TIME of that turn
 
-The calls that wait for a date have the same three kinds of keys, which begin with `$date-` instead of `$`.
+Calls that are scheduled for a date use the same three kinds of keys, beginning with `$date-` instead of `$`.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ P = ParamSpec("P")
 
 
 class _Queues(NamedTuple):
-    """The prefixes of the keys for one clock.  No table has such a name."""
+    """The key prefixes for one clock.  They cannot collide with the name of a table."""
 
     calls: bytes
     turns: bytes
@@ -39,10 +39,10 @@ _BY_DATE: Final = _Queues(b"$date-timers/", b"$date-turns/", b"$date-turn/")
 
 
 class Scheduled(NamedTuple):
-    """A call that waits."""
+    """A scheduled call that has not run yet."""
 
     call: bytes
-    client_name: str  # that scheduled the call
+    client_name: str  # the client that scheduled the call
     failures: int = 0
 
 
@@ -50,15 +50,18 @@ _read: Final = typed_reader(Scheduled)
 
 
 class Timer(Method, Generic[P]):
-    """A method that no client can call; see `timer`."""
+    """A method that the service can schedule for later, and that clients cannot call; see `timer`."""
 
     has_callers = False
 
     def schedule(self, ctx: Context, at: datetime | int, /, *arguments: P.args, **named: P.kwargs) -> None:
-        """Have the method called once `ctx.now` has reached a datetime, or the agreed clock `ctx.time_ns` an int.
+        """Schedule a call to the method with the given arguments.
 
-        A timer cannot be cancelled: let the method check whether there is still something to do.  Equal calls of one
-        client for the same time are one.
+        If `at` is a datetime, the call runs once `ctx.now` reaches it.  If `at` is an int, it runs once the agreed
+        clock `ctx.time_ns` does.
+
+        A timer cannot be cancelled, so the method should check whether there is still anything to do.  Identical calls
+        that one client schedules for the same time are merged into one.
         """
         encoded = self.arguments.encode(ctx, self.bound(*arguments, **named))
         scheduled = Scheduled(b"%s,%s]" % (self.head, encoded), ctx.client_name)
@@ -72,28 +75,28 @@ class Timer(Method, Generic[P]):
 
 
 def timer(method: Callable[Concatenate[Any, Context, P], None]) -> Timer[P]:
-    """Marks a method that the service calls later: ``self.close.schedule(ctx, closes, lot="vase")``.
+    """Declare a method that the service can schedule for later: ``self.close.schedule(ctx, closes, lot="vase")``.
 
-    The method runs in a transaction of its own, with the name and the roles of the client that scheduled it.  If it
-    raises, its writes are rolled back, and it is called again after a pause that doubles; other timers do not wait.
-    One tenant's timers run in the order of their times, and the tenants that have due timers take turns.
+    The method runs in its own transaction, with the name and the roles of the client that scheduled it.  If it raises,
+    its writes are rolled back and it is retried after a delay that doubles each time, without holding up other timers.
+    Each tenant's timers run in the order of their times, and tenants with due timers take turns.
     """
     return Timer(method)
 
 
 def next_due_ns(store: ReadStore, queues: _Queues = _BY_AGREED_CLOCK) -> int | None:
-    """When the first call is due."""
+    """Return the time at which the first call is due, or None if no call is scheduled."""
     turn = next(store.range(queues.turns, queues.turns[:-1] + b"0", limit=1), None)
     return None if turn is None else int(turn[0].split(b"/")[1])
 
 
 def due_ns_by_clock(store: ReadStore) -> DueTimes:
-    """When the first call is due on each clock."""
+    """Return the time at which the first call is due on each clock."""
     return DueTimes(next_due_ns(store), next_due_ns(store, _BY_DATE))
 
 
 def is_any_due(ctx: Context) -> bool:
-    """Whether `take_first` may be called now."""
+    """Return whether any call is due, so that `take_first` may be called."""
     due = due_ns_by_clock(ctx.store)
     return (due.time_ns is not None and due.time_ns <= ctx.time_ns) or (
         due.now_ns is not None and due.now_ns <= ctx.now_ns
@@ -101,7 +104,7 @@ def is_any_due(ctx: Context) -> bool:
 
 
 def _longest_overdue(ctx: Context) -> tuple[_Queues, int]:
-    """The queues whose first turn has waited longer, and the time on their clock."""
+    """Return the queues of the clock whose first turn is most overdue, and the current time on that clock."""
     if ctx.store.rules.has_calendar:
         due = due_ns_by_clock(ctx.store)
         if due.now_ns is not None and (due.time_ns is None or ctx.now_ns - due.now_ns > ctx.time_ns - due.time_ns):
@@ -110,7 +113,10 @@ def _longest_overdue(ctx: Context) -> tuple[_Queues, int]:
 
 
 def take_first(ctx: Context) -> Scheduled:
-    """Remove the first call of the tenant whose turn it is.  The tenants that have waited come before its next call."""
+    """Remove and return the first call of the tenant whose turn it is.
+
+    Tenants that are already waiting take their turns before this tenant's next call.
+    """
     queues, clock_ns = _longest_overdue(ctx)
     turn, _ = next(ctx.store.range(queues.turns, queues.turns[:-1] + b"0", limit=1))
     _, turn_time, tenant = turn.split(b"/")
@@ -122,15 +128,18 @@ def take_first(ctx: Context) -> Scheduled:
 
 
 def postpone(ctx: Context, failed: Scheduled) -> None:
-    """A call that was taken has failed, or is suspended: let the others go first."""
+    """Reschedule a call that has failed or is suspended, so that other calls can run first."""
     pause_ns = TIMER_RETRY_NS << min(failed.failures, TIMER_RETRY_DOUBLINGS_MAX)
     _put(ctx, _BY_AGREED_CLOCK, ctx.time_ns + pause_ns, failed._replace(failures=failed.failures + 1))
 
 
 def _put(ctx: Context, queues: _Queues, at_ns: int, scheduled: Scheduled) -> None:
     if type(at_ns) is not int:
-        raise TypeError("a timer's time is a datetime, or an int in nanoseconds of the agreed clock")
-    # Not before the next batch: otherwise a client could put its timers ahead of all that are due.
+        raise TypeError(
+            "the time of a timer must be a datetime, or an int in nanoseconds of the agreed clock, got "
+            f"{type(at_ns).__name__}"
+        )
+    # Never schedule before the next batch.  Otherwise a client could put its timers ahead of all that are due.
     clock_ns = ctx.now_ns if queues is _BY_DATE else ctx.time_ns
     time = _time(min(max(at_ns, clock_ns + 1), TIME_NS_MAX))
     tenant = escaped(tenant_of(scheduled.client_name))
@@ -154,5 +163,5 @@ def _move_turn(ctx: Context, queues: _Queues, tenant: bytes, old_time: bytes | N
 
 
 def _time(time_ns: int) -> bytes:
-    """Twenty digits, which sort as the times do."""
+    """Format a time as twenty digits, so that times sort correctly as bytes."""
     return b"%020d" % time_ns

@@ -1,4 +1,4 @@
-"""A typed service's events: `Topic`."""
+"""`Topic`: the events of a typed service."""
 
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
@@ -25,7 +25,7 @@ class TopicEvent(NamedTuple, Generic[T]):
 
 
 class BlockingTopic(Protocol[T]):
-    """A topic as `bft.sync` and the harness have it."""
+    """The blocking form of a topic, as provided by `bft.sync` and the test harness."""
 
     def subscribe(self, key: str | None = None, *, offset: int | None = None) -> Iterator[TopicEvent[T]]: ...
 
@@ -33,10 +33,10 @@ class BlockingTopic(Protocol[T]):
 
 
 class Topic(Generic[T]):
-    """Events of the type T, declared in a service's class: ``entries = Topic[Entry]()``.
+    """A stream of events of type T, declared as an attribute of the service's class: ``entries = Topic[Entry]()``.
 
-    Each event has a key, such as the account that it is about.  A subscriber follows one key, or all.  From the
-    version `retired` on, `emit` raises TypeError.
+    Each event has a key, such as the account that it concerns.  A subscriber can follow a single key or all of them.
+    If `retired` is specified, `emit` raises TypeError from that version on.
     """
 
     _prefix: bytes
@@ -48,27 +48,37 @@ class Topic(Generic[T]):
         self.retired: Final = retired
 
     def declare(self, name: str, where: str) -> None:
-        """Called when the service's class is defined.  Raises TypeError."""
+        """Set the topic's name and type when the service's class is defined.
+
+        Raises TypeError if the type is missing or unsupported.
+        """
         declared = get_args(getattr(self, "__orig_class__", None))
         if not declared:
-            raise TypeError(f"{where} needs the type of its events, as in Topic[int]()")
-        self.name, self._prefix = name, name.encode() + b"/"
+            raise TypeError(f"{where} must specify the type of its events, as in Topic[int]()")
+        self.name = name
+        self._prefix = name.encode() + b"/"
         self.values = Codec(declared[0], f"an event of {where}")
 
     def emit(self, ctx: Context, key: str, value: T) -> None:
-        """Tell the subscribers, if the operation returns.  Raises as `Context.emit` does."""
+        """Emit an event, which subscribers receive only if the operation succeeds.
+
+        Raises the same errors as `Context.emit`.
+        """
         if self.retired is not None and ctx.version >= self.retired:
-            raise TypeError(f"the topic {self.name} is retired since version {self.retired}")
+            raise TypeError(f"cannot emit to the topic {self.name}: it was retired in version {self.retired}")
         ctx.emit(self.prefix(key), self.values.encode(ctx, value), tenant=ctx.tenant)
 
     def prefix(self, key: str | None = None) -> bytes:
-        """The prefix that `may_subscribe` gets for a subscription to `key`, or to all keys: ``entries/north/``."""
+        """Return the prefix that is passed to `may_subscribe` for a subscription to `key`, or to all keys if None.
+
+        For example, the prefix for the key ``north`` of the topic ``entries`` is ``entries/north/``.
+        """
         return self._prefix if key is None else self._prefix + escaped(key) + b"/"
 
     def decode(self, event: ServiceEvent) -> TopicEvent[T]:
-        """The typed form of one of this topic's events, which a newer version may have emitted.
+        """Decode one of this topic's events, which may have been emitted by a newer version of the service.
 
-        A value that this class cannot read at all is `Unknown`, so that no event ends a subscription.
+        A value that this class cannot decode at all is returned as `Unknown`, so that no event can end a subscription.
         """
         value: Any
         try:

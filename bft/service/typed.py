@@ -1,4 +1,4 @@
-"""`Service`: a replicated service as a Python class with typed methods, on top of `StateMachine`."""
+"""`Service`: a replicated service written as a Python class with typed methods, built on `StateMachine`."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar
@@ -34,16 +34,19 @@ C = TypeVar("C", bound=ReadContext)
 C_contra = TypeVar("C_contra", bound=ReadContext, contravariant=True)
 
 DESCRIBE: Final = b'["$describe",{}]'  # the query for `Service.describe`
-WITH_OFFSET: Final = b'["$offset",'  # before a query and a bracket; the answer is `[next offset, result]`
+WITH_OFFSET: Final = b'["$offset",'  # followed by a query and a closing bracket; the answer is `[next offset, result]`
 _HEAD_BYTES_MAX: Final = 68  # `["`, a name, `",`
-# Whether an inner operation gets its wrapper.  Under version 1 of execution it would add a frame that 0.1.0 lacks, and
-# so change the depth at which a recursion is refused.
+# Whether a nested operation is wrapped in a savepoint.  Under version 1 of execution the wrapper would add a stack
+# frame that 0.1.0 does not have, which would change the depth at which recursion is refused.
 _has_savepoints: Final = ContextVar("has_savepoints", default=True)
-_RESERVED: Final = ("call", "livez", "readyz")  # paths of the HTTP gateway, as is `query`
+_RESERVED: Final = ("call", "livez", "readyz")  # paths that the HTTP gateway uses, in addition to `query`
 
 
 class BoundOperation(Protocol[C_contra, P, R_co]):
-    """An operation of `client.service(...)`.  Inside the service, with `ctx` first, it is the plain method."""
+    """An operation of `client.service(...)`.
+
+    Inside the service, where `ctx` is passed as the first argument, it behaves as an ordinary method.
+    """
 
     @overload
     def __call__(self, ctx: C_contra, /, *arguments: P.args, **named: P.kwargs) -> R_co: ...  # type: ignore[overload-overlap]
@@ -55,7 +58,7 @@ class BoundOperation(Protocol[C_contra, P, R_co]):
 
 
 class BlockingOperation(Protocol[P, R_co]):
-    """An operation as `bft.sync` and the harness have it."""
+    """The blocking form of an operation, as provided by `bft.sync` and the test harness."""
 
     def __call__(self, /, *arguments: P.args, **named: P.kwargs) -> R_co: ...
 
@@ -65,10 +68,11 @@ class BlockingOperation(Protocol[P, R_co]):
 
 
 class Operation(Method, Generic[C, P, R]):
-    """A method that clients call; see `operation` and `query`.
+    """A method that clients can call; see `operation` and `query`.
 
-    Python's types cannot say "this class, but with coroutines".  So a type checker sees `client.service(Ledger)` as an
-    instance of Ledger and the blocking form as the class itself, and `__get__` gives each the right signature.
+    Python's type system cannot express "this class, but with coroutines".  A type checker therefore sees
+    `client.service(Ledger)` as an instance of Ledger and the blocking form as the class itself, and the overloads of
+    `__get__` provide the right signature for each.
     """
 
     def __init__(
@@ -94,7 +98,10 @@ class Operation(Method, Generic[C, P, R]):
         raise TypeError(f"call {self.name} through client.service(...) or harness.service(...), not on the class")
 
     def decode(self, result: bytes) -> R:
-        """The value in a call's result, which a newer version may have sent.  Raises UnreadableResult."""
+        """Decode the result of a call, which may come from a newer version of the service.
+
+        Raises UnreadableResult if the result cannot be converted to the declared type.
+        """
         try:
             value: R = self.result.receive(result)
         except (ValueError, TypeError, RecursionError) as error:
@@ -103,7 +110,7 @@ class Operation(Method, Generic[C, P, R]):
 
 
 def _as_savepoint(called: Operation[Any, ..., Any]) -> Callable[..., Any]:
-    """The method as the service itself calls it: if it raises, it leaves no write, event or timer behind."""
+    """Wrap an operation for calls from within the service: if it raises, its writes, events and timers are undone."""
     function = called.function
 
     @wraps(function)
@@ -134,10 +141,13 @@ def operation(*, role: str | None = None, since: int = 1, retired: int | None = 
 def operation(
     method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1, retired: int | None = None
 ) -> Any:
-    """Marks a method that clients call, and that may write.  Raise ApplicationError in it to refuse and roll back.
+    """Declare a method as an operation, which clients can call and which may modify the state.
 
-    With `role` only clients with that role may call it.  With `since` it exists from that version of the service on,
-    and with `retired` only before that version.  An operation that another one calls is undone if it raises.
+    To refuse a call and roll back its changes, raise ApplicationError.  An operation that is called by another
+    operation is also rolled back if it raises.
+
+    If `role` is specified, only clients with that role may call the operation.  `since` is the first version of the
+    service that has the operation, and `retired` is the first version that no longer has it.
     """
 
     def declare(function: Callable[..., Any]) -> object:
@@ -157,7 +167,11 @@ def query(*, role: str | None = None, since: int = 1, retired: int | None = None
 def query(
     method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1, retired: int | None = None
 ) -> Any:
-    """As `operation`, for a method that only reads.  It cannot write, and is usually answered without being ordered."""
+    """Declare a method as a query, which clients can call and which can only read the state.
+
+    A query is usually answered without being ordered.  `role`, `since` and `retired` have the same meaning as for
+    `operation`.
+    """
 
     def declare(function: Callable[..., Any]) -> object:
         return Operation(function, is_query=True, role=role, since=since, retired=retired)
@@ -170,36 +184,43 @@ _Member = Method | Table[Any, Any] | Topic[Any] | Index[Any, Any, Any] | Migrati
 
 
 class Service(StateMachine):
-    """A replicated service: tables, topics, and methods that are marked with `operation`, `query` or `timer`.
+    """A replicated service, consisting of tables, topics, and methods decorated with `operation`, `query` or `timer`.
 
-    The methods have to be deterministic, and keep nothing outside the tables; see docs/coding/own-services.md.  The
-    constructor gets the cluster's `[service_options]`.  Defining the class raises TypeError for a declaration that
-    replicas could not agree on, such as a float or a set.
+    The methods must be deterministic and must keep all state in the tables; see docs/coding/own-services.md.  The
+    constructor receives the cluster's `[service_options]`.
+
+    Defining a subclass raises TypeError if it declares something that replicas could not agree on, such as a float or
+    a set.
     """
 
     due_calls_max = TIMERS_PER_BATCH
-    _operations: ClassVar[Mapping[bytes, _AnyOperation]] = {}  # by the bytes before a call's first comma
+    _operations: ClassVar[Mapping[bytes, _AnyOperation]] = {}  # keyed by the bytes before a call's first comma
     _timers: ClassVar[Mapping[bytes, Timer[...]]] = {}
     _tables: ClassVar[Mapping[str, Table[Any, Any]]] = {}
     _topics: ClassVar[Mapping[str, Topic[Any]]] = {}
 
     def __init_subclass__(cls) -> None:
         members = {name: getattr_static(cls, name) for base in reversed(cls.__mro__) for name in vars(base)}
-        for name, member in members.items():  # also those of a base class that is no Service
+        for name, member in members.items():  # including those inherited from a base class that is not a Service
             where = f"{cls.__name__}.{name}"
             if isinstance(member, Index | Migration) and not _is_beside_table(cls, member):
-                raise TypeError(f"{where} has to be declared in the same class as its table")
+                raise TypeError(f"{where} must be declared in the same class as its table")
             if isinstance(member, Method | Table | Topic | Index | Migration):
                 _declare(member, name, where, cls.version)
             elif name in ("due_ns", "due_ns_by_clock", "on_due", "postpone_due") and member is not vars(Service)[name]:
-                raise TypeError(f"{where}: a Service has methods with @timer instead")
+                raise TypeError(
+                    f"{where} cannot be overridden in a Service: use a method decorated with @timer instead"
+                )
         for table in [each for each in members.values() if isinstance(each, Table)]:
             if table._parts_made > len(_parts_of(table)):
                 raise TypeError(
-                    f"{cls.__name__}.{table.name} has an index or a migration without a name: assign it to one"
+                    f"{cls.__name__}.{table.name} has an index or a migration without a name: assign it to a class "
+                    "attribute"
                 )
             if hidden := [each.name for each in _parts_of(table) if members[each.name] is not each]:
-                raise TypeError(f"{cls.__name__}.{hidden[0]} replaces a part of the table {table.name}: rename it")
+                raise TypeError(
+                    f"{cls.__name__}.{hidden[0]} hides an index or a migration of the table {table.name}: rename it"
+                )
         cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}
         cls._timers = {each.head: each for each in members.values() if isinstance(each, Timer)}
         cls._tables = {name: each for name, each in members.items() if isinstance(each, Table)}
@@ -208,12 +229,12 @@ class Service(StateMachine):
     # --- calls
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
-        """Execute an encoded call.  A query that is sent as a call cannot write either."""
+        """Execute an encoded call.  A query cannot write even if it is submitted as an ordered call."""
         called = self._called(ctx, operation)
         return self._execute(called, ctx.read_only() if called.is_query else ctx, operation)
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        """Execute an encoded call of a query."""
+        """Execute an encoded query and return its encoded result."""
         if operation == DESCRIBE:
             return self.describe(ctx.version, documented=False)
         called = self._called(ctx, operation)
@@ -246,15 +267,15 @@ class Service(StateMachine):
         return called.result.encode(ctx, called.function(self, ctx, **called.arguments_of(ctx, call)))
 
     @classmethod
-    @cache  # any client may ask, and pays only for the bytes
+    @cache  # any client may request this, and is charged only for the size of the answer
     def describe(cls, version: int, *, documented: bool) -> bytes:
-        """The operations and topics of a version as JSON, for callers that do not have the class."""
+        """Return a JSON description of a version's operations and topics, for callers that do not have the class."""
         operations = {
             each.name: {"query": each.is_query, "role": each.role, **each.describe(version, documented=documented)}
             for each in sorted(cls._operations.values(), key=lambda each: each.name)
             if each.exists_in(version)
         }
-        if not documented:  # this answer may be ordered, so all code that knows the version has to give the same
+        if not documented:  # this answer may be ordered, so it must be identical in all code that knows the version
             return dumps_in_order({"version": version, "operations": operations})
         for name, described in operations.items():
             described["refusals"] = refusal_codes(cls, getattr_static(cls, name).function)
@@ -264,7 +285,7 @@ class Service(StateMachine):
 
     @classmethod
     def _declarations(cls, version: int) -> Declarations:
-        """See `declarations_of`."""
+        """Return the declarations of a version; see `declarations_of`."""
         operations = {
             each.name: {"query": each.is_query, "role": each.role, **each.declaration(version)}
             for each in cls._operations.values()
@@ -308,14 +329,20 @@ class Service(StateMachine):
         return due._replace(time_ns=pending.progress.retry_ns)
 
     def _migration_in_turn(self, ctx: Context) -> migrations.Pending | None:
-        """The migration that `on_due` continues.  In every other batch the timers go first, so that neither starves."""
+        """Return the migration that `on_due` should continue, if any.
+
+        Timers have priority in every other batch, so that neither timers nor migrations starve.
+        """
         if not ctx.store.rules.has_calendar:
             return None
         pending = migrations.next_pending(self._tables.values(), ctx.store, ctx.version)
         if pending is None or pending.progress.retry_ns > ctx.time_ns:
             return None
-        # Also without timers, because the work decides where a slice ends, and a successor may add the first timer.
-        return None if ctx.seq % 2 and timers.is_any_due(ctx) else pending
+        # Look for due timers even if the service declares none: the work of looking affects where a slice ends, and
+        # a later release may add the first timer.
+        if ctx.seq % 2 and timers.is_any_due(ctx):
+            return None
+        return pending
 
     def on_due(self, ctx: Context) -> None:
         pending = self._migration_in_turn(ctx)
@@ -346,7 +373,10 @@ def _parts_of(table: Table[Any, Any]) -> list[Index[Any, Any, Any] | Migration[A
 
 
 def _is_beside_table(service: type, part: Index[Any, Any, Any] | Migration[Any, Any]) -> bool:
-    """A subclass shares the table with its base class, so it cannot add to the table."""
+    """Return whether an index or a migration is declared in the same class as its table.
+
+    A subclass shares the table object with its base class, so it must not add anything to the table.
+    """
     bodies = [[id(each) for each in vars(base).values()] for base in service.__mro__]
     return any(id(part) in body and id(part.table) in body for body in bodies)
 
@@ -356,32 +386,37 @@ def _retirement(declared: Table[Any, Any] | Topic[Any] | Index[Any, Any, Any], v
 
 
 def declarations_of(service: StateMachine | type[StateMachine], version: int) -> Declarations:
-    """Return what a service declares for one of its versions.  A service in bytes declares nothing."""
-    made = service if isinstance(service, type) else type(service)
-    return (made if issubclass(made, Service) else Service)._declarations(version)
+    """Return what a service declares for one of its versions.  The declarations of an untyped service are empty."""
+    cls = service if isinstance(service, type) else type(service)
+    if issubclass(cls, Service):
+        return cls._declarations(version)
+    return Service._declarations(version)
 
 
 def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
     """Return the reasons, one line each, why version 2 of execution refuses a class that version 1 accepts."""
-    made = service if isinstance(service, type) else type(service)
-    if not issubclass(made, Service):
+    cls = service if isinstance(service, type) else type(service)
+    if not issubclass(cls, Service):
         return []
-    methods = (*made._operations.values(), *made._timers.values())
+    methods = (*cls._operations.values(), *cls._timers.values())
     codecs = [
         *[codec for method in methods for codec in (method.arguments, method.result)],
-        *[table.rows for table in made._tables.values()],
-        *[topic.values for topic in made._topics.values()],
+        *[table.rows for table in cls._tables.values()],
+        *[topic.values for topic in cls._topics.values()],
     ]
     places = dict.fromkeys([place for codec in codecs for place in codec.computed_defaults])
     return [
-        f"{place} has a `default_factory`, which each replica would run for itself: use a constant or an empty "
+        f"{place} has a `default_factory`, which each replica would run separately: use a constant or an empty "
         "container as the default, or remove the default and let the client pass the value"
         for place in places
     ]
 
 
 def operation_names(service: StateMachine, calls: Sequence[bytes]) -> list[str]:
-    """Return for each call the name of the typed operation or query, or ""; nothing for another service."""
+    """Return the name of the operation or query that each call invokes, or "" if there is none.
+
+    The list is empty for an untyped service.
+    """
     return ["" if called is None else called.name for called in _operations_of(service, calls)]
 
 
@@ -400,43 +435,61 @@ def migrations_of(service: StateMachine, store: ReadStore, version: int) -> list
 
 
 def queries_among(service: StateMachine, version: int, calls: Sequence[bytes]) -> list[bool]:
-    """Return for each call whether it names a query of this version of a typed service; nothing for another service."""
+    """Return, for each call, whether it invokes a query that exists in this version of the service.
+
+    The list is empty for an untyped service.
+    """
     named = _operations_of(service, calls)
     return [called is not None and called.is_query and called.exists_in(version) for called in named]
 
 
 def timer_in(frames: Iterable[FrameType]) -> str:
-    """The name of the @timer that these frames execute; "" if they execute none."""
+    """Return the name of the @timer method that is running in these stack frames, or "" if there is none."""
     called = next((frame.f_locals.get("called") for frame in frames if frame.f_code is Service.on_due.__code__), None)
     return "" if called is None else str(called.name)
 
 
 def _declare(member: _Member, name: str, where: str, version: int) -> None:
     if not NAME.fullmatch(name) or name in _RESERVED or name in dir(Service):
-        raise TypeError(f"{where}: a Service uses this name itself, or it is not up to 64 of A-Z a-z 0-9 _")
+        raise TypeError(
+            f"{where} has an invalid name: it must be at most 64 characters from A-Z a-z 0-9 _, and must not be a name "
+            "that Service reserves"
+        )
     if not hasattr(member, "name"):
         member.declare(name, where)
     if member.name != name:
         raise TypeError(f"{where} is the same object as {member.name}: declare each of them separately")
     if isinstance(member, Operation) and member.is_query and member.context_type is not ReadContext:
-        raise TypeError(f"{where} is a query, so its `ctx` is a ReadContext; an @operation may write")
-    declared = member.rows if isinstance(member, Table) else member.values if isinstance(member, Topic) else member
-    newest = max(declared.since if isinstance(declared, Index | Migration) else declared.newest, member.retired or 1)
+        raise TypeError(f"{where} is a query, so its `ctx` must be a ReadContext: use @operation if it needs to write")
+    if isinstance(member, Table):
+        changed_in = member.rows.newest
+    elif isinstance(member, Topic):
+        changed_in = member.values.newest
+    elif isinstance(member, Index | Migration):
+        changed_in = member.since
+    else:
+        changed_in = member.newest
+    newest = max(changed_in, member.retired or 1)
     if newest > version:
-        raise TypeError(f"{where} has something of version {newest}: set `version = {newest}`")
+        raise TypeError(
+            f"{where} refers to version {newest}, but the service's version is {version}: set `version = {newest}`"
+        )
 
 
 class _StandIn(SimpleNamespace):
     def __getattr__(self, name: str) -> object:
         known = ", ".join(sorted(vars(self)))
-        raise AttributeError(f"the service has no operation or topic {name!r} for clients; it has {known}")
+        raise AttributeError(f"the service has no operation or topic {name!r} for clients: expected one of {known}")
 
 
 def stand_in(
     service: type[Service], operation_for: Callable[[_AnyOperation], object], topic_for: Callable[[Topic[Any]], object]
 ) -> Any:
-    """An object with an attribute for each operation and topic of the service, for a client.  Raises TypeError."""
+    """Return a client-side proxy with an attribute for each operation and topic of the service.
+
+    Raises TypeError if `service` is not a subclass of `Service`.
+    """
     if not (isinstance(service, type) and issubclass(service, Service)):
-        raise TypeError(f"this takes a subclass of bft.service.Service, not {service!r}")
+        raise TypeError(f"expected a subclass of bft.service.Service, got {service!r}")
     operations = {each.name: operation_for(each) for each in service._operations.values()}
     return _StandIn(**operations, **{name: topic_for(each) for name, each in service._topics.items()})

@@ -1,7 +1,7 @@
-"""A call that a client makes for a person: `["bid",{...},"alice"]`, from version 2 of execution on.
+"""Calls that a client makes on behalf of a user: `["bid",{...},"alice"]`.  Requires version 2 of execution or later.
 
-The name is part of the operation, so the client's signature, the receipt and the journal all cover it.  It is a name
-within the client's member, and the service sees it only with that member's name in front.
+The user's name is part of the operation, so it is covered by the client's signature, the receipt and the journal.  The
+name is local to the client's member, and the service always sees it prefixed with that member's name.
 """
 
 import re
@@ -9,12 +9,12 @@ from typing import Final
 
 from bft.rules.refusals import TypedRefusal
 
-ACT_FOR_USERS: Final = "act-for-users"  #: the role that a client needs in order to name a user
-USER: Final = re.compile(r"[!#-\[\]-~]{1,255}")  # printable ASCII that JSON does not escape, as OpenID Connect's `sub`
+ACT_FOR_USERS: Final = "act-for-users"  #: The role that a client needs in order to call on behalf of a user.
+USER: Final = re.compile(r"[!#-\[\]-~]{1,255}")  # printable ASCII that JSON does not escape, like OpenID's `sub` claim
 
 
 def for_user(call: bytes, user: str | None) -> bytes:
-    """Return the call with the user's name, if there is one.  Raises ApplicationError."""
+    """Append the user's name to a call, unless `user` is None.  Raises ApplicationError if the name is invalid."""
     if user is None:
         return call
     if not USER.fullmatch(user):
@@ -23,7 +23,10 @@ def for_user(call: bytes, user: str | None) -> bytes:
 
 
 def split_user(call: bytes) -> tuple[bytes, str]:
-    """The inverse of `for_user`, for any bytes that end with a quote and a bracket.  Raises ApplicationError."""
+    """Split a call into the plain call and the user's name, reversing `for_user`.
+
+    `call` may be any bytes that end with a quote and a bracket.  Raises ApplicationError if it is malformed.
+    """
     plain, separator, name = call[:-2].rpartition(b'},"')
     user = name.decode(errors="replace")
     if not (separator and USER.fullmatch(user)):

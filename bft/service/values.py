@@ -24,9 +24,10 @@ T = TypeVar("T")
 
 
 class Codec(Generic[T]):
-    """Raises TypeError for a type that a service may not declare; `where` names the declaration.
+    """Encodes and decodes the values of one declared type.
 
-    `from_callers` is for the arguments of an operation, which may not contain what is retired.
+    The constructor raises TypeError for a type that a service may not declare.  `where` identifies the declaration in
+    error messages.  Set `from_callers` for the arguments of an operation, which must not contain anything retired.
     """
 
     def __init__(self, declared: object, where: str, *, from_callers: bool = False) -> None:
@@ -44,16 +45,16 @@ class Codec(Generic[T]):
         self.computed_defaults: Final = writer.computed_defaults
         try:
             decoder = msgspec.json.Decoder(declared)
-            dumps_in_order(self.schema(self.newest, documented=True))  # a wrong default fails now, and not in a query
+            dumps_in_order(self.schema(self.newest, documented=True))  # report a bad default now, not in a query
         except (LookupError, TypeError, ValueError) as error:
             raise TypeError(f"{where}: {error}") from None
         self.write_scalars: Final = writer_for(self.schema(self.newest))
         self._dumps: Final = dumps if self.write_scalars is None else self._dumps_with_scalars
         versions = range(1, self.newest + 1)
-        # The first version that has to pay for scalars.  Code of an earlier version may not declare any.
+        # The first version that is charged for scalars.  The code of an earlier version may not have declared any.
         self._scalars_since: Final = next((each for each in versions if writer_for(self.schema(each))), inf)
         self.decode: Final[Callable[[bytes], T]] = decoder.decode
-        """Skips the fields of later versions.  Raises ValueError."""
+        """Decode a value, skipping any fields from later versions.  Raises ValueError."""
 
     def schema(self, version: int, *, documented: bool = False) -> Schema:
         if documented:
@@ -63,43 +64,44 @@ class Codec(Generic[T]):
         return self._schemas[version]
 
     def declaration(self, version: int) -> Schema:
-        """The schema with the defaults: everything about the type that results depend on."""
+        """Return the schema including its defaults, which is everything about the type that results depend on."""
         return self._written(version, with_defaults=True)
 
     def _written(self, version: int, **options: bool) -> Schema:
         return SchemaWriter(version, from_callers=self._is_from_callers, **options).of(self._declared, self._where)
 
     def encode(self, ctx: ReadContext, value: T) -> bytes:
-        """The bytes that the version in force has for `value`.
+        """Encode `value` as the version in force does.
 
-        Raises TypeError unless the value has the type, and ApplicationError `bad_value` if it has no encoding.
+        Raises TypeError if the value does not have the declared type, and ApplicationError `bad_value` if it cannot be
+        encoded.
         """
         try:
             data = self._dumps(value)
         except ValueError:
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX) from None
-        if type(value) is self._plain_type and len(data) <= FREE_JSON_BYTES_MIN:  # nothing to check, and nothing to pay
+        if type(value) is self._plain_type and len(data) <= FREE_JSON_BYTES_MIN:  # nothing to check or to charge
             return data
         if len(data) > DIGITS_MAX and has_long_number(data):
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX)
         try:
             decoded = self.decode(data)
-            data = self._dumps(decoded)  # as the declared type: without the further fields of a subclass
+            data = self._dumps(decoded)  # encode as the declared type, dropping any extra fields of a subclass
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
         stripped = None
         if ctx.version < self.newest:
-            try:  # without a frame of its own, because version 1 of execution counts the frames
+            try:  # inline rather than in a helper, because version 1 of execution counts stack frames
                 stripped = without_later_fields(msgspec.json.decode(data), self.schema(ctx.version))
-            except Mismatch as mismatch:  # a later member of a union
-                raise TypeError(f"{self._where} does not fit version {ctx.version}: {mismatch}") from None
+            except Mismatch as mismatch:  # a union member that a later version adds
+                raise TypeError(f"{self._where} is not valid in version {ctx.version}: {mismatch}") from None
             data = dumps_in_order(stripped)
         rules = ctx.store.rules
         if len(data) > rules.prices.free_json_bytes:
             ctx.store.charge(rules.prices.encoding + rules.prices.encoding_factor * work_of(data, rules.prices))
         if ctx.version >= self._scalars_since:
             ctx.store.charge(rules.prices.scalar_walk + rules.prices.scalar * scalars_in(data))
-        # These checks have no price, because the code of the earlier version may not need them.
+        # These checks are free of charge, because the code of the earlier version may not need them.
         if rules.checks_python_values and decoded != value:
             self.require_type(value)
         if self._has_later_choices and ctx.version < self.newest:
@@ -107,7 +109,7 @@ class Codec(Generic[T]):
         return data
 
     def canonical(self, value: T) -> bytes:
-        """As `encode`, for a client, and in the newest version.  Raises TypeError."""
+        """Encode `value` on a client, using the newest version.  Raises TypeError if it has the wrong type."""
         self.require_type(value)
         return self._dumps(self.decode(self._dumps(value)))
 
@@ -125,14 +127,14 @@ class Codec(Generic[T]):
             raise TypeError(f"{self._where} has a value that version {version} of the service does not allow")
 
     def require_type(self, value: object) -> None:
-        """Raise TypeError if a part of the value has another Python type than declared, although its JSON fits."""
+        """Check the Python types within a value whose JSON form is valid.  Raises TypeError if one is wrong."""
         try:
             require_python_type(value, self._declared)
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
 
     def receive(self, data: bytes) -> T:
-        """As `decode`, for a client whose class may be older than the service.  Raises ValueError or TypeError."""
+        """Decode a value on a client whose class may be older than the service.  Raises ValueError or TypeError."""
         with suppress(ApplicationError, TypeError, ValueError):
             value = self.decode(data)
             if self._dumps(value) == data:
@@ -141,7 +143,7 @@ class Codec(Generic[T]):
         return converted
 
     def read(self, ctx: ReadContext, data: bytes) -> T:
-        """As `decode`, at the client's cost."""
+        """Decode a value and charge the work to the current operation or query."""
         prices = ctx.store.rules.prices
         if len(data) > prices.free_json_bytes:
             ctx.store.charge(prices.decoding + work_of(data, prices))

@@ -1,5 +1,5 @@
-"""The gateways `etcd` and `http`, and the parts that they share: clients of the cluster, and servers for programs.
+"""The `etcd` and `http` gateways and their shared parts.  A gateway accesses the cluster for other programs.
 
 `listener` decides which connections and requests a gateway serves, `credentials` holds the certificates for that
-decision, and `process` connects a gateway to the cluster and to the signals.  See docs/operating/gateways.md.
+decision, and `process` sets up logging and signal handling.  See docs/operating/gateways.md.
 """

@@ -1,7 +1,8 @@
-"""What a client of a gateway may hold: connections, calls, watches and memory.
+"""Limits on the resources that a client of a gateway may use: connections, calls, watches and memory.
 
-A *client* is the holder of one admitted certificate; without TLS, all programs together.  Each thing that a client has
-open is a `Hold`: a connection holds its calls, and a call its watches.  A hold ends with its parent at the latest.
+A *client* is the holder of one admitted certificate.  Without TLS, all programs together count as one client.  Every
+resource that a client has open is represented by a `Hold`.  Holds form a tree: a connection contains its calls, and a
+call contains its watches.  Closing a hold also closes its children.
 """
 
 import asyncio
@@ -12,17 +13,17 @@ from contextvars import ContextVar, Token
 from enum import Enum
 from typing import Final, Self
 
-IDLE_S: Final = 120.0  # after once to twice this time, a connection without calls and an unread answer are ended
-# Of requests and answers, besides those of the largest hold, so that a client can read a whole store.
+IDLE_S: Final = 120.0  # an idle connection or an unread response is closed after one to two times this interval
+# The limit on a client's requests and responses.  Its largest hold is exempt, so that it can read a whole store.
 BYTES_MAX: Final = 512 << 20
-OWN_BYTES: Final = 8192  # that a hold always gets, so that renewals and unlocks pass while large answers wait
-_ROOM_SHARE: Final = 3  # streams send more while less than this part of `BYTES_MAX` is held
-_LARGE_BYTES: Final = 4 << 20  # a smaller hold is never taken for the largest
+OWN_BYTES: Final = 8192  # always granted to a hold, so that renewals and unlocks proceed while large responses wait
+_ROOM_SHARE: Final = 3  # streams continue to send while the client holds less than `BYTES_MAX` divided by this
+_LARGE_BYTES: Final = 4 << 20  # a smaller hold is never considered the largest
 _log: Final = logging.getLogger(__name__)
 
 
 class Limited(Enum):
-    """The things that are counted, as an error names them."""
+    """The kinds of resource that are limited.  Each value is the name used in error messages."""
 
     CONNECTION = "connections"
     CALL = "calls in progress"
@@ -34,11 +35,11 @@ Limits = Mapping[Limited, int]
 
 
 class Exhausted(Exception):
-    """The client holds as much as it may."""
+    """The client has reached one of its limits."""
 
 
 class Holdings:
-    """All that one client holds."""
+    """The resources that one client is using."""
 
     def __init__(self, name: str, limits: Limits) -> None:
         self.name: Final = name  # for the log
@@ -50,18 +51,21 @@ class Holdings:
         self._freed: Final = asyncio.Event()
 
     def exceeds(self, limit: int, *, besides: int = 0) -> bool:
-        """Whether the bytes are above `limit` without the largest hold, which has at least `besides` bytes."""
+        """Return whether the usage exceeds `limit`, ignoring the largest hold, which has at least `besides` bytes."""
         if self.bytes - besides <= limit:
             return False
         return self.bytes - max([besides, *[hold.bytes for hold in self.large]]) > limit
 
     @property
     def has_room(self) -> bool:
-        """Whether a stream may make its next response."""
+        """Whether a stream may produce its next response."""
         return not self.exceeds(BYTES_MAX // _ROOM_SHARE)
 
     async def wait_for_room(self) -> None:
-        """Tasks go on one at a time, so each sees the bytes that the one before has added at once."""
+        """Wait until `has_room` is true.
+
+        Waiting tasks resume one at a time, so each sees the bytes that its predecessor added right after resuming.
+        """
         if not self.has_room or self._waiting.locked():
             async with self._waiting:
                 while not self.has_room:
@@ -73,24 +77,27 @@ class Holdings:
         self._freed.set()
 
     def hold(self, kind: Limited) -> "Hold":
-        """Raises Exhausted."""
+        """Open a top-level hold.  Raises Exhausted if the client has reached its limit."""
         return Hold(self, None, kind)
 
     def exhausted(self, held: str) -> Exhausted:
         """Log a refusal, and return the error for the client."""
-        _log.warning("refused %s, which holds %s: close some, or start another gateway", self.name, held)
-        return Exhausted(f"the gateway lets a client hold {held}")
+        _log.warning("refused %s, which is at its limit of %s: close some, or start another gateway", self.name, held)
+        return Exhausted(f"the gateway limits each client to {held}")
 
 
 class Hold:
-    """One thing that a client has open, with the bytes in memory for it.  As a block, it is the `current` hold."""
+    """A resource that a client has open, and the memory that it uses.
+
+    When used as a context manager, it is the `current` hold inside the block and is closed at the end.
+    """
 
     __slots__ = ("_kind", "_parent", "_token", "account", "begun", "bytes", "children", "is_open")
 
     def __init__(self, account: Holdings, parent: "Hold | None", kind: Limited | None) -> None:
         if kind is not None and account.counts[kind] >= account.limits[kind]:
             raise account.exhausted(f"{account.limits[kind]:,} {kind.value}")
-        self.begun = 0  # children so far
+        self.begun = 0  # the number of children created so far
         self.account = account
         self._parent = parent
         self._kind = kind
@@ -105,7 +112,7 @@ class Hold:
                 parent.begun += 1
 
     def child(self, kind: Limited | None = None, size: int = 0) -> "Hold":
-        """A hold within this hold, with `size` bytes; without a kind only its bytes count.  Raises Exhausted."""
+        """Open a child hold with `size` bytes.  If `kind` is None, only its bytes are counted.  Raises Exhausted."""
         child = Hold(self.account, self, kind)
         try:
             child.add(size)
@@ -115,20 +122,20 @@ class Hold:
         return child
 
     def add(self, size: int) -> None:
-        """Count more bytes.  Raises Exhausted."""
+        """Add `size` bytes to this hold.  Raises Exhausted if that would exceed the client's limit."""
         if self.is_open and size:
             account = self.account
             grown = self.bytes + size
             account.bytes += size
             if grown > OWN_BYTES and account.exceeds(BYTES_MAX, besides=grown):
                 account.bytes -= size
-                raise account.exhausted(f"{BYTES_MAX >> 20} MiB of requests and unread answers")
+                raise account.exhausted(f"{BYTES_MAX >> 20} MiB of requests and unread responses")
             self.bytes = grown
             if grown > _LARGE_BYTES:
                 account.large.add(self)
 
     def remove(self, size: int) -> None:
-        """Bytes that were added are out of memory."""
+        """Release `size` bytes that were added earlier and are no longer in memory."""
         if self.is_open and size:
             self.bytes -= size
             self.account.free(size)
@@ -136,7 +143,7 @@ class Hold:
                 self.account.large.discard(self)
 
     def close(self) -> None:
-        """Give everything back, also the children's.  Idempotent."""
+        """Release this hold and all of its children.  Closing it again has no effect."""
         if self.is_open:
             while self.children:
                 self.children.pop().close()
@@ -157,11 +164,11 @@ class Hold:
 
 
 def _nobody() -> Hold:
-    """A closed hold, which counts nothing and always has room."""
+    """Return a closed hold, which counts nothing and always has room."""
     hold = Holdings("the gateway", dict.fromkeys(Limited, 1)).hold(Limited.CONNECTION)
     hold.close()
     return hold
 
 
-# The hold that the running code works for.  A task inherits it, so handlers need not pass it on.
+# The hold that the running code is charged to.  Tasks inherit it, so handlers do not need to pass it around.
 current: Final[ContextVar[Hold]] = ContextVar("hold", default=_nobody())  # noqa: B039 (a closed hold never changes)

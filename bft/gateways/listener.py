@@ -1,7 +1,7 @@
-"""Which connections and requests a gateway serves. A program that is served has the rights of the gateway's identity.
+"""Decides which connections and requests a gateway serves.  Every caller has the rights of the gateway's identity.
 
-Without credentials a gateway serves the programs of its machine, and with credentials the holders of the admitted
-certificates.  A gateway never serves a web page.
+Without credentials, a gateway serves the programs on its own machine.  With credentials, it serves the holders of the
+admitted certificates.  By default a gateway never serves requests from web pages.
 """
 
 import asyncio
@@ -29,15 +29,15 @@ from bft.net.listener import Listener
 from bft.net.tcp import BACKLOG, is_expired, listen
 from bft.rounds.strangers import STRANGER_BYTES, Strangers
 
-HANDSHAKES_MAX: Final = 512  # of TLS at a time: half of the descriptors that a process may have by default
+HANDSHAKES_MAX: Final = 512  # concurrent TLS handshakes: half of a process's default limit on file descriptors
 HANDSHAKE_TIMEOUT_S: Final = 5.0
-_LISTEN_FDS_START: Final = 3  # the number of the first socket that systemd passes on
+_LISTEN_FDS_START: Final = 3  # the file descriptor of the first socket that systemd passes
 _UNIX: Final = "unix:"
 _log: Final = logging.getLogger(__name__)
 
 
 class GatewayListener:
-    """The port of a gateway, at host:port or unix:PATH."""
+    """The listening socket of a gateway, at host:port or unix:PATH."""
 
     def __init__(self, address: str, credentials: GatewayCredentials | None) -> None:
         self._address = address
@@ -45,10 +45,10 @@ class GatewayListener:
         self._is_plain_tcp = True
 
     async def listen(self, accept: Callable[[], asyncio.Protocol], limits: Limits) -> Callable[[], object]:
-        """Give each admitted connection to a protocol from `accept`; returns the function that stops accepting.
+        """Start listening, and return a function that stops accepting connections.
 
-        Each client has these `limits`.
-        Raises EnvironmentFailure if binding fails, and ConfigurationError if systemd's socket needs TLS.
+        Each admitted connection is handed to a protocol created by `accept`, and each client is subject to `limits`.
+        Raises EnvironmentFailure if binding fails, and ConfigurationError if systemd's socket requires TLS.
         """
         address = self._address
         credentials = self._credentials
@@ -74,27 +74,30 @@ class GatewayListener:
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise EnvironmentFailure(
-                    f"{address} is in use: stop what listens there, or choose another --listen"
+                    f"{address} is in use: stop the program that is listening there, or choose another --listen"
                 ) from error
-            raise EnvironmentFailure(f"{address}: cannot listen there: choose another --listen") from error
+            raise EnvironmentFailure(f"could not listen on {address}: choose another --listen") from error
         return server.close
 
     def refusal(self, headers: Mapping[bytes, bytes]) -> str | None:
-        """Why a request with these headers, named in lower case, may come from a web page; otherwise None.
+        """Return the reason to refuse a request that may come from a web page, or None if it may be served.
 
-        Any page that is opened on the machine can make the browser send requests to the gateway.  A browser marks every
-        such request only if the URL has TLS or names the loopback interface.  A page's author can point another name at
-        the gateway (DNS rebinding), but cannot make a browser trust the gateway's certificate or open a unix socket.
+        The names in `headers` must be in lower case.
+
+        Any page that is open on this machine can make the browser send requests to the gateway.  Browsers reliably mark
+        such requests only if the URL uses TLS or refers to the loopback interface.  A page's author can point another
+        name at the gateway (DNS rebinding), but cannot make a browser trust the gateway's certificate or open a unix
+        socket.
         """
         if b"origin" in headers or headers.get(b"sec-fetch-site", b"none") != b"none":
             return "web pages cannot use this gateway"
         if self._is_plain_tcp and not _names_loopback(headers.get(b"host", b"localhost")):
-            return "web pages cannot use this gateway, so the header Host has to be localhost or a loopback address"
+            return "web pages cannot use this gateway, so the Host header must be localhost or a loopback address"
         return None
 
 
 def activated_address() -> str | None:
-    """The address of systemd's socket, if any, as host:port or unix:PATH. That socket takes the place of --listen."""
+    """Return the address of systemd's socket as host:port or unix:PATH, or None.  That socket overrides --listen."""
     kept = _activated_socket()
     if kept is None:
         return None
@@ -106,7 +109,7 @@ def activated_address() -> str | None:
     return str(Address(*name[:2]))
 
 
-@lru_cache(maxsize=16)  # every call asks, mostly with the same header
+@lru_cache(maxsize=16)  # checked for every call, usually with the same header
 def _names_loopback(host: bytes) -> bool:
     try:
         name = urlsplit(f"//{host.decode()}").hostname or ""
@@ -116,7 +119,7 @@ def _names_loopback(host: bytes) -> bool:
 
 
 def _bind_unix(path: str) -> socket.socket:
-    """A socket at `path`, in place of a socket that an earlier gateway left there.  Raises OSError."""
+    """Bind a unix socket to `path`, replacing any socket that an earlier gateway left there.  Raises OSError."""
     if Path(path).is_socket():
         Path(path).unlink()
     sock = socket.socket(socket.AF_UNIX)
@@ -131,7 +134,10 @@ def _bind_unix(path: str) -> socket.socket:
 def _accept_strangers(
     listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: GatewayCredentials, limits: Limits
 ) -> Callable[[], object]:
-    """Accept with TLS: asyncio's own server would begin any number of handshakes, and keep one certificate."""
+    """Accept TLS connections, and return a function that stops accepting them.
+
+    We cannot use asyncio's server, which starts an unlimited number of handshakes and never reloads its certificate.
+    """
     loop = asyncio.get_running_loop()
     accounts: WeakValueDictionary[bytes, Holdings] = WeakValueDictionary()
 
@@ -146,16 +152,16 @@ def _accept_strangers(
                 ssl=credentials.context(),
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
             )
-        except Exception as error:  # noqa: BLE001 (no stranger may end the accepting)
+        except Exception as error:  # noqa: BLE001 (an unauthenticated client must not be able to stop the listener)
             sock.close()
             if is_expired(error):
                 _log.warning(
-                    "refused a client at %r whose certificate has expired: `bft ca gateway` makes another", host
+                    "refused a client at %r whose certificate has expired: create a new one with `bft ca gateway`", host
                 )
             elif isinstance(error, ssl.SSLError):
                 _log.warning(
-                    "TLS with %r failed (%s): a client needs the files of `bft ca gateway`: its own certificate and "
-                    "key, and to trust the gateway's NAME-ca.crt",
+                    "TLS with %r failed (%s): the client must use its own certificate and key from `bft ca gateway`, "
+                    "and must trust the gateway's NAME-ca.crt",
                     host,
                     error.reason,
                 )
@@ -173,7 +179,7 @@ def _accept_strangers(
 
 
 class _Handshake:
-    """A TLS handshake as a `Stranger`.  The event loop reads for it, so it needs no turns."""
+    """A TLS handshake, tracked as a `Stranger`.  The event loop does its reading, so it needs no turns."""
 
     is_silent = False
     buffered_bytes = 0
@@ -190,34 +196,34 @@ class _Handshake:
         pass
 
     def close(self, reason: str = "") -> None:
-        """The task then fails, and closes the socket."""
+        """Shut down the socket, which causes the handshake task to fail and close it."""
         with suppress(OSError):
             if not self._task.done():
                 self._socket.shutdown(socket.SHUT_RDWR)
 
 
 def _require_loopback(kept: socket.socket) -> None:
-    """The command checks only --listen, which has no effect on a socket from systemd."""
+    """Check that systemd's socket is local.  The command only checks --listen, which does not apply to that socket."""
     host, port = kept.getsockname()[:2]
     if not ip_address(host).is_loopback:
         kept.close()
         raise ConfigurationError(
-            f"other machines may reach systemd's socket {Address(host, port)}: give --certificate, --key and --admit, "
-            "or a loopback address in ListenStream"
+            f"systemd's socket {Address(host, port)} is reachable from other machines: specify --certificate, --key "
+            "and --admit, or use a loopback address in ListenStream"
         )
 
 
 def _activated_socket() -> socket.socket | None:
-    """The socket that systemd keeps open for the gateway, if any, so that clients wait while gateways are replaced.
+    """Return the socket that systemd has passed to the gateway, or None.  See sd_listen_fds(3).
 
-    sd_listen_fds(3)
+    systemd keeps the socket open, so clients wait instead of failing while the gateway is restarted.
     """
     is_ours = os.environ.get("LISTEN_PID") == str(os.getpid()) and os.environ.get("LISTEN_FDS") == "1"
     return socket.socket(fileno=_LISTEN_FDS_START) if is_ours else None
 
 
 class _Stranger(asyncio.Protocol):
-    """A connection after the TLS handshake. No byte of a client that is not admitted is looked at."""
+    """A connection that has completed the TLS handshake.  No data is read from a client that is not admitted."""
 
     def __init__(self, serve: Callable[[bytes, object], asyncio.Protocol], credentials: GatewayCredentials) -> None:
         self._serve = serve
@@ -232,5 +238,5 @@ class _Stranger(asyncio.Protocol):
             transport.set_protocol(protocol)
             protocol.connection_made(transport)
         else:
-            _log.warning("refused a client with a certificate for %r: to let it in, give --admit with that file", name)
+            _log.warning("refused a client with a certificate for %r: to admit it, pass that file to --admit", name)
             cast("asyncio.Transport", transport).abort()

@@ -1,4 +1,4 @@
-"""A gateway's admin port: /livez and /readyz over plain HTTP, for probes that have no certificate."""
+"""A gateway's admin port, which serves /livez and /readyz over plain HTTP for probes without a certificate."""
 
 import asyncio
 import time
@@ -19,18 +19,21 @@ _READY_S: Final = 3.0
 
 
 async def why_not_ready(client: Client) -> str:
-    """Empty if a quorum answers a fast read, which adds nothing to the journal.  A refusal is an answer too."""
+    """Return the reason why the gateway is not ready, or "" if a quorum answers a fast read.
+
+    A refusal counts as an answer.  The read adds nothing to the journal.
+    """
     try:
         with suppress(ApplicationError):
             await client.query(DECLARATIONS, timeout=_READY_S)
     except BftError as error:
-        return f"the cluster does not answer: {error}"
+        return f"the cluster is not responding: {error}"
     return ""
 
 
 @asynccontextmanager
 async def serving_probes(address: Address | None, client: Client) -> AsyncIterator[None]:
-    """Serve at `address`, if there is one, until the block ends.  Raises EnvironmentFailure."""
+    """Serve the probes at `address` for the duration of the block, unless it is None.  Raises EnvironmentFailure."""
     if address is None:
         yield
         return
@@ -44,7 +47,9 @@ async def serving_probes(address: Address | None, client: Client) -> AsyncIterat
     try:
         server.start(address)
     except OSError as error:
-        raise EnvironmentFailure(f"{address}: {explain(error)}: choose another --listen-admin") from error
+        raise EnvironmentFailure(
+            f"could not listen on {address}: {explain(error)}: choose another --listen-admin"
+        ) from error
     serving = asyncio.ensure_future(schedule.serve())
     try:
         yield

@@ -1,4 +1,4 @@
-"""The beginning and the end of a gateway's process."""
+"""The startup and shutdown of a gateway process."""
 
 import asyncio
 import gc
@@ -13,36 +13,42 @@ from bft.net.log_output import protect_output
 from bft.net.tcp import allow_open_files
 
 GRACE_S: Final = 10.0  # for calls in flight at shutdown
-POSITIONS_S: Final = 3.0  # before that, for telling the watchers and subscribers where to resume
+POSITIONS_S: Final = 3.0  # before the grace period, for telling watchers and subscribers where to resume
 _OPEN_FILES: Final = 65_536
-# Reference counts free a call's objects when it ends.  With the default of 700, the garbage collector looks at those of
-# every call in progress several times.
+# Reference counting frees a call's objects when the call ends.  With the default threshold of 700, the garbage
+# collector would scan the objects of every call in progress several times.
 _YOUNG_OBJECTS_MAX: Final = 20_000
-_LINES_MAX: Final = 20  # of one kind, in a minute
+_LINES_MAX: Final = 20  # log lines of each kind per minute
 
 
 class _Rationed(logging.Filter):
-    """Lets a few lines of each kind pass in a minute, so that no client or stranger fills the disk."""
+    """Rate-limits each kind of log line, so that clients and strangers cannot fill the disk."""
 
     def __init__(self) -> None:
         super().__init__()
-        # By place in the code: when the minute began, and the lines since.
+        # For each logging call in the code: when the current minute began, and the number of lines since then.
         self._lines: dict[object, tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         now = monotonic()
         kind = (record.pathname, record.lineno)
         began, lines = self._lines.get(kind, (now, 0))
-        self._lines[kind] = began, lines = (began, lines + 1) if now < began + 60 else (now, 1)
+        if now < began + 60:
+            lines += 1
+        else:
+            began = now
+            lines = 1
+        self._lines[kind] = (began, lines)
         if lines == _LINES_MAX:
-            record.msg = f"{record.msg} (no more such lines for up to a minute)"
+            record.msg = f"{record.msg} (suppressing similar lines for up to a minute)"
         return lines <= _LINES_MAX
 
 
 def begin(cluster: Client, credentials: GatewayCredentials | None) -> asyncio.Event:
-    """Let the credentials follow the members of the open `cluster`; returns an event that SIGINT and SIGTERM set.
+    """Set up the gateway's process, and return an event that is set on SIGINT or SIGTERM.
 
-    Before this call a signal ends the process at once.
+    From now on, `credentials` trusts the CAs of the current members of `cluster`, which must be open.  Before this
+    call, a signal terminates the process immediately.
     """
     protect_output()
     log = logging.StreamHandler()

@@ -1,7 +1,7 @@
-"""The built-in service, a key-value store with etcd's data model, and the encoding that service and clients share.
+"""The built-in service, a key-value store with etcd's data model, and the encoding that it shares with its clients.
 
-`records` lists what the store holds.  `table` has the keys at each revision, with the help of `history` and `expiry`.
-`reads`, `writes`, `transactions` and `imports` execute the `operations`, and `service` joins them.
+`records` describes what is stored.  `table` provides the keys at each revision, using `history` and `expiry`.
+`reads`, `writes`, `transactions` and `imports` execute the `operations`, and `service` ties them together.
 See docs/coding/key-value.md.
 """
 

@@ -1,7 +1,7 @@
-"""Encodes operations of the key-value service and decodes results, as docs/reference/key-value-encoding.md says.
+"""Encodes key-value operations and decodes their results, as specified in docs/reference/key-value-encoding.md.
 
-An encoder takes a `str` for its UTF-8, and raises ValueError for an argument out of bounds.  Every
-decoder raises ValueError for bytes that are not the result in question.
+The encoders accept a `str` in place of bytes and encode it as UTF-8.  They raise ValueError if an argument is out of
+range.  The decoders raise ValueError if the bytes are not the expected kind of result.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -63,149 +63,179 @@ _EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVEN
 def encode_put(
     key: bytes | str, value: bytes | str, ttl: float | timedelta | None = None, lease: SupportsIndex = 0
 ) -> bytes:
-    """Ask to write `value`, to be removed after `ttl` seconds, or when `lease` ends, if that is given."""
+    """Encode an operation that writes `value`.  The key expires after `ttl` seconds or with `lease`, if specified."""
     return _packed([Opcode.PUT, key, value, *_end(ttl, lease)])
 
 
 def encode_get(key: bytes | str) -> bytes:
-    """Ask for the entry of `key`; also as a query."""
+    """Encode an operation that reads the entry of `key`.  It can also be sent as a query."""
     return _packed([Opcode.GET, key])
 
 
 def encode_delete(key: bytes | str) -> bytes:
-    """Ask to remove `key`."""
+    """Encode an operation that deletes `key`."""
     return _packed([Opcode.DELETE, key])
 
 
 def encode_range(
     start: bytes | str = b"", end: bytes | str | None = None, limit: int = RANGE_LIMIT_MAX, **options: Any
 ) -> bytes:
-    """Ask for a page of a range, with the arguments of `Range`; also as a query."""
+    """Encode an operation that reads one page of a range; see `Range`.  It can also be sent as a query."""
     return encode_page(Range(start, end, limit, **options))
 
 
 def encode_page(asked: Range) -> bytes:
-    """As `encode_range`."""
+    """Encode an operation that reads the page described by a `Range`.  It can also be sent as a query."""
     return _packed(_range_fields(asked))
 
 
 def encode_cas(
     key: bytes | str, expected: bytes | str | None, new: bytes | str | None, ttl: float | timedelta | None = None
 ) -> bytes:
-    """Ask to replace `expected` by `new`; None is absence, so a swap can create and delete.  `ttl` as for a put."""
+    """Encode an operation that replaces the value `expected` with `new`.
+
+    None stands for a missing key, so the operation can also create or delete a key.  If `ttl` is specified, the key
+    expires after that many seconds.
+    """
     return _packed([Opcode.CAS, key, expected, new, *_end(ttl)])
 
 
 def encode_txn(
     compares: Sequence[Compare], then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()
 ) -> bytes:
-    """Ask to execute `then` if all of `compares` hold, otherwise `otherwise`, atomically.
+    """Encode a transaction that atomically executes `then` if all of `compares` hold, and `otherwise` if not.
 
-    Also as a query, if no branch writes.
+    If neither branch writes, it can also be sent as a query.
     """
     nested: list[Any] = []
-    return _packed([Opcode.TXN, *_branches(compares, then, otherwise, nested), *([nested] if nested else [])])
+    fields = [Opcode.TXN, *_branches(compares, then, otherwise, nested)]
+    if nested:
+        fields.append(nested)
+    return _packed(fields)
 
 
 def encode_events(
     since: int, start: bytes | str = b"", end: bytes | str | None = None, *, previous: bool = False, until: int = 0
 ) -> bytes:
-    """Ask for the events of start <= key < end, of the revisions `since` (from 1) to `until`; also as a query.
+    """Encode an operation that reads the events for start <= key < end, from revision `since` (at least 1) to `until`.
 
-    With `previous` each event has the key's previous entry.  The previous entries are missing where one revision
-    replaced so much that events and entries would not fit in an answer: a range at the revision before has them.
+    It can also be sent as a query.  If `previous` is true, each event includes the key's previous entry.  Previous
+    entries are omitted if a revision replaced too much data to fit in one answer; to get them, read a range at the
+    preceding revision.
     """
     return _packed([Opcode.EVENTS, since, *_bounds(start, end), previous, until])
 
 
 def encode_status(keys: tuple[bytes, bytes | None] | None = None) -> bytes:
-    """Ask for the store's status, with the history of the range `keys` if given; also as a query."""
-    return _packed([Opcode.STATUS, *([] if keys is None else [_bounds(*keys)])])
+    """Encode an operation that reads the store's status.  It can also be sent as a query.
+
+    If `keys` is specified, the status describes the history of that range.
+    """
+    if keys is None:
+        return _packed([Opcode.STATUS])
+    return _packed([Opcode.STATUS, _bounds(*keys)])
 
 
 def encode_delete_range(start: bytes | str = b"", end: bytes | str | None = None) -> bytes:
-    """Ask to remove start <= key < end (None: to the last key), or as many keys as one operation may."""
+    """Encode an operation that deletes the keys with start <= key < end, or as many of them as one operation can.
+
+    If `end` is None, the range has no upper bound.
+    """
     return _packed([Opcode.DELETE_RANGE, *_bounds(start, end)])
 
 
 def encode_lease_grant(lease: int, ttl: float) -> bytes:
-    """Ask for a lease that lasts `ttl` seconds; the caller chooses the lease's number, of 64 bits with a sign."""
+    """Encode an operation that grants a lease for `ttl` seconds.  The caller chooses the signed 64-bit ID."""
     return _packed([Opcode.LEASE_GRANT, lease, ttl_ns(ttl)])
 
 
 def encode_lease_new(ttl: float) -> bytes:
-    """Ask for a lease that lasts `ttl` seconds; the service chooses the number, so no other client takes it first."""
+    """Encode an operation that grants a lease for `ttl` seconds.
+
+    The service chooses the ID, so another client cannot take it first.
+    """
     return _packed([Opcode.LEASE_NEW, ttl_ns(ttl)])
 
 
 def encode_lease_keep_alive(lease: int) -> bytes:
-    """Ask to begin a lease's ttl anew."""
+    """Encode an operation that renews a lease by restarting its ttl."""
     return _packed([Opcode.LEASE_KEEP_ALIVE, lease])
 
 
 def encode_lease_revoke(lease: int) -> bytes:
-    """Ask to end a lease and to remove the lease's keys, or as many as one operation may."""
+    """Encode an operation that revokes a lease and deletes its keys, or as many of them as one operation can."""
     return _packed([Opcode.LEASE_REVOKE, lease])
 
 
 def encode_lease_status(lease: int, start: bytes = b"", limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask how long a lease lasts, and for at most `limit` (0..1000) attached keys from `start` on; also as a query."""
+    """Encode an operation that reads a lease's remaining time and up to `limit` (0 to 1000) keys, starting at `start`.
+
+    It can also be sent as a query.
+    """
     return _packed([Opcode.LEASE_STATUS, lease, start, limit])
 
 
 def encode_leases(first: int = 1, limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask for at most `limit` (0..1000) leases from `first` on, the positive numbers first; also as a query."""
+    """Encode an operation that lists up to `limit` (0 to 1000) leases, starting at the ID `first`.
+
+    Positive IDs come before negative ones.  The operation can also be sent as a query.
+    """
     return _packed([Opcode.LEASES, first, limit])
 
 
 def encode_compact(revision: int) -> bytes:
-    """Ask to give up the history before `revision`: for all clients if the client may write all keys."""
+    """Encode an operation that discards the history before `revision`.
+
+    It affects all clients if the caller may write all keys, and otherwise only the caller's tenant.
+    """
     return _packed([Opcode.COMPACT, revision])
 
 
 def encode_alarm(number: int, *, is_set: bool) -> bytes:
-    """Ask to set or clear an alarm.  While any alarm is set, the store refuses puts and new leases."""
+    """Encode an operation that sets or clears an alarm.  While any is set, the store refuses puts and new leases."""
     return _packed([Opcode.ALARM, number, is_set])
 
 
 def encode_import_begin(revision: int) -> bytes:
-    """Ask to begin the import of another store, as of that store's `revision`; removes an unfinished import."""
+    """Encode an operation that starts importing another store as of its `revision`, clearing any unfinished import."""
     return _packed([Opcode.IMPORT_BEGIN, revision])
 
 
 def encode_import(
     revision: int, items: Iterable[tuple[bytes, Entry]], leases: Iterable[tuple[int, float]], *, holder: str
 ) -> bytes:
-    """Ask to import at most 1000 keys, and at most 1000 leases with their ttl, which the name `holder` then holds."""
+    """Encode an operation that imports up to 1000 keys and up to 1000 leases, which will belong to `holder`."""
     keys = [(key, each.value, each.mod_revision, each.create_revision, each.version, each.lease) for key, each in items]
     return pack_strict([Opcode.IMPORT, revision, keys, [(lease, ttl_ns(ttl)) for lease, ttl in leases], holder])
 
 
 def encode_import_end(revision: int) -> bytes:
-    """Ask to end an import, and to serve clients."""
+    """Encode an operation that finishes an import and opens the store to clients."""
     return _packed([Opcode.IMPORT_END, revision])
 
 
 def ttl_ns(ttl: float | timedelta) -> int:
-    """Return a time to live in nanoseconds, as in operations; ValueError if `ttl` is not valid."""
+    """Convert a time to live to nanoseconds, as operations encode it.  Raises ValueError if it is out of range."""
     seconds = as_seconds(ttl)
     ns = round(seconds * 1e9) if seconds < TTL_NS_MAX else 0  # also for NaN
     if not 1 <= ns <= TTL_NS_MAX:
-        raise ValueError(f"a ttl is a number of seconds, above 0 and at most {TTL_NS_MAX // 10**9}")
+        raise ValueError(f"a ttl must be greater than 0 and at most {TTL_NS_MAX // 10**9} seconds, got {seconds}")
     return ns
 
 
 def _end(ttl: float | timedelta | None, lease: SupportsIndex = 0) -> tuple[int | None, ...]:
     """Return the ttl and the lease of a key, as arguments of the write."""
     if number := index(lease):
-        if ttl is not None or not -LEASE_MAX - 1 <= number <= LEASE_MAX:
-            raise ValueError("a key has a ttl, or a lease with a number of 64 bits")
+        if ttl is not None:
+            raise ValueError("a key can have a ttl or a lease, but not both")
+        if not -LEASE_MAX - 1 <= number <= LEASE_MAX:
+            raise ValueError("a lease ID must be a signed integer of at most 64 bits")
         return None, number
     return () if ttl is None else (ttl_ns(ttl),)
 
 
 def _bounds(start: bytes | str, end: bytes | str | None) -> list[Any]:
-    """Cut the bounds of a range to the length that decides about any key."""
+    """Truncate the bounds of a range to a length beyond which they cannot affect which keys are selected."""
     return [None if bound is None else as_bytes(bound)[: KEY_BYTES_MAX + 1] for bound in (start, end)]
 
 
@@ -215,7 +245,8 @@ def _branches(
     """Return the fields of a transaction, and add its nested transactions to `nested`."""
     if len(compares) > TXN_COMPARES_MAX or max(len(then), len(otherwise)) > TXN_OPERATIONS_MAX:
         raise ValueError(
-            f"a transaction has at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations a branch"
+            f"a transaction can have at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations in each "
+            f"branch, got {len(compares)} compares and branches of {len(then)} and {len(otherwise)} operations"
         )
     parts = [[_on_wire(_part(each, nested)) for each in branch] for branch in (then, otherwise)]
     return [[_on_wire(_condition(compare)) for compare in compares], *parts]
@@ -240,25 +271,29 @@ def _part(operation: TxnOperation, nested: list[Any]) -> list[Any]:
         case Txn(compare, then, otherwise):
             place = len(nested)
             if place == TXN_NESTED_MAX:
-                raise ValueError(f"a transaction has at most {TXN_NESTED_MAX} nested transactions")
+                raise ValueError(f"a transaction can contain at most {TXN_NESTED_MAX} nested transactions")
             nested.append(None)
             nested[place] = _branches(compare, then, otherwise, nested)
             return [Opcode.TXN]
     kind = type(operation).__name__
-    raise TypeError(f"a transaction is made of Put, Get, Delete, DeleteRange, Range and Txn, not {kind}")
+    raise TypeError(f"a step of a transaction must be a Put, Get, Delete, DeleteRange, Range or Txn, got {kind}")
 
 
 def _range_fields(asked: Range) -> list[Any]:
-    if not 0 <= asked.limit <= RANGE_LIMIT_MAX or asked.revision < 0:
-        raise ValueError(f"a limit is 0..{RANGE_LIMIT_MAX}, and a revision is not negative")
+    if not 0 <= asked.limit <= RANGE_LIMIT_MAX:
+        raise ValueError(f"limit must be between 0 and {RANGE_LIMIT_MAX}, got {asked.limit}")
+    if asked.revision < 0:
+        raise ValueError(f"revision must not be negative, got {asked.revision}")
     moment = min(asked.revision, REVISION_MAX), asked.position
     return [Opcode.RANGE, *_bounds(asked.start, asked.end), asked.limit, *moment, asked.count, asked.keys_only]
 
 
 def _on_wire(fields: list[Any]) -> list[Any]:
-    """Return the fields of an operation with bytes for strings, because the service takes no text."""
+    """Return the fields of an operation with strings encoded as bytes, because the service does not accept text."""
     if Offset in map(type, fields):
-        raise TypeError("the store takes a revision, as `store_status` gives; an offset is for `subscribe`")
+        raise TypeError(
+            "expected a revision, such as one from `store_status`, but got an offset, which is for `subscribe`"
+        )
     return [field.encode() if isinstance(field, str) else field for field in fields]
 
 
@@ -266,7 +301,7 @@ def _packed(fields: list[Any]) -> bytes:
     try:
         return pack_strict(_on_wire(fields))
     except OverflowError as error:
-        raise ValueError("numbers have at most 64 bits") from error
+        raise ValueError("every number in an operation must fit in 64 bits") from error
 
 
 # --- results ----------------------------------------------------------------------------------------------------------
@@ -279,7 +314,7 @@ def _decoder(kind: Any, what: str) -> Callable[[bytes], Any]:
         try:
             return read(result)
         except ValueError as error:
-            raise ValueError(f"not {what}") from error
+            raise ValueError(f"could not decode the bytes as {what}") from error
 
     return decode
 
@@ -290,7 +325,9 @@ decode_delete: Final[Callable[[bytes], DeleteResult]] = _decoder(DeleteResult, "
 decode_range: Final[Callable[[bytes], RangeResult]] = _decoder(RangeResult, "the result of a range")
 decode_cas: Final[Callable[[bytes], CasResult]] = _decoder(CasResult, "the result of a compare-and-swap")
 decode_status: Final[Callable[[bytes], StoreStatus]] = _decoder(StoreStatus, "the status of a key-value service")
-decode_delete_range: Final[Callable[[bytes], DeleteRangeResult]] = _decoder(DeleteRangeResult, "a range's removal")
+decode_delete_range: Final[Callable[[bytes], DeleteRangeResult]] = _decoder(
+    DeleteRangeResult, "the result of a range deletion"
+)
 decode_lease_grant: Final[Callable[[bytes], LeaseResult]] = _decoder(LeaseResult, "a lease's ttl")
 decode_lease_keep_alive: Final = decode_lease_grant
 decode_lease_new: Final[Callable[[bytes], NewLease]] = _decoder(NewLease, "a new lease")
@@ -314,11 +351,11 @@ _PARTS: Final[dict[type, Callable[[bytes], TxnPart]]] = {
 
 
 def decode_txn(result: bytes, then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()) -> TxnResult:
-    """Return the result of a transaction with the given branches."""
+    """Decode the result of a transaction that had the given branches."""
     succeeded, parts, revision = _decode_txn(result)
     branch = then if succeeded else otherwise
     if len(parts) != len(branch):
-        raise ValueError("not the result of this transaction")
+        raise ValueError(f"the result does not match the transaction: expected {len(branch)} results, got {len(parts)}")
     results = [
         decode_txn(part, asked.then, asked.otherwise) if isinstance(asked, Txn) else _PARTS[type(asked)](part)
         for asked, part in zip(branch, parts, strict=True)
@@ -327,10 +364,10 @@ def decode_txn(result: bytes, then: Sequence[TxnOperation] = (), otherwise: Sequ
 
 
 def decode_events(result: bytes) -> Events | int:
-    """Return the events or, if some were removed, the first revision that is whole.
+    """Decode a page of events or, if the requested events have been removed, the first complete revision.
 
-    A watch gets the result from a single replica, which may lie.  So more events than an answer can have are refused
-    early.
+    A watch receives this result from a single replica, which may be faulty.  A result with more events than any valid
+    answer can contain is therefore rejected early.
     """
     if result[:1] == b"\x91":  # an array of one item
         oldest: int = _decode_oldest(result)[0]

@@ -1,10 +1,10 @@
-"""Leases and the ttl of keys: what expires when, and whose turn it is.
+"""Tracks when leases and keys with a ttl expire, and which tenant's turn it is to have them removed.
 
-Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  The clock's error is
-added to every ttl, so a key or a lease lives as long as was asked for, or a little longer.
+Time is measured on the agreed clock (`ctx.time_ns`), which advances only as time passes on correct replicas.  The
+clock's maximum error is added to every ttl, so a key or a lease lives at least as long as was requested.
 
-Each tenant has a queue of its own, and the tenants with something due take turns.  So the backlog of one tenant does
-not delay the expiry of another tenant's lease.  `bft.kv.table` removes the keys.
+Each tenant has its own queue, and the tenants with expired items take turns.  One tenant's backlog therefore does not
+delay the expiry of another tenant's lease.  The keys are deleted by `bft.kv.table`.
 """
 
 import struct
@@ -22,11 +22,11 @@ _LEASE: Final = struct.Struct(">q")
 _PAIR: Final = struct.Struct(">QQ")
 _A_LEASE: Final = b"l"  # the first byte of a queued item
 _A_KEY: Final = b"k"
-_FOREIGN: Final = b"f"  # not the lease's holder attached the key, which happens only while access control is disabled
+_FOREIGN: Final = b"f"  # the key was not attached by the lease's holder, which is possible only without access control
 
 
 class StoredLease(NamedTuple):
-    """A lease, from the grant until its last key is removed."""
+    """A lease, which is stored from when it is granted until its last key is deleted."""
 
     expires_ns: int
     ttl_ns: int
@@ -34,28 +34,28 @@ class StoredLease(NamedTuple):
 
 
 def next_turn_ns(store: ReadStore) -> int | None:
-    """When something expires next."""
+    """Return the time at which the next key or lease is due to expire, or None if there is none."""
     for place, _ in store.range(*within(TURNS), limit=1):
         return int.from_bytes(place[len(TURNS) :][: NUMBER.size])
     return None
 
 
 def leases_by_tenant(store: ReadStore) -> Iterator[tuple[str, int]]:
-    """Yield each tenant that has something that expires, and the number of the tenant's leases."""
+    """Yield each tenant that has leases or keys with a ttl, together with its number of leases."""
     for place, record in store.range(*within(TENANTS)):
         yield place[len(TENANTS) :].decode(), _PAIR.unpack(record)[1]
 
 
 class Expiry:
-    """The leases and queues as one operation or query sees them.  An operation ends with `close`."""
+    """The leases and expiry queues as seen by one operation or query.  An operation must call `close` at the end."""
 
     __slots__ = ("_changed", "_now_ns", "_store", "added")
 
     def __init__(self, store: ReadWriteStore, now_ns: int) -> None:
         self._store = store
         self._now_ns = now_ns
-        self._changed: dict[bytes, int] = {}  # the tenants whose queues changed, and how many more leases each has
-        self.added = 0  # leases, and keys with a ttl or a lease: how many more there are than before
+        self._changed: dict[bytes, int] = {}  # the tenants whose queues changed, with their net number of new leases
+        self.added = 0  # the net number of new leases, and of new keys with a ttl or a lease
 
     def after(self, ttl_ns: int) -> int:
         """Return the expiry time of a ttl that begins now.  Raises ApplicationError if the ttl is out of bounds."""
@@ -66,7 +66,7 @@ class Expiry:
     # --- leases -------------------------------------------------------------------------------------------------------
 
     def find(self, lease: int) -> StoredLease | None:
-        """Return a lease, also a lease that is over and still has keys."""
+        """Return a lease, even if it has expired but still has keys, or None if it does not exist."""
         record = self._store.peek(LEASES + _LEASE.pack(lease))
         if record is None:
             return None
@@ -74,28 +74,29 @@ class Expiry:
         return StoredLease(expires_ns, ttl_ns, record[_PAIR.size :])
 
     def live(self, lease: int) -> StoredLease:
-        """Return a lease.  Raises ApplicationError if the lease is missing or over."""
+        """Return a lease.  Raises ApplicationError if it does not exist or has expired."""
         found = self.find(lease)
         if found is None or found.expires_ns <= self._now_ns:
             raise RefusalKind.LEASE_MISSING.error(lease=lease)
         return found
 
     def remaining_ns(self, lease: StoredLease) -> int:
-        """Return how long a lease lasts at least."""
+        """Return the minimum time that a lease has left, in nanoseconds."""
         return max(lease.expires_ns - self._now_ns - CLOCK_ERROR_NS, 0)
 
     def leases(self, first: int) -> Iterator[tuple[int, int]]:
-        """Yield each lease that is not over, and its expiry time, from `first` on: the positive numbers first."""
+        """Yield the ID and expiry time of each unexpired lease, starting at `first`.  Positive IDs come first."""
         for place, record in self._store.range(*within(LEASES, _LEASE.pack(first))):
             expires_ns = _PAIR.unpack_from(record)[0]
             if expires_ns > self._now_ns:
                 yield _LEASE.unpack_from(place, len(LEASES))[0], expires_ns
 
     def free_number(self, operation: int) -> int:
-        """Return a positive number that no lease has, and almost surely never had, for the `operation`-th operation.
+        """Choose a positive lease ID that is unused and has almost certainly never been used.
 
-        A faulty primary can foresee the first candidate, and have a client take thousands of numbers from there on.  So
-        the search halves a range with more numbers than there are leases, and each time keeps a half that is not full.
+        `operation` is the offset of the current operation.  A faulty primary can predict the first candidate and have a
+        client take thousands of IDs from there on.  The search therefore bisects a range that contains more IDs than
+        there are leases, always keeping a half that is not full.
         """
         first = 1 + (int.from_bytes(sha256(_PAIR.pack(operation, self._now_ns)).digest()[:8]) >> 2)
         size = 1 if self.find(first) is None else 1 << self.count.bit_length()
@@ -105,9 +106,10 @@ class Expiry:
         return first
 
     def grant(self, lease: int, ttl_ns: int, name: str, *, leases_max: int) -> None:
-        """Grant a lease.  Raises ApplicationError if the lease exists, or if the name's tenant has `leases_max` leases.
+        """Grant a lease to the client `name`.
 
-        A lease is under no key, so no quota counts leases.
+        Raises ApplicationError if the lease already exists, or if the client's tenant already has `leases_max` leases.
+        That limit is needed because leases are not stored under a client's key, so no quota applies to them.
         """
         if not lease:
             raise RefusalKind.LEASE_ZERO.error()
@@ -123,12 +125,12 @@ class Expiry:
         self.added += 1
 
     def move(self, lease: int, found: StoredLease, expires_ns: int) -> None:
-        """Give a lease another expiry time."""
+        """Change the expiry time of a lease."""
         self._dequeue(found.holder, found.expires_ns, _A_LEASE + _LEASE.pack(lease))
         self._put(lease, found._replace(expires_ns=expires_ns))
 
     def release(self, lease: int, found: StoredLease) -> None:
-        """Forget a lease that has no keys."""
+        """Delete a lease that has no keys left."""
         self._dequeue(found.holder, found.expires_ns, _A_LEASE + _LEASE.pack(lease))
         self._store.delete(LEASES + _LEASE.pack(lease))
         self._changed[_tenant(found.holder)] -= 1
@@ -140,14 +142,14 @@ class Expiry:
     # --- keys ---------------------------------------------------------------------------------------------------------
 
     def keys_of(self, lease: int, start: bytes = b"", *, foreign: bool = True) -> Iterator[bytes]:
-        """Yield the keys of a lease, from `start` on; without `foreign`, only the keys that the holder attached."""
+        """Yield the keys of a lease, starting at `start`.  If `foreign` is false, only those its holder attached."""
         prefix = KEYS_OF_LEASE + _LEASE.pack(lease)
         for place, mark in self._store.range(prefix + start, prefix_end(prefix)):
             if foreign or mark != _FOREIGN:
                 yield place[len(prefix) :]
 
     def attach(self, key: bytes, end: int, owner: bytes, *, is_foreign: bool = False) -> None:
-        """Let a key expire: with an `owner` at the time `end`, otherwise with the lease `end`."""
+        """Schedule a key to expire at the time `end` if it has an `owner`, and otherwise with the lease `end`."""
         self.added += 1
         if owner:
             self._enqueue(owner, end, _A_KEY + key)
@@ -155,7 +157,7 @@ class Expiry:
             self._store.put(KEYS_OF_LEASE + _LEASE.pack(end) + key, _FOREIGN if is_foreign else b"")
 
     def detach(self, key: bytes, end: int, owner: bytes) -> None:
-        """Undo `attach`."""
+        """Cancel the expiry of a key, reversing `attach`."""
         self.added -= 1
         if owner:
             self._dequeue(owner, end, _A_KEY + key)
@@ -170,28 +172,28 @@ class Expiry:
         return self._store.count(*within(EXPIRY_QUEUE))[0]
 
     def due_tenants(self, limit: int) -> list[bytes]:
-        """Return the tenants whose turn has come, the tenant that has waited longest first."""
+        """Return the tenants whose turn is due, starting with the one that has waited longest."""
         turns = self._store.range(*within(TURNS, b"", NUMBER.pack(self._now_ns + 1)), limit=limit)
         return [place[len(TURNS) + NUMBER.size :] for place, _ in turns]
 
     def due_items(self, tenant: bytes) -> Iterator[bytes | int]:
-        """Yield the keys and the leases of a tenant that are over, the earliest first."""
+        """Yield a tenant's expired keys and leases, earliest first."""
         queue = EXPIRY_QUEUE + tenant + b"\0"
         for place, _ in self._store.range(queue, queue + NUMBER.pack(self._now_ns + 1)):
             item = place[len(queue) + NUMBER.size :]
             yield item[1:] if item.startswith(_A_KEY) else _LEASE.unpack_from(item, 1)[0]
 
     def end_turn(self, tenant: bytes) -> None:
-        """Let the tenants that are waiting go before this tenant, even if more is due."""
+        """End a tenant's turn, so that other waiting tenants go first even if it has more expired items."""
         self._update(tenant, self._changed.pop(tenant, 0), has_had_turn=True)
 
     @property
     def closing_work(self) -> int:
-        """The work that `close` would take now, at most."""
+        """An upper bound on the work that `close` would do if it were called now."""
         return self._store.rules.prices.tenant_update * len(self._changed)
 
     def close(self) -> None:
-        """Write the turns and the numbers of leases that have changed."""
+        """Write the turns and lease counts that have changed."""
         for tenant, granted in self._changed.items():
             self._update(tenant, granted, has_had_turn=False)
         self._changed.clear()
@@ -214,7 +216,7 @@ class Expiry:
             store.put(TENANTS + tenant, _PAIR.pack(next_ns, leases + granted))
 
     def _account(self, tenant: bytes) -> tuple[int, int]:
-        """The time of the tenant's turn, and the number of the tenant's leases, before this operation."""
+        """Return the time of the tenant's turn and its number of leases, as they were before this operation."""
         record = self._store.peek(TENANTS + tenant)
         return (0, 0) if record is None else _PAIR.unpack(record)
 

@@ -1,11 +1,11 @@
-"""Reads the history: every change of a key, in the order of positions, for watches and for reads at an old revision.
+"""Reads the history, a log of every change to a key in order of position, for watches and reads at old revisions.
 
-A batch appends one *record* to the log, or a few if it has many events.  The newest records are the *tail*.  When the
-tail has grown to some hundred kilobytes it becomes a *segment*, and gets an index of its keys.  So a reader looks at
-one piece of each segment's index, and loads only the records that have a key of its range.
+Each batch appends one *history record* to the log, or several if it has many events.  The newest of these form the
+*tail*.  When the tail reaches a few hundred kilobytes, it becomes a *segment* and gets an index of its keys.  A reader
+therefore inspects one piece of each segment's index, and loads only the history records with keys in its range.
 
-The *floor* of a range of keys is the position from which on all events of those keys are still in the log.
-`bft.kv.history_writer` writes the log, and decides what leaves it.
+The *floor* of a range of keys is the earliest position from which all events for those keys are still in the log.
+`bft.kv.history_writer` writes the log and decides what to remove from it.
 """
 
 from bisect import bisect_left, bisect_right
@@ -25,10 +25,10 @@ Change = tuple[bytes, bytes, bytes | None]  # an event: key, stored entry, and t
 
 
 class Part(Struct, array_like=True, gc=False):
-    """Events of one operation.  They stay in the log, or leave it, together."""
+    """A group of events from one operation, which are kept in or removed from the log together."""
 
-    name: str  # the certified name that caused the events
-    size: int  # on the disk, with the replaced values and the tombstones that only these events need
+    name: str  # the certified name of the client that caused the events
+    size: int  # on disk, including the replaced values and tombstones that only these events need
     events: list[Change]
 
     @property
@@ -38,7 +38,7 @@ class Part(Struct, array_like=True, gc=False):
 
 
 class HistorySegment(NamedTuple):
-    """A run of records.  Piece i of the index has the keys from `fences[i]` to `fences[i + 1]`, both included."""
+    """A run of history records.  Piece i of its index covers the keys from `fences[i]` to `fences[i + 1]` inclusive."""
 
     first: int  # the position of the first record
     fences: list[bytes]
@@ -46,7 +46,7 @@ class HistorySegment(NamedTuple):
 
 
 class Floor(NamedTuple):
-    """Events of start <= key < end were removed, all before `position`."""
+    """A note that some events for start <= key < end were removed, all of them before `position`."""
 
     start: bytes
     end: bytes
@@ -66,12 +66,12 @@ def piece_key(segment: int, number: int) -> bytes:
 
 
 def compaction_by(store: ReadStore, tenant: str) -> int:
-    """Return the revision of a tenant's last compaction that was not of all keys; 0 without one."""
+    """Return the revision of a tenant's last compaction that did not cover all keys, or 0 if there was none."""
     return int.from_bytes(store.peek(COMPACTION_OF_TENANT + tenant.encode()) or b"")
 
 
 class History:
-    """The history as one operation or query sees it: the log, the earlier operations of the batch, and `own` events."""
+    """The history as seen by one operation or query: the log, the batch's earlier operations, and its `own` events."""
 
     __slots__ = ("_head", "_own", "_records", "_store")
 
@@ -79,10 +79,10 @@ class History:
         self._store = store
         self._head = head
         self._own = own
-        self._records: dict[int, list[Change]] = {}  # that were searched, by a position that the record has
+        self._records: dict[int, list[Change]] = {}  # a cache of history records, keyed by each position in them
 
     def floor(self, start: bytes, end: bytes | None, asked: int = 0) -> int:
-        """Return the floor of a range of keys.  If that is at most `asked`, a lower position may stand for it."""
+        """Return the floor of a range of keys.  If the floor is at most `asked`, a lower position may be returned."""
         floor = max(self._head.floor, first_position(1))
         if self._head.highest_floor > max(floor, asked):
             for _, record in self._store.range(*within(FLOORS)):
@@ -93,7 +93,7 @@ class History:
         return floor
 
     def compacted(self, grants: Grants | None) -> int:
-        """Return the revision before which a client reads nothing, although the events may still be there."""
+        """Return the revision before which a client cannot read, even if the events are still stored."""
         return max(self._head.compacted, 0 if grants is None else compaction_by(self._store, tenant_of(grants.name)))
 
     def replaced_at(self, position: int) -> bytes | None:
@@ -112,7 +112,8 @@ class History:
     def changes(self, start: bytes, end: bytes | None, since: int) -> Iterator[tuple[int, Change | None]]:
         """Yield each event of a range of keys from the position `since` on, with its position.
 
-        In between come positions with None, up to which all was yielded, so that the caller can stop after any work.
+        The events are interspersed with `(position, None)`, which means that everything up to that position has been
+        yielded.  This lets the caller stop after any amount of work.
         """
         for until, events in self._records_of(start, end, since):
             for event in [each for each in events if start <= each[0] and (end is None or each[0] < end)]:
@@ -122,7 +123,7 @@ class History:
             yield until, None
 
     def _records_of(self, start: bytes, end: bytes | None, since: int) -> Iterator[tuple[int, list[Change]]]:
-        """Yield the records that may have keys of the range, each with a position before which no record is left."""
+        """Yield the history records that may contain keys in the range, each with the position reached so far."""
         store = self._store
         tail = self._head.tail
         if not tail or since < tail:
@@ -136,13 +137,20 @@ class History:
             for place, record in store.range(*within(LOG, NUMBER.pack(max(since, tail)))):
                 yield position_of(place[len(LOG) :]), self._events_in(record)
         events = self._unlogged()
-        if events and (last := position_of(events[-1][1])) >= since:
-            yield last, events
+        if events:
+            last = position_of(events[-1][1])
+            if last >= since:
+                yield last, events
 
     def _indexed(self, segment: int, fences: list[bytes], start: bytes, end: bytes | None) -> set[int]:
-        """The positions of a segment's records that have a key of the range, as far as the index can tell."""
+        """Return the positions of a segment's history records that its index lists for keys in the range."""
         low = start[:INDEXED_BYTES]
-        high = fences[-1] + b"\0" if end is None else end[:INDEXED_BYTES] + b"\0" * (len(end) > INDEXED_BYTES)
+        if end is None:
+            high = fences[-1] + b"\0"
+        elif len(end) > INDEXED_BYTES:
+            high = end[:INDEXED_BYTES] + b"\0"
+        else:
+            high = end
         found: set[int] = set()
         for number in range(bisect_left(fences, low, 1) - 1, min(bisect_right(fences, high), len(fences) - 1)):
             keys, positions = _read_piece(self._store.get(piece_key(segment, number)) or b"")
@@ -161,7 +169,7 @@ class History:
         return events
 
     def _unlogged(self) -> list[Change]:
-        """The events of this batch."""
+        """Return the events of the current batch, which are not in the log yet."""
         events = [event for _, part in self._store.deferred if part for event in part.events] + self._own
         prices = self._store.rules.prices
         self._store.charge(prices.event * len(events) + prices.batch_note * len(self._store.deferred))

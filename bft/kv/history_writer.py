@@ -1,16 +1,17 @@
-"""Writes the history once a batch, and removes what has to go.  `bft.kv.history` describes the log.
+"""Appends to the history once in each batch, and removes old events.  `bft.kv.history` describes the log.
 
-Events count for the *account* of the tenant that caused them.  They leave the log at the end of a batch, oldest first:
+Events are charged to the *account* of the tenant that caused them.  They are removed at the end of a batch, oldest
+first, if any of the following applies:
 
-- They are before a compaction, and some seconds old, so that running watches have read them.  A tenant's compaction
-  that is not of all keys removes that tenant's events.
-- The log is too large, and their account holds more than half of an equal share.  So a tenant that writes little
+- They precede a compaction and are a few seconds old, so that running watches have had time to read them.  A tenant's
+  compaction that does not cover all keys removes only that tenant's events.
+- The log is too large, and their account holds more than half of an equal share.  A tenant that writes little therefore
   keeps its history, however much the others write.
-- They are older than the operator's limit, if there is one.
+- They are older than the operator's time limit, if there is one.
 
-Where only some tenants lose events, the floor rises only for the keys of those events, and for the keys between them
-to which the writer has the same right.  Removing an event also removes what only that event needs: the long value that
-it replaced, and the tombstone.
+If only some tenants lose events, the floor rises only for the keys of those events, and for the keys between them to
+which the writer has the same access.  Removing an event also removes the data that only it needs: the long value that
+it replaced, and its tombstone.
 """
 
 from collections import Counter
@@ -69,7 +70,7 @@ from bft.rules.limits import (
 from bft.rules.refusals import RefusalKind
 from bft.service import Context, ReadStore, tenant_of
 
-_SHARED: Final = ""  # that account
+_SHARED: Final = ""  # the account that further tenants share once there are `HISTORY_ACCOUNTS_MAX` accounts
 
 
 _Record = tuple[int, int, list[Part]]  # position, time and parts
@@ -77,25 +78,25 @@ _first: Final = itemgetter(0)
 
 
 class Retention(NamedTuple):
-    """How many bytes of history all tenants hold together, and for how long at most."""
+    """The limits on the total size of all tenants' history, and on its age."""
 
     bytes_max: int
     time_ns: int | None
 
 
 class _Account(Struct, array_like=True, gc=False):
-    """A tenant's events in the segments."""
+    """The size and age of a tenant's events in the segments."""
 
     held: int  # bytes
-    oldest: int  # no event is before this position,
-    oldest_ns: int  # or older than this
+    oldest: int  # no event precedes this position
+    oldest_ns: int  # no event is older than this time
 
 
 _read_accounts: Final = typed_reader(list[tuple[str, _Account]])
 
 
 def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
-    """Return the part for events that `name` caused, and the bytes that the part adds to the log and its index."""
+    """Create a part from the events that `name` caused, and return it with the bytes it adds to the log and index."""
     logged = HISTORY_PART_BYTES
     beside = 0
     for key, stored, previous in events:
@@ -111,7 +112,7 @@ def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
 
 
 def require_room(store: ReadStore, head: StoreHead, retention: Retention, name: str) -> None:
-    """Raise ApplicationError if the log grows faster than it is removed, and the name's tenant holds much of it."""
+    """Raise ApplicationError if the log grows faster than it is trimmed and the client's tenant exceeds its share."""
     if head.held > retention.bytes_max + HISTORY_OVERSHOOT_BYTES_MAX:
         accounts = _accounts_in(store)
         tenant = tenant_of(name)
@@ -121,19 +122,19 @@ def require_room(store: ReadStore, head: StoreHead, retention: Retention, name: 
 
 
 class HistoryWriter:
-    """The log at the end of one batch.  Changes `head`."""
+    """Updates the history log at the end of one batch.  It modifies `head` in place."""
 
     def __init__(self, ctx: Context, head: StoreHead, retention: Retention) -> None:
         self._ctx: Final = ctx
         self._store: Final = ctx.store
         self._head: Final = head
         self._retention: Final = retention
-        self._compactions: Final[dict[str, int]] = {}  # that were looked up, by account
+        self._compactions: Final[dict[str, int]] = {}  # a cache of each account's last compaction
 
     # --- appending ----------------------------------------------------------------------------------------------------
 
     def append(self, parts: list[Part]) -> None:
-        """Put the batch's events into the log."""
+        """Append the batch's events to the log."""
         first = events = 0
         for after, part in enumerate(parts, start=1):
             events += len(part.events)
@@ -155,7 +156,7 @@ class HistoryWriter:
             self._seal()
 
     def _seal(self) -> None:
-        """Make a segment of the tail."""
+        """Convert the log's tail into a segment."""
         head = self._head
         accounts = _accounts_in(self._store)
         records = self._records(head.tail, None)
@@ -171,7 +172,7 @@ class HistoryWriter:
     def _index(
         self, segment: int, records: list[_Record], owners: dict[str, _Account] | dict[str, int]
     ) -> Counter[str]:
-        """Write the index of a segment with these records; return the bytes that each of the `owners` has there."""
+        """Write the index for a segment of history records, and return the bytes that each of `owners` has in it."""
         by_name: dict[str, int] = {}
         for _, _, parts in records:
             for part in parts:
@@ -179,7 +180,9 @@ class HistoryWriter:
         held: Counter[str] = Counter()
         for name, size in by_name.items():
             owner = _account_among(owners, name)
-            held[owner] += size + HISTORY_KEY_BYTES * (owner not in held)
+            if owner not in held:
+                held[owner] = HISTORY_KEY_BYTES
+            held[owner] += size
         entries = [(key[:INDEXED_BYTES], at) for at, _, parts in records for part in parts for key, _, _ in part.events]
         entries.sort(key=_first)
         keys, positions = zip(*entries, strict=True)
@@ -207,7 +210,7 @@ class HistoryWriter:
     # --- what is due --------------------------------------------------------------------------------------------------
 
     def remove_due(self) -> None:
-        """Remove events that are due, with bounded work, and note when the next events will be due."""
+        """Remove the events that are due, within a limit on work, and note when the next ones will be due."""
         store = self._store
         head = self._head
         now_ns = self._ctx.time_ns
@@ -220,9 +223,8 @@ class HistoryWriter:
         began = store.work
         floor = head.floor
         while due := [owner for owner, account in accounts.items() if self._is_due(owner, account, accounts)]:
-            if store.work - began > (
-                HISTORY_EXCESS_WORK if head.held > self._retention.bytes_max else HISTORY_REMOVAL_WORK
-            ):
+            work_max = HISTORY_EXCESS_WORK if head.held > self._retention.bytes_max else HISTORY_REMOVAL_WORK
+            if store.work - began > work_max:
                 break
             store.charge(self._store.rules.prices.event * len(accounts))
             self._thin_oldest_segment(due, accounts)
@@ -243,7 +245,10 @@ class HistoryWriter:
         return due_ns is not None and due_ns <= self._ctx.time_ns
 
     def _due_ns(self, owner: str, position: int, time_ns: int) -> int | None:
-        """When an event of an account goes, whatever the log's size.  The shared account's rule is that of all."""
+        """Return when an account's event is removed, whatever the log's size.
+
+        For the shared account, only the rules that apply to all tenants are considered.
+        """
         compacted = self._compactions.get(owner)
         if compacted is None:
             compacted = self._compactions[owner] = max(self._head.compacted, compaction_by(self._store, owner))
@@ -263,7 +268,7 @@ class HistoryWriter:
     # --- removing -----------------------------------------------------------------------------------------------------
 
     def _thin_oldest_segment(self, due: list[str], accounts: dict[str, _Account]) -> None:
-        """Take the next segment of the accounts that are `due`, and remove their events there that are due."""
+        """Remove the due events from the oldest segment that the accounts in `due` may have events in."""
         oldest = min([accounts[owner].oldest for owner in due])
         place, record = next(self._store.range(*within(SEGMENTS, NUMBER.pack(oldest))))
         last = position_of(place[len(SEGMENTS) :])
@@ -280,7 +285,8 @@ class HistoryWriter:
         left = self._index(last, kept, segment.held) if kept else Counter()
         for _, time_ns, parts in kept:
             for part in parts:
-                if part.position < (account := accounts[_account_among(segment.held, part.name)]).oldest:
+                account = accounts[_account_among(segment.held, part.name)]
+                if part.position < account.oldest:
                     account.oldest = part.position
                     account.oldest_ns = time_ns
         for owner, held in segment.held.items():
@@ -290,7 +296,7 @@ class HistoryWriter:
                 del accounts[owner]
 
     def _thin(self, records: list[_Record], segment: HistorySegment, excessive: set[str]) -> list[_Record]:
-        """Remove the parts that are due, and all parts of the `excessive` accounts; return what is left."""
+        """Remove the parts that are due and all parts of the `excessive` accounts, and return what remains."""
         head = self._head
         kept = []
         owners = {name: _account_among(segment.held, name) for name in _names_in(records)}
@@ -320,29 +326,36 @@ class HistoryWriter:
     def _remove_beside_log(self, events: list[Change]) -> None:
         store = self._store
         for key, stored, previous in events:
-            if previous is not None and (place := value_key(previous)) is not None:
-                store.delete(place)
+            if previous is not None:
+                place = value_key(previous)
+                if place is not None:
+                    store.delete(place)
             if is_tombstone(stored) and store.peek(TOMBSTONES + key) == stored:
                 store.delete(TOMBSTONES + key)
 
     # --- floors -------------------------------------------------------------------------------------------------------
 
     def _raise_floors(self, owner: str, name: str, events: list[Change]) -> None:
-        """An account has one floor for each range of keys that its names may write, and for each range between."""
+        """Raise an account's floors for the keys of removed events.
+
+        An account has one floor for each range of keys that its clients may write, and one for each gap between them.
+        """
         grants = self._ctx.grants_of(name)
         by_range: dict[tuple[bytes, bytes | None], list[Change]] = {}
         for event in events:
-            by_range.setdefault((b"", None) if grants is None else grants.alike("write", event[0]), []).append(event)
+            writable = (b"", None) if grants is None else grants.alike("write", event[0])
+            by_range.setdefault(writable, []).append(event)
         for keys, some in by_range.items():
             place = FLOORS + sha256(pack((owner, *keys))).digest()
             raised = Floor(min(map(_first, some)), max(map(_first, some)) + b"\0", position_of(some[-1][1]) + 1)
-            start, end, position = raised if (record := self._store.get(place)) is None else read_floor(record)
+            stored = self._store.get(place)
+            start, end, position = raised if stored is None else read_floor(stored)
             floor = Floor(min(start, raised.start), max(end, raised.end), max(position, raised.position))
             self._store.put(place, pack(floor))
             self._head.highest_floor = max(self._head.highest_floor, floor.position)
 
     def _merge_floors(self, floor_before: int) -> None:
-        """Forget the floors and the tenants' compactions that the floor of all keys has passed."""
+        """Delete the range floors and tenant compactions that the store-wide floor has overtaken."""
         store = self._store
         head = self._head
         if head.floor == floor_before and store.count(*within(FLOORS))[0] <= HISTORY_FLOORS_MAX:
@@ -372,8 +385,8 @@ def _account_among(owners: dict[str, _Account] | dict[str, int], name: str) -> s
 
 
 def _share(retention: Retention, accounts: dict[str, _Account]) -> int:
-    """The bytes that an account keeps in any case.
+    """Return the number of bytes that an account is always allowed to keep: half of an equal share.
 
-    With a whole share, equal writers would be above it in turns, and each segment would be written again for each.
+    With a full share, equally busy writers would take turns exceeding it, and each segment would be rewritten for each.
     """
     return retention.bytes_max // (2 * len(accounts))

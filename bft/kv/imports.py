@@ -1,7 +1,7 @@
-"""Takes over another store's keys with their revisions, versions and leases, into a store that was never written.
+"""Imports another store's keys, with their revisions, versions and leases, into a store that has never been written to.
 
-An import takes many operations.  From the first to the last the store refuses everything else, so no client sees a part
-of the keys.  The imported store has no history: a watch goes on after the imported revision, or is told to read anew.
+An import consists of many operations.  Until it ends, the store refuses everything else, so no client sees a partial
+copy.  The history is not imported: a watch either continues after the imported revision or is told to read again.
 """
 
 from bft.kv import operations as op
@@ -25,11 +25,13 @@ from bft.rules.refusals import RefusalKind
 
 
 def begin(table: KeyTable, asked: op.ImportBegin) -> bool:
-    """Begin an import; return False if the operation has to be repeated, to remove more of an unfinished import."""
+    """Start an import.  Return False if the operation must be repeated to finish clearing an unfinished import."""
     head = table.head
     if table.ctx.lost_offsets or (not head.is_importing and (head.revision > 1 or table.expiry.count)):
         raise RefusalKind.IMPORT_NOT_EMPTY.error()
-    head.is_importing, head.revision, head.floor = True, asked.revision, last_position(asked.revision)
+    head.is_importing = True
+    head.revision = asked.revision
+    head.floor = last_position(asked.revision)
     head.compacted = 0
     for prefix in (TABLE, VALUES, KEYS_OF_LEASE, MISSING_LEASES, LEASES, EXPIRY_QUEUE, TURNS, TENANTS):
         for place, _ in table.store.range(*within(prefix)):
@@ -40,10 +42,10 @@ def begin(table: KeyTable, asked: op.ImportBegin) -> bool:
 
 
 def add(table: KeyTable, asked: op.Import, *, leases_max: int) -> None:
-    """Add keys and leases.  A key may come before its lease, so that the ttl begins as late as possible."""
+    """Import keys and leases.  A key may arrive before its lease, so that the ttl can start as late as possible."""
     _require_import(table, asked.revision)
     store = table.store
-    taken: dict[int, int] = {}  # by revision: how many positions have a long value
+    taken: dict[int, int] = {}  # for each revision, the number of positions that have a long value
     for each in asked.keys:
         if not each.create_revision <= each.mod_revision <= asked.revision or table.get(each.key) is not None:
             raise RefusalKind.IMPORTED_KEY_INVALID.error()
@@ -64,7 +66,7 @@ def add(table: KeyTable, asked: op.Import, *, leases_max: int) -> None:
 
 
 def end(table: KeyTable, asked: op.ImportEnd) -> None:
-    """Open the store.  Raises ApplicationError if a key's lease was not imported."""
+    """Finish the import and open the store to clients.  Raises ApplicationError if a key's lease was not imported."""
     _require_import(table, asked.revision)
     if next(table.store.range(*within(MISSING_LEASES)), None) is not None:
         raise RefusalKind.IMPORTED_LEASE_MISSING.error()
@@ -77,7 +79,7 @@ def _require_import(table: KeyTable, revision: int) -> None:
 
 
 def _take_position(table: KeyTable, revision: int, taken: dict[int, int]) -> int:
-    """A position of the revision that no long value has yet."""
+    """Allocate a position in the revision that no long value is using yet."""
     if revision not in taken:  # counted once, because a count pays for each of the operation's own writes
         first, last = (NUMBER.pack(position) for position in (first_position(revision), last_position(revision)))
         taken[revision] = table.store.count(*within(VALUES, first, last))[0]

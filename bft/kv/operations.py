@@ -1,4 +1,4 @@
-"""The operations as the service reads them.  Decoding checks every type and bounds every list; no type is recursive."""
+"""The operations as the service decodes them.  All types are checked, all lists are bounded, and nothing recurses."""
 
 from typing import Annotated, Final, TypeAlias, get_args
 
@@ -31,7 +31,7 @@ _Imported: TypeAlias = Annotated[int, Meta(ge=1, le=IMPORTED_REVISION_MAX)]
 
 
 class _Fields(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """An array with exactly these fields, less the last fields that have a default."""
+    """An array with exactly these fields, except that trailing fields with a default may be omitted."""
 
 
 class Put(_Fields, tag=Opcode.PUT.value):
@@ -52,7 +52,7 @@ class Get(_Fields, tag=Opcode.GET.value):
 
 
 class Delete(_Fields, tag=Opcode.DELETE.value):
-    """Remove a key."""
+    """Delete a key."""
 
     key: bytes
 
@@ -63,21 +63,21 @@ class Range(_Fields, tag=Opcode.RANGE.value):
     start: _Bound
     end: _Bound | None
     limit: _Limit
-    revision: Annotated[int, Meta(ge=0, le=REVISION_MAX)] = 0  # 0: the present
-    position: _Natural = 0  # unless 0, in place of the revision
+    revision: Annotated[int, Meta(ge=0, le=REVISION_MAX)] = 0  # 0 means the current revision
+    position: _Natural = 0  # overrides `revision` unless it is 0
     count: bool = False
     keys_only: bool = False
 
 
 class DeleteRange(_Fields, tag=Opcode.DELETE_RANGE.value):
-    """Remove keys."""
+    """Delete a range of keys."""
 
     start: _Bound
     end: _Bound | None
 
 
 class Cas(_Fields, tag=Opcode.CAS.value):
-    """Compare and swap."""
+    """Replace or delete a key if it has the expected value (compare-and-swap)."""
 
     key: bytes
     expected: bytes | None
@@ -96,7 +96,7 @@ class Compare(_Fields):
 
 
 class Nested(_Fields, tag=Opcode.TXN.value):
-    """Stands for the next transaction of `Txn.nested`."""
+    """A placeholder for the next transaction in `Txn.nested`."""
 
 
 Part: TypeAlias = Put | Get | Delete | Range | DeleteRange | Nested
@@ -106,7 +106,7 @@ Branches: TypeAlias = tuple[_Compares, _Branch, _Branch]
 
 
 class Txn(_Fields, tag=Opcode.TXN.value):
-    """A transaction, and the nested transactions in pre-order."""
+    """A transaction, with its nested transactions listed in pre-order."""
 
     compares: _Compares
     then: _Branch
@@ -115,42 +115,42 @@ class Txn(_Fields, tag=Opcode.TXN.value):
 
 
 class Events(_Fields, tag=Opcode.EVENTS.value):
-    """Read the history."""
+    """Read events from the history."""
 
     since: Annotated[int, Meta(ge=1)]
     start: _Bound
     end: _Bound | None
     previous: bool = False
-    until: _Natural = 0  # the last revision; 0: the present
+    until: _Natural = 0  # the last revision to read; 0 means the current revision
 
 
 class Status(_Fields, tag=Opcode.STATUS.value):
-    """Read the store's status; if keys are given, the client must be allowed to read the keys."""
+    """Read the store's status.  If `keys` is specified, the client must be allowed to read them."""
 
     keys: tuple[_Bound, _Bound | None] | None = None
 
 
 class LeaseGrant(_Fields, tag=Opcode.LEASE_GRANT.value):
-    """Grant the lease with this number."""
+    """Grant a lease with an ID that the client chooses."""
 
     lease: _Lease
     ttl_ns: int
 
 
 class LeaseNew(_Fields, tag=Opcode.LEASE_NEW.value):
-    """Grant a lease with a number that the service chooses."""
+    """Grant a lease with an ID that the service chooses."""
 
     ttl_ns: int
 
 
 class LeaseKeepAlive(_Fields, tag=Opcode.LEASE_KEEP_ALIVE.value):
-    """Begin a lease's ttl anew."""
+    """Renew a lease by restarting its ttl."""
 
     lease: _Lease
 
 
 class LeaseRevoke(_Fields, tag=Opcode.LEASE_REVOKE.value):
-    """End a lease."""
+    """Revoke a lease and delete its keys."""
 
     lease: _Lease
 
@@ -171,7 +171,7 @@ class Leases(_Fields, tag=Opcode.LEASES.value):
 
 
 class Compact(_Fields, tag=Opcode.COMPACT.value):
-    """Give up the history before a revision."""
+    """Discard the history before a revision."""
 
     revision: int
 
@@ -184,13 +184,13 @@ class Alarm(_Fields, tag=Opcode.ALARM.value):
 
 
 class ImportBegin(_Fields, tag=Opcode.IMPORT_BEGIN.value):
-    """Begin to import another store as of its revision."""
+    """Start importing another store, as of its revision `revision`."""
 
     revision: _Imported
 
 
 class ImportedKey(_Fields):
-    """A key of another store."""
+    """A key from another store, with its value and metadata."""
 
     key: _Key
     value: _Value
@@ -201,7 +201,7 @@ class ImportedKey(_Fields):
 
 
 class Import(_Fields, tag=Opcode.IMPORT.value):
-    """Import some keys, and some leases with their ttl in ns; the leases belong to the name `holder`."""
+    """Import some keys, and some leases with their ttl in nanoseconds.  The leases belong to the client `holder`."""
 
     revision: _Imported
     keys: Annotated[list[ImportedKey], Meta(max_length=RANGE_LIMIT_MAX)]
@@ -212,7 +212,7 @@ class Import(_Fields, tag=Opcode.IMPORT.value):
 
 
 class ImportEnd(_Fields, tag=Opcode.IMPORT_END.value):
-    """Open the imported store to clients."""
+    """Finish an import and open the store to clients."""
 
     revision: _Imported
 
@@ -239,7 +239,7 @@ Operation: TypeAlias = (
     | Import
     | ImportEnd
 )
-_read: Final = typed_reader(Operation)  # type: ignore[arg-type,var-annotated]  # a union is no class
+_read: Final = typed_reader(Operation)  # type: ignore[arg-type,var-annotated]  # a union is not a class
 _OPCODES: Final = {kind: kind.__struct_config__.tag for kind in get_args(Operation)}
 _read_plain_put: Final = typed_reader(tuple[int, _Key, _Value])
 PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))
@@ -248,7 +248,7 @@ PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))
 def decode(operation: bytes, rules: Rules = RULES[NEWEST]) -> Operation:
     """Decode an operation that exists under `rules`.
 
-    Raises ApplicationError.  Its text is not the library's, which may differ between replicas.
+    Raises ApplicationError if it is invalid.  The library's own message is not used, as it may differ between replicas.
     """
     try:
         decoded: Operation = _read(operation)
@@ -260,7 +260,7 @@ def decode(operation: bytes, rules: Rules = RULES[NEWEST]) -> Operation:
 
 
 def plain_put(operation: bytes) -> tuple[int, bytes, bytes] | None:
-    """Return opcode, key and value if the operation is a valid put without a ttl or a lease."""
+    """Return the opcode, key and value if the operation is a valid put without a ttl or a lease, otherwise None."""
     try:
         return _read_plain_put(operation) if operation[:2] == PLAIN_PUT_HEAD else None
     except ValueError:

@@ -1,4 +1,4 @@
-"""The rights that each operation of the key-value service needs, as docs/operating/rights.md says."""
+"""The rights that each operation of the key-value service requires, as described in docs/operating/rights.md."""
 
 from typing import Final
 
@@ -43,7 +43,7 @@ def _needs(grants: Grants, asked: op.Operation | op.Compare) -> list[_Need]:
             pass
         case op.Txn() | op.Status() | op.LeaseKeepAlive() | op.LeaseRevoke() | op.LeaseStatus():
             pass
-        case _:  # a lease or a compaction for a client that may write no key, a list of all leases, any new operation
+        case _:  # listing all leases, any new operation, or a lease or compaction by a client that cannot write
             needs = [("write", *_EVERYTHING), ("read", *_EVERYTHING)]
     return needs
 
@@ -53,7 +53,7 @@ def _only(key: bytes) -> tuple[bytes, bytes]:
 
 
 def _permit_lease(table: KeyTable, grants: Grants, asked: op.Operation | op.Compare) -> None:
-    """Check an operation that names a lease.  No error names a key, because the client may not know the key."""
+    """Check the rights for an operation on a lease.  Errors never mention a key, which the client may not know."""
     match asked:
         case op.Put(lease=lease) if lease:
             _permit_holder(table, grants, lease)
@@ -68,9 +68,10 @@ def _permit_lease(table: KeyTable, grants: Grants, asked: op.Operation | op.Comp
 
 
 def _permit_holder(table: KeyTable, grants: Grants, lease: int) -> None:
-    """A lease belongs to the name that granted the lease, while the name may write the keys that the name attached.
+    """Check that the client granted the lease, and can still write all keys that it attached to it.
 
-    So the outcome depends on nothing that another name has written.  The operation itself refuses a missing lease.
+    The outcome therefore never depends on what other clients have written.  A missing lease is refused later, by the
+    operation itself.
     """
     found = table.expiry.find(lease)
     if found is not None and found.holder != grants.name.encode():
@@ -82,7 +83,10 @@ def _permit_holder(table: KeyTable, grants: Grants, lease: int) -> None:
 
 
 def _may_use_keys(table: KeyTable, grants: Grants, access: Access, lease: int) -> bool:
-    """Whether the client may read all keys of a lease, or write the holder's.  Reads one key of each granted range."""
+    """Return whether the client may read all keys of a lease, or write all keys that the holder attached.
+
+    This reads only one key from each granted range.
+    """
     start: bytes | None = b""
     while start is not None and (key := next(table.expiry.keys_of(lease, start, foreign=access == "read"), None)):
         granted = grants.around(access, key)

@@ -1,4 +1,4 @@
-"""The operations that change nothing, and so can also be queries."""
+"""The read-only operations, which can also be sent as queries."""
 
 from itertools import groupby, islice
 
@@ -30,13 +30,17 @@ from bft.service.store_hooks import Changes
 
 
 def get(table: KeyTable, asked: op.Get) -> Entry | None:
-    """Return the entry of a key."""
+    """Return the entry of a key, or None if the key does not exist."""
     stored = table.get(asked.key)
     return None if stored is None else table.entry(stored)
 
 
 def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> RangeResult:
-    """Return a page of a range, with at least one key or step unless `bytes_max`, a transaction's rest, forbids."""
+    """Return one page of a range.
+
+    A page always advances by at least one key, unless `bytes_max` (the space left in a transaction's result) is too
+    small or the transaction has run out of work.
+    """
     start = asked.start
     end = asked.end
     position = asked.position or (last_position(asked.revision) if asked.revision else table.position)
@@ -75,15 +79,17 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
 
 
 def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
-    """Return some events, all of a revision or none; or, if events were removed, the first revision that is whole.
+    """Return a page of events, never splitting a revision.
 
-    A compaction alone ends no watch: the events are given for as long as they are there.
+    If some of the requested events have been removed, return the first complete revision instead.  A compaction by
+    itself does not end a watch: events are returned for as long as they are still stored.
     """
     last = min(asked.until or table.head.revision, table.head.revision)
     if asked.since > last:
         return Events((), asked.since)
     since = first_position(asked.since)
-    if since < (floor := table.history.floor(asked.start, asked.end, since)):
+    floor = table.history.floor(asked.start, asked.end, since)
+    if since < floor:
         return (_first_whole(floor),)
     found: list[Event] = []
     size = 0
@@ -97,7 +103,9 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
             new = sum([len(key) + size_of(stored) + ITEM_OVERHEAD_BYTES for key, stored, _ in changes])
             old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
             has_previous = asked.previous and new + old <= REVISION_BYTES_MAX
-            size += new + old * has_previous
+            size += new
+            if has_previous:
+                size += old
             table.store.charge(table.store.rules.prices.item * len(changes))
             found += [
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
@@ -106,15 +114,17 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
 
 
 def changed_keys(table: KeyTable, since: int) -> Changes | None:
-    """Return the keys of some whole revisions from `since` on; None if the history lacks any of their events."""
+    """Return the keys changed by a page of revisions starting at `since`, or None if any of their events are gone."""
     following = table.head.revision + 1
     first = first_position(since)
     if table.head.is_importing or since > following:
         return None
-    if since < following and first < table.history.floor(b"", None, first):
+    if since == following:
+        return Changes([], following, has_more=False)
+    if first < table.history.floor(b"", None, first):
         return None
     keys: list[tuple[int, bytes]] = []
-    for position, change in table.history.changes(b"", None, first) if since < following else ():
+    for position, change in table.history.changes(b"", None, first):
         if change is not None:
             revision = revision_at(position)
             if keys and revision > keys[-1][0] and table.store.work > PAGE_WORK_MAX:
@@ -131,7 +141,7 @@ def _event(table: KeyTable, revision: int, key: bytes, stored: bytes, previous: 
 
 
 def _first_whole(floor: int) -> int:
-    """The first revision of which no event is below the floor."""
+    """Return the first revision whose events are all at or above the floor."""
     return revision_at(floor + last_position(0))
 
 
@@ -140,7 +150,13 @@ def status(table: KeyTable, asked: op.Status) -> StoreStatus:
     head = table.head
     grants = table.ctx.grants
     start, end = asked.keys or (b"", None)
-    readable = None if asked.keys is None else (b"", None) if grants is None else grants.around("read", start)
+    readable: tuple[bytes, bytes | None] | None
+    if asked.keys is None:
+        readable = None
+    elif grants is None:
+        readable = (b"", None)
+    else:
+        readable = grants.around("read", start)
     oldest = _first_whole(table.readable_from(start, end))
     compacted = table.history.compacted(grants)
     keys, size = table.store.count(*within(TABLE))
@@ -150,7 +166,7 @@ def status(table: KeyTable, asked: op.Status) -> StoreStatus:
 
 
 def lease_status(table: KeyTable, asked: op.LeaseStatus) -> LeaseStatus:
-    """Return how long a lease lasts, and a page of its keys."""
+    """Return a lease's remaining time and one page of its keys."""
     lease = table.expiry.live(asked.lease)
     keys: list[bytes] = []
     size = 0
@@ -166,7 +182,7 @@ def lease_status(table: KeyTable, asked: op.LeaseStatus) -> LeaseStatus:
 
 
 def leases(table: KeyTable, asked: op.Leases) -> Leases:
-    """Return a page of the leases."""
+    """Return one page of the list of leases."""
     found = table.expiry.leases(asked.first)
     page = dict(islice(found, asked.limit))
     table.store.charge(table.store.rules.prices.listed_item * len(page))

@@ -1,30 +1,31 @@
-"""The records that the key-value service keeps in the store, and the format of a stored entry.
+"""The layout of the key-value service's data in the store, and the format of a stored entry.
 
-Numbers in keys have 8 bytes, big-endian.  A *position* is a write's revision and its number within the revision.
+Numbers in keys are 8 bytes, big-endian.  A *position* combines a write's revision and its number within that revision.
 
     c                       the `StoreHead`
     k key                   the key's entry
-    d key                   a tombstone: the key was removed, and the history still has earlier entries
-    v position              a long value, written once, for as long as an entry or the history needs the value
-    h position              a record of the log: the events up to that position (`bft.kv.history`)
-    s position              the segment of the log that ends at that position
+    d key                   a tombstone: the key was deleted, but the history still has earlier entries
+    v position              a long value, written once and kept as long as an entry or the history needs it
+    h position              a history record: the events up to that position (`bft.kv.history`)
+    s position              the segment of the history log that ends at that position
     i position number       a piece of that segment's index
-    u                       each tenant's account of history (`bft.kv.history_writer`)
-    f hash                  a range of keys whose history is shorter than the rest
-    p tenant                the revision of the tenant's last compaction, if that was not of all keys
+    u                       each tenant's history account (`bft.kv.history_writer`)
+    f hash                  a range of keys whose history is shorter than that of the other keys
+    p tenant                the revision of the tenant's last compaction, if it did not cover all keys
     l lease                 expiry time, ttl and holder (`bft.kv.expiry`)
-    x lease key             the key belongs to the lease
-    m lease                 during an import: the lease has keys, and has not come yet
-    y tenant 0 time item    the tenant's leases and keys with a ttl, by expiry time
-    z time tenant           when it is the tenant's turn to have something expire
-    n tenant                that time, and the number of the tenant's leases
+    x lease key             the key is attached to the lease
+    m lease                 during an import: the lease has keys, but has not been imported yet
+    y tenant 0 time item    the tenant's leases and keys with a ttl, ordered by expiry time
+    z time tenant           the time of the tenant's next turn to expire something
+    n tenant                that time, and the tenant's number of leases
 
-A stored entry is a header, then the name of the client that set the key's ttl, if any, and then the value, if the value
-is short.  So a write never reads or copies a long value, and reads of keys alone never load a value.
+A stored entry consists of a header, the name of the client that set the key's ttl (if any), and the value if it is
+short.  A write therefore never reads or copies a long value, and a keys-only read never loads one.
 
-Each event of the history has the entry that the event replaced, so the entries of a key form a chain back in time.  To
-skip along that chain, the header has the positions of the writes that began the key's current runs of 16, 256 and 4096
-writes.  A key that was written n times since some revision is found at that revision in at most 48 + n / 4096 steps.
+Each event in the history contains the entry that it replaced, so the entries of a key form a chain back in time.  To
+allow skipping along that chain, the header contains the positions of the writes that began the key's current runs of
+16, 256 and 4096 writes.  A key that has been written n times since some revision can be found at that revision in at
+most 48 + n / 4096 steps.
 """
 
 import struct
@@ -52,7 +53,7 @@ MISSING_LEASES: Final = b"m"
 EXPIRY_QUEUE: Final = b"y"
 TURNS: Final = b"z"
 TENANTS: Final = b"n"
-# The history has a limit of its own, and an entry counts for its long value.
+# These do not count against the store's limit: the history has its own limit, and entries account for long values.
 UNCOUNTED: Final = (HEAD, TOMBSTONES, VALUES, LOG, SEGMENTS, INDEX, ACCOUNTS, FLOORS, COMPACTION_OF_TENANT)
 
 NUMBER: Final = struct.Struct(">Q")
@@ -61,19 +62,19 @@ _SIZE: Final = struct.Struct(">32xI")
 
 
 class StoreHead(Struct, array_like=True, gc=False):
-    """The state that is about the whole store."""
+    """The metadata that applies to the whole store."""
 
     revision: int = 1
     floor: int = 0  # the position before which events of any key may be missing
-    highest_floor: int = 0  # of the floors of single ranges
+    highest_floor: int = 0  # the highest of the floors of individual ranges
     compacted: int = 0  # the revision of the last compaction of all keys
-    highest_compaction: int = 0  # also of the compactions by single tenants
+    highest_compaction: int = 0  # including compactions by individual tenants
     held: int = 0  # bytes in the log's segments
-    tail: int = 0  # the position at which the log's tail begins; 0: the tail is empty
-    tail_ns: int = 0  # when it began
+    tail: int = 0  # the position at which the log's tail begins, or 0 if the tail is empty
+    tail_ns: int = 0  # the time at which the tail began
     tail_bytes: int = 0
-    due_ns: int | None = None  # when to look for events that have to leave the log
-    lost_from: int = 0  # in a restored cluster, the first revision that the backup lacks
+    due_ns: int | None = None  # when to check for events that must be removed from the log
+    lost_from: int = 0  # in a restored cluster, the first revision that was missing from the backup
     alarms: tuple[int, ...] = ()
     is_importing: bool = False
 
@@ -82,14 +83,14 @@ read_head: Final = typed_reader(StoreHead)
 
 
 class EntryHeader(NamedTuple):
-    """The beginning of a stored entry.  A tombstone has version 0, and the `EventKind` in place of `end`."""
+    """The header of a stored entry.  A tombstone has version 0, and stores the `EventKind` in `end`."""
 
     position: int
     create_revision: int
     version: int
     end: int  # with an owner, the time at which the key expires; otherwise the key's lease, or 0
     size: int  # of the value
-    writes: int  # of the key, deletions too, modulo 4096
+    writes: int  # to the key, including deletions, modulo 4096
     owner_bytes: int
     run_of_16: int
     run_of_256: int
@@ -124,17 +125,17 @@ def next_entry(previous: bytes | None, position: int, value: bytes, end: int, ow
 
 
 def tombstone(previous: bytes, position: int, kind: EventKind) -> bytes:
-    """Return the stored entry that marks the removal of `previous`."""
+    """Return the stored entry that marks the deletion of `previous`."""
     return HEADER.pack(position, 0, 0, kind, *HEADER.unpack(next_entry(previous, position, b"", 0, b""))[4:])
 
 
 def is_tombstone(stored: bytes) -> bool:
-    """Whether a stored entry has version 0."""
+    """Return whether a stored entry is a tombstone, that is, has version 0."""
     return stored[16:24] == b"\0\0\0\0\0\0\0\0"
 
 
 def position_of(stored: bytes) -> int:
-    """Return the position of the write that made a stored entry."""
+    """Return the position of the write that created a stored entry."""
     return int.from_bytes(stored[:8])
 
 
@@ -145,17 +146,17 @@ def size_of(stored: bytes) -> int:
 
 
 def owner_of(stored: bytes) -> bytes:
-    """Return the name of the client that set the ttl; empty without a ttl."""
+    """Return the name of the client that set the ttl, or empty bytes if the key has no ttl."""
     return stored[HEADER.size : HEADER.size + header_of(stored).owner_bytes]
 
 
 def value_key(stored: bytes) -> bytes | None:
-    """Return the store key of a stored entry's value; None if the value is short."""
+    """Return the store key that holds an entry's value, or None if the value is short enough to be inline."""
     return VALUES + stored[:8] if _SIZE.unpack_from(stored)[0] > SHORT_VALUE_BYTES_MAX else None
 
 
 def entry_of(stored: bytes, long_value: bytes | None) -> Entry:
-    """Return the entry as clients see it; `long_value` takes the place of the value, if given."""
+    """Convert a stored entry to the form that clients see, using `long_value` as its value unless that is None."""
     position, created, version, end, _, _, owner_bytes, _, _, _ = HEADER.unpack_from(stored)
     value = stored[HEADER.size + owner_bytes :] if long_value is None else long_value
     if owner_bytes:
@@ -164,7 +165,7 @@ def entry_of(stored: bytes, long_value: bytes | None) -> Entry:
 
 
 def within(prefix: bytes, start: bytes = b"", end: bytes | None = None) -> tuple[bytes, bytes]:
-    """Return the store's range for start <= key < end under a prefix of one byte."""
+    """Return the range of store keys for start <= key < end under a one-byte prefix."""
     return prefix + start, bytes((prefix[0] + 1,)) if end is None else prefix + end
 
 
@@ -172,20 +173,20 @@ def within(prefix: bytes, start: bytes = b"", end: bytes | None = None) -> tuple
 
 
 def stored_key(key: bytes) -> bytes:
-    """Return the service's store key of `key`, for proofs."""
+    """Return the store key under which the entry for `key` is kept, for use in proofs."""
     return TABLE + key
 
 
 def decode_entry(stored: bytes, referred: tuple[bytes, bytes] | None = None) -> Entry:
-    """Return the entry that a proof shows; `referred` is key and value of the proof's second record, if any.
+    """Decode the entry in a proof.  `referred` is the proof's second key and value, if the entry has a long value.
 
-    Raises ValueError if the bytes are no entry, or if the entry's value is not the value that the proof shows.
+    Raises ValueError if the bytes are not a valid entry, or if the proof does not contain the entry's value.
     """
     if len(stored) < HEADER.size:
-        raise ValueError("not a stored entry")
+        raise ValueError("invalid stored entry: it is shorter than its header")
     if value_key(stored) != (referred and referred[0]):
-        raise ValueError("the proof does not show the entry's value")
+        raise ValueError("the proof does not contain the entry's value")
     entry = entry_of(stored, referred and referred[1])
     if len(entry.value) != size_of(stored):
-        raise ValueError("not a stored entry")
+        raise ValueError("invalid stored entry: the size of the value does not match its header")
     return entry

@@ -1,4 +1,4 @@
-"""The built-in service: decodes an operation, checks the client's rights, and executes the operation."""
+"""The built-in key-value service, which decodes each operation, checks the client's rights, and executes it."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
@@ -33,10 +33,11 @@ _IMPORTS: Final = (op.ImportBegin, op.Import, op.ImportEnd)
 
 
 class KeyValue(StoreHooks, StateMachine):
-    """The built-in service; all state is in the store.
+    """The built-in key-value service.  All of its state is in the store.
 
-    All tenants together hold about `history_bytes` of history at most, and nothing older than `history_seconds`, unless
-    that is 0.  A tenant has at most `leases_per_tenant` leases.  Raises ValueError for invalid options.
+    The history of all tenants together is limited to about `history_bytes`.  Unless `history_seconds` is 0, history
+    older than that is removed as well.  Each tenant can have at most `leases_per_tenant` leases.  Raises ValueError if
+    an option is invalid.
     """
 
     uncounted: tuple[bytes, ...] = UNCOUNTED
@@ -51,9 +52,12 @@ class KeyValue(StoreHooks, StateMachine):
         leases_per_tenant: int = LEASES_PER_TENANT,
     ) -> None:
         if not all(type(each) is int and each > 0 for each in (history_bytes, leases_per_tenant)):
-            raise ValueError("history_bytes and leases_per_tenant must be whole numbers above 0")
+            raise ValueError(
+                "history_bytes and leases_per_tenant must be positive integers, got "
+                f"{history_bytes!r} and {leases_per_tenant!r}"
+            )
         if type(history_seconds) is not int or history_seconds < 0:
-            raise ValueError("history_seconds must be a whole number, or 0 for no limit")
+            raise ValueError(f"history_seconds must be a positive integer, or 0 for no limit, got {history_seconds!r}")
         self.first_limits = {
             "history_bytes": history_bytes,
             "history_seconds": history_seconds,
@@ -84,7 +88,7 @@ class KeyValue(StoreHooks, StateMachine):
         self._retention = Retention(limits["history_bytes"], limits["history_seconds"] * 10**9 or None)
 
     def on_new_limits(self, ctx: Context) -> None:
-        """History may be due now that was not before."""
+        """Schedule a review of the history, because the new limits may make more of it due for removal."""
         review_history(ctx.store)
 
     # --- ordered operations -------------------------------------------------------------------------------------------
@@ -93,7 +97,7 @@ class KeyValue(StoreHooks, StateMachine):
         asked = op.decode(operation, ctx.store.rules)
         table = KeyTable(ctx, self._retention)
         result = self._execute(table, asked)
-        # A tenant removes as much of what has expired as the tenant adds, so that expiry keeps up with any load.
+        # Each tenant removes as many expired items as it adds, so that expiry keeps up with any load.
         if table.expiry.added > 0 and not table.head.is_importing:
             table.expire(ctx.tenant.encode(), table.expiry.added)
         table.close()
@@ -103,7 +107,7 @@ class KeyValue(StoreHooks, StateMachine):
         return operation.startswith(op.PLAIN_PUT_HEAD)
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
-        """Execute plain puts, the most frequent operation, as one part of the history."""
+        """Execute a run of plain puts, the most frequent operation, and log them as one part of the history."""
         if not self._applies_many or op.plain_put(operations[start]) is None:
             return []
         table = KeyTable(ctx, self._retention)
@@ -112,7 +116,7 @@ class KeyValue(StoreHooks, StateMachine):
         first = table.head.revision + 1
         grants = ctx.grants
         begin: bytes = b""
-        end: bytes | None = b""  # the keys that the client may write, around the last key that was looked up
+        end: bytes | None = b""  # the writable range around the last key whose permission was checked
         for operation in islice(operations, start, None):
             put = op.plain_put(operation)
             if put is None:
@@ -151,7 +155,7 @@ class KeyValue(StoreHooks, StateMachine):
     # --- time ---------------------------------------------------------------------------------------------------------
 
     def due_ns(self, store: ReadStore) -> int | None:
-        """When the next key or lease expires, or old history goes."""
+        """Return the time at which the next key or lease expires, or old history is due for removal."""
         head = head_of(store)
         times_ns = () if head.is_importing else (next_turn_ns(store), head.due_ns)
         return min([time_ns for time_ns in times_ns if time_ns is not None], default=None)
@@ -168,7 +172,7 @@ class KeyValue(StoreHooks, StateMachine):
         return pack(self._read(KeyTable(ctx, self._retention), op.decode(operation, ctx.store.rules)))
 
     def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
-        """As `query`.  A question for events that finds none up to the present waits for its keys to change."""
+        """Answer a query.  A request for events that finds none up to the current revision waits for a change."""
         asked = op.decode(operation, ctx.store.rules)
         table = KeyTable(ctx, self._retention)
         if not isinstance(asked, op.Events):
@@ -187,15 +191,15 @@ class KeyValue(StoreHooks, StateMachine):
         return self._execute(table, asked)
 
     def nearly_full(self, store: ReadStore) -> Iterator[tuple[str, str, int, int]]:
-        """The tenants that hold more than half of the allowed leases."""
+        """Yield the tenants that hold more than half of their allowed leases."""
         for tenant, held in leases_by_tenant(store):
             if 2 * held > self._leases_max:
                 yield tenant, "leases", held, self._leases_max
 
     def provable(self, key: bytes) -> bool:
-        """Entries are provable: a client that gets proofs may read all entries."""
+        """Return True for the keys of entries.  This is safe because a client that gets proofs can read all entries."""
         return key.startswith(TABLE)
 
     def referred_key(self, key: bytes, value: bytes) -> bytes | None:
-        """The record with an entry's long value."""
+        """Return the store key of an entry's long value, or None if its value is inline."""
         return value_key(value)

@@ -1,7 +1,7 @@
-"""What an executed operation of the key-value service asked, answered and wrote, told from its bytes alone.
+"""Summarises the request, result and writes of an executed key-value operation, using only their encoded bytes.
 
-The journal has no more than that.  So no summary has the keys that went with a ttl or a lease, or names the keys of a
-removed range.
+Those bytes are all that the journal contains.  A summary therefore cannot list the keys that expired with a ttl or a
+lease, or the individual keys in a deleted range.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ from bft.kv.types import Opcode, TxnResult
 from bft.messagepack import typed_reader
 
 _read_txn: Final = typed_reader(tuple[bool, list[Raw], int])
-_read_scalar: Final = typed_reader(int | bool | None)  # type: ignore[arg-type]  # a union is no class
+_read_scalar: Final = typed_reader(int | bool | None)  # type: ignore[arg-type]  # a union is not a class
 _DECODERS: Final[dict[type, Callable[[bytes], Any]]] = {
     op.Put: encoding.decode_put,
     op.Get: encoding.decode_get,
@@ -35,7 +35,7 @@ _DECODERS: Final[dict[type, Callable[[bytes], Any]]] = {
 
 
 class Keys(NamedTuple):
-    """The keys with start <= key < end; None: to the last key."""
+    """The range of keys with start <= key < end.  An end of None means that there is no upper bound."""
 
     start: bytes
     end: bytes | None
@@ -48,31 +48,34 @@ class Keys(NamedTuple):
 class KeyChange(NamedTuple):
     """A change that an operation made."""
 
-    action: str  #: put, delete or delete_range
-    key: bytes  #: of a range: its start
-    value: bytes | None  #: None unless a put brought one
+    action: str  #: "put", "delete" or "delete_range".
+    key: bytes  #: The key, or the start of a deleted range.
+    value: bytes | None  #: The new value, or None unless the change is a put that specified one.
     revision: int
-    end: bytes | None = None  #: of a range; None: it went to the last key
+    end: bytes | None = None  #: The end of a deleted range, or None if the range has no upper bound.
 
 
 class OperationSummary(NamedTuple):
     """An executed operation."""
 
     operation: op.Operation
-    result: Any  #: as the SDK has it; None after a refusal
-    keys: tuple[Keys, ...]  #: all that the operation names, also in a branch that was not taken
+    result: Any  #: The decoded result as the SDK returns it, or None if the operation was refused.
+    keys: tuple[Keys, ...]  #: All keys that the operation mentions, including those in branches that were not taken.
     writes: tuple[KeyChange, ...]
 
 
 class _Node(NamedTuple):
-    """A transaction with the nested transactions in their places."""
+    """A transaction with its nested transactions expanded in place."""
 
     then: "list[op.Operation | _Node]"
     otherwise: "list[op.Operation | _Node]"
 
 
 def summary_of(operation: bytes, result: bytes | None) -> OperationSummary:
-    """`result` is None after a refusal.  Raises ApplicationError or ValueError for other bytes."""
+    """Summarise an encoded operation and its result, which is None if the operation was refused.
+
+    Raises ApplicationError or ValueError if either cannot be decoded.
+    """
     asked = op.decode(operation)
     writes: list[KeyChange] = []
     answer = None
@@ -83,7 +86,7 @@ def summary_of(operation: bytes, result: bytes | None) -> OperationSummary:
 
 
 def name_of(operation: Struct) -> str:
-    """`put`, `delete_range` and so on."""
+    """Return the name of an operation, such as `put` or `delete_range`."""
     return Opcode(int(operation.__struct_config__.tag or 0)).name.lower()
 
 
@@ -110,14 +113,14 @@ def _node(then: list[op.Part], otherwise: list[op.Part], nested: Iterator[op.Bra
             return part
         inner = next(nested, None)
         if inner is None:
-            raise ValueError("a nested transaction is missing")
+            raise ValueError("a branch refers to a nested transaction that is missing")
         return _node(inner[1], inner[2], nested)
 
     return _Node([*map(placed, then)], [*map(placed, otherwise)])
 
 
 def _answer(asked: op.Operation | _Node, result: bytes, writes: list[KeyChange]) -> Any:
-    """Decode the result, and add the changes that it shows to `writes`."""
+    """Decode the result, and append the changes that it implies to `writes`."""
     if isinstance(asked, _Node):
         succeeded, parts, revision = _read_txn(result)
         steps = zip(asked.then if succeeded else asked.otherwise, parts, strict=True)

@@ -1,10 +1,10 @@
-"""The keys of the store at every revision that the history covers, and the writes of one operation.
+"""Provides the store's keys at every revision that the history covers, and performs the writes of one operation.
 
-Revisions are consecutive: an operation that changes a key takes the next revision, and so does each expiry.  A key is
-there until a revision removes the key, also after its time is over.  So the store at a revision is the same for every
-reader, and a range followed by a watch misses nothing and repeats nothing.
+Revisions are consecutive: each operation that changes a key uses the next revision, and so does each expiry.  A key
+exists until a revision deletes it, even after its ttl has run out.  Every reader therefore sees the same store at a
+given revision, and a range followed by a watch neither misses nor repeats a change.
 
-An operation writes its entries.  It defers the head and its events, and `end_batch` writes those for the whole batch.
+An operation writes its entries directly, but defers the head and its events, which `end_batch` writes once per batch.
 """
 
 from collections.abc import Iterator
@@ -57,7 +57,7 @@ from bft.service import Context, ReadContext, ReadStore, ReadWriteStore
 
 
 def head_of(store: ReadStore) -> StoreHead:
-    """Return the store's head, which the caller must not change."""
+    """Return the store's head.  The caller must not modify it."""
     if store.deferred:
         head: StoreHead = store.deferred[-1][0]
         return head
@@ -77,12 +77,12 @@ def end_batch(ctx: Context, retention: Retention) -> None:
 
 
 def review_history(store: ReadWriteStore) -> None:
-    """Between batches: let the next batch find out again when old history is due."""
+    """Make the next batch recompute when old history is due for removal.  Called between batches."""
     store.put(HEAD, pack(replace(head_of(store), due_ns=0)))
 
 
 class KeyTable:
-    """The store as one operation or query sees it.  An operation ends with `close`; a query calls no write."""
+    """The store as seen by one operation or query.  An operation must call `close`, and a query must not write."""
 
     __slots__ = (
         "_event_bytes",
@@ -105,7 +105,7 @@ class KeyTable:
         self._retention = retention
         self._head_before = head_of(store)
         self.head = head = replace(self._head_before)
-        # The cluster was restored, and has not written since.  Revisions jump as far ahead as offsets do.
+        # If the cluster was restored and has not written since, revisions jump ahead as far as offsets do.
         if head.revision < ctx.lost_offsets.stop - 1:
             head.lost_from = head.revision + 1
             head.revision = ctx.lost_offsets.stop - 1
@@ -113,11 +113,11 @@ class KeyTable:
             head.due_ns = 0
         self.expiry = Expiry(store, ctx.time_ns)
         self._history: History | None = None
-        self._events: list[Change] = []  # that are not deferred yet
-        self._writer = ctx.client_name  # of those events
-        self._written = 0  # events of the open revision; 0: no revision is open
+        self._events: list[Change] = []  # the events that have not been deferred yet
+        self._writer = ctx.client_name  # the client that those events are logged under
+        self._written = 0  # the number of events in the open revision, or 0 if none is open
         self._event_bytes = 0
-        self._position = 0  # of the last of those events
+        self._position = 0  # of the last event in the open revision
 
     @property
     def history(self) -> History:
@@ -127,17 +127,17 @@ class KeyTable:
 
     @property
     def position(self) -> int:
-        """The position of the present."""
+        """The position that corresponds to the store's current state."""
         return self._position if self._written else last_position(self.head.revision)
 
     @property
     def _work(self) -> int:
-        """The work so far, with that of keeping the writes."""
+        """The work so far, including the cost of committing the writes."""
         return self.store.work + self.store.keeping_work
 
     @property
     def is_spent(self) -> bool:
-        """Whether a limit is near, so that an operation that may leave keys for later should stop."""
+        """Whether a limit is close, so that an operation that can leave keys for later should stop."""
         return (
             self._work + self.expiry.closing_work > SPENT_WORK
             or self._event_bytes > SPENT_EVENT_BYTES
@@ -147,11 +147,11 @@ class KeyTable:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the stored entry of `key`."""
+        """Return the stored entry of `key`, or None if the key does not exist."""
         return self.store.peek(TABLE + key)
 
     def entry(self, stored: bytes) -> Entry:
-        """Return a stored entry with its value."""
+        """Decode a stored entry, loading its value if that is stored separately."""
         place = value_key(stored)
         if place is None:
             return entry_of(stored, None)
@@ -161,20 +161,23 @@ class KeyTable:
         return entry_of(stored, value)
 
     def range(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """Yield key and stored entry of start <= key < end, in key order."""
+        """Yield each key with start <= key < end and its stored entry, in key order."""
         if end is not None and len(end) == len(start) + 1 and end == start + b"\0":  # a read is cheaper than a range
             stored = self.get(start)
             return iter(() if stored is None else ((start, stored),))
         return self._under(TABLE, start, end)
 
     def range_at(self, start: bytes, end: bytes | None, position: int) -> Iterator[tuple[bytes, bytes | None]]:
-        """As `range`, at a position that `require_known` allows.  Yields None for a key that did not exist then."""
+        """Yield the keys in a range with their stored entries as of `position`, which `require_known` must allow.
+
+        The entry is None for a key that did not exist at that position.
+        """
         if position >= self.position:
             yield from self.range(start, end)
             return
         last = None
         key_work = self.store.rules.prices.old_key
-        # A key that was written again may still have its tombstone; the key's entry comes first.
+        # A key that was recreated may still have its tombstone.  The key's entry comes first.
         for key, stored in merge(self.range(start, end), self._under(TOMBSTONES, start, end), key=itemgetter(0)):
             self.store.charge(key_work)
             if key != last:
@@ -188,7 +191,7 @@ class KeyTable:
     def require_known(self, start: bytes, end: bytes | None, position: int, *, has_begun: bool) -> None:
         """Raise ApplicationError unless the range can be read at `position`.
 
-        Like a running watch, a read that `has_begun` goes on after a compaction, for as long as the events are there.
+        If `has_begun` is true, the read may continue after a compaction while the events exist, like a running watch.
         """
         revision = revision_at(position)
         now = self.head.revision - bool(self._written)
@@ -200,18 +203,19 @@ class KeyTable:
             raise RefusalKind.COMPACTED.error(revision=revision, oldest=oldest)
 
     def count_at(self, start: bytes, end: bytes | None, position: int) -> tuple[int, int]:
-        """Count the keys of a range at a position: the keys now, less the keys that were added since.
+        """Count the keys in a range at `position`, by subtracting the changes since then from the current count.
 
-        Returns the count and 0.  If the work runs out, returns the difference to the count at a later position instead,
-        and that position.
+        Returns the count and 0.  If the limit on work is reached, returns the difference from the count at a later
+        position instead, together with that position.
         """
         count = 0
-        for until, change in self.history.changes(start, end, position + 1) if position < self.position else ():
-            if change is not None:
-                _, stored, previous = change
-                count += is_tombstone(stored) - (previous is None or is_tombstone(previous))
-            elif self.store.work > COUNT_WORK_MAX:
-                return count, until
+        if position < self.position:
+            for until, change in self.history.changes(start, end, position + 1):
+                if change is not None:
+                    _, stored, previous = change
+                    count += is_tombstone(stored) - (previous is None or is_tombstone(previous))
+                elif self.store.work > COUNT_WORK_MAX:
+                    return count, until
         return count + self.store.count(*within(TABLE, start, end))[0], 0
 
     def _under(self, prefix: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
@@ -229,7 +233,7 @@ class KeyTable:
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def put(self, key: bytes, value: bytes, end: int = 0, owner: bytes = b"", *, is_foreign: bool = False) -> None:
-        """Write a key and a value that are within bounds; the other arguments are as for `Expiry.attach`."""
+        """Write a key and a value whose sizes are already validated.  See `Expiry.attach` for the other arguments."""
         store = self.store
         place = TABLE + key
         require_room(store, self.head, self._retention, self._writer)
@@ -247,7 +251,7 @@ class KeyTable:
         self._events.append((key, stored, previous))
 
     def delete(self, key: bytes, previous: bytes | None, kind: EventKind = EventKind.DELETE) -> bool:
-        """Remove a key, whose stored entry is `previous`; return whether the key existed."""
+        """Delete a key whose stored entry is `previous`, and return whether it existed."""
         if previous is None:
             return False
         self._detach(key, previous)
@@ -258,11 +262,14 @@ class KeyTable:
         return True
 
     def end_revision(self) -> None:
-        """Let the next write take another revision."""
+        """Close the open revision, so that the next write starts a new one."""
         self._written = self._event_bytes = 0
 
     def compact(self, revision: int) -> None:
-        """Give up the history before a revision: of all if the client may write all keys, otherwise of its tenant."""
+        """Discard the history before a revision.
+
+        This applies to all clients if the caller may write all keys, and otherwise only to the caller's tenant.
+        """
         head = self.head
         grants = self.ctx.grants
         if grants is None or grants.may("write", b"", None):
@@ -273,7 +280,7 @@ class KeyTable:
         head.due_ns = 0
 
     def close(self) -> None:
-        """End the operation."""
+        """Finish the operation, deferring its events and the head to the end of the batch."""
         self.expiry.close()
         if self._events:
             self._log_events()
@@ -293,7 +300,7 @@ class KeyTable:
             self.expiry.detach(key, end, owner_of(stored))
 
     def _next_position(self, size: int) -> int:
-        """Raises ApplicationError if the revision's events would not fit in one answer."""
+        """Allocate the position of a write.  Raises ApplicationError if its revision would not fit in one answer."""
         if self._written:
             self._position += 1
         else:
@@ -310,9 +317,9 @@ class KeyTable:
     def end_lease(
         self, lease: int, found: StoredLease, most: int = REVISION_EVENTS_MAX, work_max: int = OPERATION_WORK_MAX
     ) -> tuple[int, bool]:
-        """End a lease and remove its keys, within the limits; return how many, and whether keys are left.
+        """End a lease and delete its keys, as far as the limits allow.
 
-        The keys that are left go as those of an expired lease do.
+        Returns the number of keys deleted, and whether any remain.  Those are deleted later, as for an expired lease.
         """
         removed = 0
         for key in self.expiry.keys_of(lease):
@@ -325,7 +332,7 @@ class KeyTable:
         return removed, False
 
     def expire(self, tenant: bytes, most: int) -> int:
-        """Remove, in a revision of their own, about `most` of a tenant's expired keys and leases; return how many."""
+        """Remove up to about `most` of a tenant's expired keys and leases in a new revision, and return how many."""
         self.end_revision()
         removed = 0
         for item in self.expiry.due_items(tenant):
@@ -336,14 +343,16 @@ class KeyTable:
                 if stored is not None:
                     self._write_as(owner_of(stored).decode())
                     self.delete(item, stored, EventKind.EXPIRE)
-            elif (found := self.expiry.find(item)) is not None:
-                self._write_as(found.holder.decode())
-                removed += self.end_lease(item, found, EXPIRED_PER_BATCH, EXPIRY_WORK_MAX)[0]
+            else:
+                found = self.expiry.find(item)
+                if found is not None:
+                    self._write_as(found.holder.decode())
+                    removed += self.end_lease(item, found, EXPIRED_PER_BATCH, EXPIRY_WORK_MAX)[0]
             removed += 1
         return removed
 
     def expire_in_turn(self) -> None:
-        """Do a batch's share of expiry, for the tenants whose turn has come."""
+        """Remove one batch's share of expired keys and leases, for the tenants whose turn is due."""
         tenants = self.expiry.due_tenants(EXPIRING_TENANTS_PER_BATCH)
         removed = 0
         for tenant in tenants:
@@ -356,8 +365,8 @@ class KeyTable:
     def _write_as(self, name: str) -> None:
         """Log the next events under `name`.
 
-        An expiry is logged under the name that set the ttl or holds the lease.  Another name of the tenant may lack the
-        right to the keys, and the tenant's limit would then not remove those events.
+        An expiry is logged under the client that set the ttl or holds the lease.  Another client of the same tenant
+        might not have access to the keys, in which case the tenant's limit would not remove those events.
         """
         if name != self._writer:
             self._log_events()

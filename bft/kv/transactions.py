@@ -1,4 +1,4 @@
-"""Transactions, with etcd's meaning: all conditions, nested ones too, are about the store before the first write."""
+"""Transactions with etcd's semantics: all conditions, including nested ones, are evaluated before the first write."""
 
 from collections.abc import Callable, Iterator
 from operator import eq, gt, lt, ne
@@ -29,7 +29,7 @@ _FIELDS: Final = {
 
 
 class _Node(NamedTuple):
-    """A transaction with the nested transactions in their places."""
+    """A transaction with its nested transactions expanded in place."""
 
     compares: list[op.Compare]
     then: "list[op.Part | _Node]"
@@ -44,13 +44,13 @@ class _Plan(NamedTuple):
 
 
 def is_read_only(asked: op.Txn) -> bool:
-    """Whether no branch writes."""
+    """Return whether the transaction only reads, in all of its branches."""
     branches = [asked.then, asked.otherwise, *[each[side] for each in asked.nested for side in (1, 2)]]
     return all(isinstance(part, op.Get | op.Range | op.Nested) for branch in branches for part in branch)
 
 
 def execute(table: KeyTable, asked: op.Txn) -> TxnResult:
-    """Execute the branch that the conditions choose."""
+    """Evaluate a transaction's conditions and execute the branch that they select."""
     nested = iter(asked.nested)
     root = _checked(table, (asked.compares, asked.then, asked.otherwise), nested, 0)
     if next(nested, None) is not None:
@@ -59,7 +59,7 @@ def execute(table: KeyTable, asked: op.Txn) -> TxnResult:
 
 
 def _checked(table: KeyTable, branches: op.Branches, nested: Iterator[op.Branches], depth: int) -> _Node:
-    """Check both branches, so that a mistake or a missing right shows at once, and not when the other is taken."""
+    """Validate both branches, so that a mistake or a missing right is reported whichever branch is taken."""
     compares, *both = branches
     if depth > TXN_DEPTH_MAX:
         raise RefusalKind.TXN_TOO_DEEP.error(depth_max=TXN_DEPTH_MAX)
@@ -76,20 +76,24 @@ def _checked(table: KeyTable, branches: op.Branches, nested: Iterator[op.Branche
             if not isinstance(part, op.Nested):
                 permit(table, part)
                 checked.append(part)
-            elif (inner := next(nested, None)) is None:
+                continue
+            inner = next(nested, None)
+            if inner is None:
                 raise RefusalKind.TXN_MISSING.error()
-            else:
-                checked.append(_checked(table, inner, nested, depth + 1))
+            checked.append(_checked(table, inner, nested, depth + 1))
     return node
 
 
 def _plan(table: KeyTable, node: _Node) -> _Plan:
     plan = _Plan(all(_holds(table, compare) for compare in node.compares), [])
-    for part in node.then if plan.succeeded else node.otherwise:
+    branch = node.then if plan.succeeded else node.otherwise
+    for part in branch:
         if isinstance(part, _Node):
             plan.steps.append(_plan(table, part))
+        elif isinstance(part, op.Put):
+            plan.steps.append(writes.resolve(table, part))
         else:
-            plan.steps.append(writes.resolve(table, part) if isinstance(part, op.Put) else part)
+            plan.steps.append(part)
     return plan
 
 
@@ -118,7 +122,7 @@ def _entry_fits(table: KeyTable, compare: op.Compare, stored: bytes | None) -> b
     if compare.target is not Target.VALUE:
         held = 0 if stored is None else getattr(entry_of(stored, b""), _FIELDS[compare.target])
         return _RELATIONS[relation](held, operand)
-    if stored is None or not isinstance(operand, bytes):  # a missing value equals nil alone, and has no order
+    if stored is None or not isinstance(operand, bytes):  # a missing value equals only nil, and cannot be ordered
         return relation is (Relation.EQUAL if stored is None and operand is None else Relation.NOT_EQUAL)
     if relation not in _ORDERS and size_of(stored) != len(operand):
         return relation is Relation.NOT_EQUAL  # without loading the value
@@ -126,7 +130,7 @@ def _entry_fits(table: KeyTable, compare: op.Compare, stored: bytes | None) -> b
 
 
 class _Execution:
-    """Runs a plan, and bounds the size of the results."""
+    """Executes a plan and limits the total size of its results."""
 
     def __init__(self, table: KeyTable) -> None:
         self._table = table

@@ -1,4 +1,4 @@
-"""Entries, operations, results and limits of the key-value service.  A result's fields are in the order of the wire."""
+"""The entries, operations and results of the key-value service.  A result's fields are declared in wire order."""
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -13,7 +13,7 @@ from bft.rules.limits import (
     WRITE_NUMBER_BITS,
 )
 
-# --- positions: a write's place in the history is its revision, and its number within the revision
+# --- positions, which identify a write by its revision and its number within that revision
 
 
 def first_position(revision: int) -> int:
@@ -32,7 +32,7 @@ def revision_at(position: int) -> int:
 
 
 def as_bytes(data: bytes | str) -> bytes:
-    """Return a key, a value or a topic as bytes; a string stands for its UTF-8."""
+    """Return a key, a value or a topic as bytes, encoding a string as UTF-8."""
     return data.encode() if isinstance(data, str) else data
 
 
@@ -42,14 +42,14 @@ def as_seconds(duration: float | timedelta) -> float:
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the end of the range of the keys that start with `prefix`; None: no key follows the range."""
+    """Return the exclusive end of the range of keys that start with `prefix`, or None if it has no upper bound."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
 @unique
 class Opcode(IntEnum):
-    """The first element of an operation."""
+    """The number that identifies an operation, encoded as its first element."""
 
     PUT = 1
     GET = 2
@@ -75,7 +75,7 @@ class Opcode(IntEnum):
 
 @unique
 class Target(IntEnum):
-    """The part of an entry that a transaction compares."""
+    """The field of an entry that a transaction compares."""
 
     VALUE = 0
     VERSION = 1
@@ -86,7 +86,7 @@ class Target(IntEnum):
 
 @unique
 class Relation(IntEnum):
-    """The relation that must hold between the entry's part, on the left, and the operand."""
+    """The comparison operator of a condition, with the entry's field on the left and the operand on the right."""
 
     EQUAL = 0
     NOT_EQUAL = 1
@@ -96,33 +96,33 @@ class Relation(IntEnum):
 
 @unique
 class EventKind(IntEnum):
-    """The kind of a change."""
+    """The kind of change that an event describes."""
 
     PUT = 0
     DELETE = 1
-    EXPIRE = 2  #: the key's ttl or lease ended
+    EXPIRE = 2  #: The key's ttl ran out or its lease ended.
 
 
 # --- results ----------------------------------------------------------------------------------------------------------
 
 
 class _Result(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A result's `revision` is the store's revision after the operation: after a write, the revision of that write."""
+    """The base class of results.  A result's `revision` is the store's revision after the operation."""
 
 
 class Entry(_Result, frozen=True):
-    """The value and the revisions of a key; `version` counts the writes since the key was created."""
+    """The value and metadata of a key.  `version` is the number of writes since the key was created."""
 
     value: bytes
     mod_revision: int
     create_revision: int
     version: int
-    expires_ns: int | None = None  #: time of the service's clock at which the key expires; None: never
-    lease: int = 0  #: the key's lease; 0: none
+    expires_ns: int | None = None  #: When the key's ttl runs out on the agreed clock, or None if it has no ttl.
+    lease: int = 0  #: The ID of the key's lease, or 0 if it has none.
 
 
 class DeleteResult(_Result, frozen=True):
-    """Whether the key existed, and the store's revision.  The result is false if there was no such key."""
+    """The result of deleting a key.  It evaluates to false if the key did not exist."""
 
     deleted: bool
     revision: int
@@ -132,9 +132,9 @@ class DeleteResult(_Result, frozen=True):
 
 
 class DeleteRangeResult(_Result, frozen=True):
-    """How many keys were removed, and the store's revision.  The result is false if no key was removed.
+    """The result of deleting a range of keys.  It evaluates to false if no key was deleted.
 
-    `next` is the key at which to go on if one operation could not remove all, otherwise None.
+    If one operation could not delete all of the keys, `next` is the key at which to continue.  Otherwise it is None.
     """
 
     deleted: int
@@ -146,27 +146,27 @@ class DeleteRangeResult(_Result, frozen=True):
 
 
 class RangeResult(_Result, frozen=True):
-    """Entries in key order, as of one moment of the store.
+    """A page of entries in key order, read from a consistent snapshot of the store.
 
-    `next` is the key at which to go on if the limit, the result's size or the work ended the range early, otherwise
-    None.  A range at `position` reads the same moment again.
+    If the page was cut short by `limit`, by its size or by the limit on work, `next` is the key at which to continue.
+    Otherwise it is None.  Pass `position` to another range to read from the same snapshot.
     """
 
     items: tuple[tuple[bytes, Entry], ...]
     next: bytes | None
-    revision: int  #: the store's, also if the range is of an older revision
+    revision: int  #: The store's current revision, even if the range was read at an older one.
     position: int
-    count: int | None = None  #: of all keys of the range, whatever the limit; None: not asked for
-    uncounted: int = 0  #: unless 0, `count` still lacks the count of the same range at this position
+    count: int | None = None  #: The number of keys in the whole range regardless of `limit`, or None if not requested.
+    uncounted: int = 0  #: If not 0, `count` is incomplete: add the count of the same range at this position.
 
     @property
     def more(self) -> bool:
-        """Whether the range was ended early."""
+        """Whether the page was cut short, so that there may be more keys in the range."""
         return self.next is not None
 
 
 class CasResult(_Result, frozen=True):
-    """Whether the key had the expected value, the store's revision, and the previous entry.  False unless `swapped`."""
+    """The result of a compare-and-swap, with the previous entry.  It evaluates to true if the value was swapped."""
 
     swapped: bool
     revision: int
@@ -177,9 +177,9 @@ class CasResult(_Result, frozen=True):
 
 
 class TxnResult(_Result, frozen=True):
-    """The branch that a transaction took, the results of its operations, and the store's revision.
+    """The result of a transaction: which branch it took, the result of each operation, and the store's revision.
 
-    The result is false unless `succeeded`, that is, if the transaction took the branch `otherwise`.
+    It evaluates to true if all conditions held, and to false if the transaction took the `otherwise` branch.
     """
 
     succeeded: bool
@@ -194,26 +194,26 @@ TxnPart = int | Entry | DeleteResult | DeleteRangeResult | RangeResult | TxnResu
 
 
 class NewLease(_Result, frozen=True):
-    """The number that the service chose for a lease, and the store's revision."""
+    """The ID that the service chose for a new lease, and the store's revision."""
 
     lease: int
     revision: int
 
 
 class LeaseResult(_Result, frozen=True):
-    """The ttl with which a lease begins or goes on, and the store's revision."""
+    """The ttl with which a lease was granted or renewed, and the store's revision."""
 
     ttl_ns: int
     revision: int
 
     @property
     def ttl(self) -> float:
-        """In seconds."""
+        """The ttl in seconds."""
         return self.ttl_ns / 1e9
 
 
 class RevokeResult(_Result, frozen=True):
-    """How many keys of a lease were removed, the store's revision, and whether the lease has more keys."""
+    """The result of revoking a lease: the number of keys deleted, the store's revision, and whether keys remain."""
 
     deleted: int
     revision: int
@@ -221,7 +221,7 @@ class RevokeResult(_Result, frozen=True):
 
 
 class LeaseStatus(_Result, frozen=True):
-    """A lease's minimum remaining time and granted ttl, and the lease's first keys.
+    """A lease's minimum remaining time, its granted ttl, and one page of its keys.
 
     `next` is the key at which to continue if the lease has more keys, otherwise None.
     """
@@ -233,17 +233,17 @@ class LeaseStatus(_Result, frozen=True):
 
     @property
     def remaining(self) -> float:
-        """In seconds."""
+        """The minimum remaining time in seconds."""
         return self.remaining_ns / 1e9
 
     @property
     def ttl(self) -> float:
-        """In seconds."""
+        """The granted ttl in seconds."""
         return self.ttl_ns / 1e9
 
 
 class Leases(_Result, frozen=True):
-    """Some leases; `next` is the lease at which to continue if there are more, otherwise None."""
+    """A page of lease IDs.  `next` is the ID at which to continue, or None if there are no more."""
 
     leases: tuple[int, ...]
     expires_ns: tuple[int, ...]  # of each lease, on the agreed clock
@@ -251,17 +251,17 @@ class Leases(_Result, frozen=True):
 
 
 class Event(_Result, frozen=True):
-    """A change of one key."""
+    """A change to one key."""
 
     revision: int
     kind: EventKind
     key: bytes
-    entry: Entry | None  #: the written entry; None except for a PUT
-    previous: Entry | None = None  #: the key's previous entry, if asked for and not very large
+    entry: Entry | None  #: The new entry for a PUT, and None for any other kind.
+    previous: Entry | None = None  #: The key's previous entry, if it was requested and is not too large.
 
 
 class Events(_Result, frozen=True):
-    """Events in revision order, all events of a revision together; `next` is the revision to ask for next."""
+    """A page of events in revision order, which never splits a revision.  `next` is the revision to request next."""
 
     events: tuple[Event, ...]
     next: int
@@ -270,15 +270,15 @@ class Events(_Result, frozen=True):
 class StoreStatus(_Result, frozen=True):
     """The store's revisions, size and alarms."""
 
-    revision: int  #: of the last write; 1: there was none
-    oldest: int  #: the first revision from which on all events of the keys in question are known and not compacted
-    compacted: int  #: the revision of the last compaction that holds for this client; 0: there was none
-    expiring: int  #: keys with a ttl, and leases
+    revision: int  #: The revision of the last write, or 1 if the store has never been written to.
+    oldest: int  #: The first revision from which all events for the requested keys are available and not compacted.
+    compacted: int  #: The revision of the last compaction that applies to this client, or 0 if there was none.
+    expiring: int  #: The number of leases plus the number of keys with a ttl.
     keys: int
-    size: int  #: of the keys and their values, in bytes as the store's limit counts them
-    is_full: bool  #: the store has refused a write, and has no more space than it had then
-    alarms: tuple[int, ...]  #: the numbers of the alarms that are set; while any is, the store refuses to grow
-    #: The longest range around the keys in question that the client may read.
+    size: int  #: The size of the keys and values in bytes, as counted against the store's limit.
+    is_full: bool  #: Whether the store has refused a write for lack of space and has not gained any space since.
+    alarms: tuple[int, ...]  #: The numbers of the alarms that are set.  While any is set, the store refuses to grow.
+    #: The largest range around the requested keys that the client may read.
     readable: tuple[bytes, bytes | None] | None
 
 
@@ -294,75 +294,78 @@ _RELATIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """One condition of a transaction.  A missing key has no value (None), and 0 as version, revisions and lease.
+    """One condition of a transaction.
 
-    The relations are "==", "!=", "<" and ">"; ValueError for any other.
+    A missing key has the value None, and its version, revisions and lease are 0.  The supported relations are "==",
+    "!=", "<" and ">"; any other raises ValueError.
     """
 
     key: bytes | str
     target: Target
     relation: Relation
     operand: bytes | str | int | None
-    end: bytes | str | None = b""  #: see `up_to`; empty: the condition is about the single key
+    end: bytes | str | None = b""  #: The end of the range (see `up_to`), or empty for a condition on a single key.
 
     @classmethod
     def exists(cls, key: bytes | str) -> Self:
-        """The key exists."""
+        """Create a condition that holds if the key exists."""
         return cls(key, Target.VERSION, Relation.GREATER, 0)
 
     @classmethod
     def absent(cls, key: bytes | str) -> Self:
-        """The key does not exist."""
+        """Create a condition that holds if the key does not exist."""
         return cls(key, Target.VERSION, Relation.EQUAL, 0)
 
     @classmethod
     def value(cls, key: bytes | str, relation: str, operand: bytes | str | None) -> Self:
-        """The key's value has this relation to `operand`."""
+        """Create a condition that compares the key's value with `operand`."""
         return cls(key, Target.VALUE, _relation(relation), operand)
 
     @classmethod
     def version(cls, key: bytes | str, relation: str, operand: int) -> Self:
-        """The number of writes since the key was created has this relation to `operand`."""
+        """Create a condition that compares the number of writes since the key was created with `operand`."""
         return cls(key, Target.VERSION, _relation(relation), operand)
 
     @classmethod
     def create_revision(cls, key: bytes | str, relation: str, operand: int) -> Self:
-        """The revision that created the key has this relation to `operand`."""
+        """Create a condition that compares the revision in which the key was created with `operand`."""
         return cls(key, Target.CREATE_REVISION, _relation(relation), operand)
 
     @classmethod
     def mod_revision(cls, key: bytes | str, relation: str, operand: int) -> Self:
-        """The revision that last wrote the key has this relation to `operand`."""
+        """Create a condition that compares the revision in which the key was last written with `operand`."""
         return cls(key, Target.MOD_REVISION, _relation(relation), operand)
 
     @classmethod
     def lease(cls, key: bytes | str, relation: str, operand: SupportsIndex) -> Self:
-        """The number of the key's lease has this relation to `operand`, a `Lease` or its number."""
+        """Create a condition that compares the key's lease with `operand`, which is a `Lease` or a lease ID."""
         return cls(key, Target.LEASE, _relation(relation), index(operand))
 
     def up_to(self, end: bytes | str | None) -> Self:
-        """The same condition for every key from this key to before `end` (None: to the last key).
+        """Return a copy of this condition that applies to every key from `key` up to, but not including, `end`.
 
-        As in etcd, a range without keys counts as one missing key, and no condition on values holds for such a range.
+        If `end` is None, the range has no upper bound.  As in etcd, an empty range is treated as one missing key,
+        except that a condition on values never holds for it.
         """
         return replace(self, end=end)
 
     def as_prefix(self) -> Self:
-        """The same condition for every key that begins with this key; see `up_to`."""
+        """Return a copy of this condition that applies to every key that begins with `key`; see `up_to`."""
         return self.up_to(prefix_end(as_bytes(self.key)))
 
 
 def _relation(text: str) -> Relation:
     if text not in _RELATIONS:
-        raise ValueError(f"a relation is one of {' '.join(_RELATIONS)}, not {text}")
+        raise ValueError(f"invalid relation {text!r}: expected one of {' '.join(_RELATIONS)}")
     return _RELATIONS[text]
 
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Part of a transaction: write.  The key is removed after `ttl`, or when `lease` ends, a `Lease` or its number.
+    """A transaction step that writes a key.
 
-    With `keep_value` or `keep_lease` the key must exist before the transaction, and keeps that value or that lease.
+    The key is deleted after `ttl`, or when `lease` (a `Lease` or a lease ID) ends.  If `keep_value` or `keep_lease` is
+    true, the key must exist before the transaction, and it keeps its current value or lease.
     """
 
     key: bytes | str
@@ -375,23 +378,23 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Part of a transaction: read one key."""
+    """A transaction step that reads one key."""
 
     key: bytes | str
 
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Part of a transaction: remove one key."""
+    """A transaction step that deletes one key."""
 
     key: bytes | str
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteRange:
-    """Part of a transaction: remove start <= key < end (None: to the last key).
+    """A transaction step that deletes the keys with start <= key < end.  An `end` of None means no upper bound.
 
-    Removes all keys, or the transaction is refused with `too_much_work`: that many keys fit in no single operation.
+    If the range has too many keys for a single operation, the whole transaction is refused with `too_much_work`.
     """
 
     start: bytes | str = b""
@@ -400,9 +403,10 @@ class DeleteRange:
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """Part of a transaction: read at most `limit` (0..1000) keys of start <= key < end (None: to the last key).
+    """A transaction step that reads up to `limit` (0 to 1000) keys with start <= key < end.
 
-    Reads the present, or the store as it was at `revision`, or at the `position` of an earlier `RangeResult`.
+    An `end` of None means no upper bound.  By default it reads the current state.  To read an earlier state, pass a
+    `revision`, or the `position` of an earlier `RangeResult`.
     """
 
     start: bytes | str = b""
@@ -411,16 +415,16 @@ class Range:
     revision: int = 0
     position: int = 0
     count: bool = False
-    keys_only: bool = False  #: the entries have empty values
+    keys_only: bool = False  #: If true, the entries are returned with empty values.
 
 
 @dataclass(frozen=True, slots=True)
 class Txn:
-    """Part of a transaction: a nested transaction.  Its conditions too are about the store before the first write."""
+    """A nested transaction.  Its conditions are also evaluated before the outermost transaction's first write."""
 
     compare: "tuple[Compare, ...] | list[Compare]" = ()
     then: "tuple[TxnOperation, ...] | list[TxnOperation]" = ()
     otherwise: "tuple[TxnOperation, ...] | list[TxnOperation]" = ()
 
 
-TxnOperation = Put | Get | Delete | DeleteRange | Range | Txn  #: anything that a transaction can execute
+TxnOperation = Put | Get | Delete | DeleteRange | Range | Txn  #: Any step that a transaction can execute.

@@ -1,4 +1,4 @@
-"""The operations that may change the store, but for transactions and imports."""
+"""The operations that can modify the store, except for transactions and imports."""
 
 from msgspec import Struct
 
@@ -11,7 +11,7 @@ from bft.rules.refusals import RefusalKind
 
 
 class Write(Struct, frozen=True, gc=False):
-    """A put that cannot be refused any more, with the arguments of `KeyTable.put`."""
+    """A put that has been validated and can no longer be refused, with the arguments for `KeyTable.put`."""
 
     key: bytes
     value: bytes
@@ -20,13 +20,13 @@ class Write(Struct, frozen=True, gc=False):
     is_foreign: bool
 
     def apply(self, table: KeyTable) -> int:
-        """Return the revision."""
+        """Perform the write and return its revision."""
         table.put(self.key, self.value, self.end, self.owner, is_foreign=self.is_foreign)
         return table.head.revision
 
 
 def resolve(table: KeyTable, put: op.Put) -> Write:
-    """Check a put, and look up what the put keeps.  Raises ApplicationError."""
+    """Validate a put, and look up the existing value or lease if the put keeps it.  Raises ApplicationError."""
     if not 0 < len(put.key) <= KEY_BYTES_MAX:
         raise RefusalKind.KEY_LENGTH.error(bytes_max=KEY_BYTES_MAX, length=len(put.key))
     if len(put.value) > VALUE_BYTES_MAX:
@@ -37,7 +37,12 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
     table.store.charge(table.store.rules.prices.put)
     value = put.value
     name = table.ctx.client_name.encode()
-    end, owner = (put.lease, b"") if put.ttl_ns is None else (table.expiry.after(put.ttl_ns), name)
+    if put.ttl_ns is None:
+        end = put.lease
+        owner = b""
+    else:
+        end = table.expiry.after(put.ttl_ns)
+        owner = name
     if put.keep_value or put.keep_lease:
         stored = table.get(put.key)
         if stored is None:
@@ -48,27 +53,32 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
         if put.keep_lease:
             end = header_of(stored).end
             owner = owner_of(stored)
-    return Write(put.key, value, end, owner, bool(end and not owner) and table.expiry.live(end).holder != name)
+    has_lease = bool(end and not owner)
+    is_foreign = has_lease and table.expiry.live(end).holder != name
+    return Write(put.key, value, end, owner, is_foreign)
 
 
 def require_no_alarm(table: KeyTable) -> None:
-    """Raise ApplicationError while an alarm is set."""
+    """Raise ApplicationError if any alarm is set."""
     if table.head.alarms:
         raise RefusalKind.ALARM_SET.error()
 
 
 def put(table: KeyTable, asked: op.Put) -> int:
-    """Write a key; return the revision."""
+    """Write a key and return the new revision."""
     return resolve(table, asked).apply(table)
 
 
 def delete(table: KeyTable, asked: op.Delete) -> DeleteResult:
-    """Remove a key."""
+    """Delete a key."""
     return DeleteResult(table.delete(asked.key, table.get(asked.key)), table.head.revision)
 
 
 def delete_range(table: KeyTable, asked: op.DeleteRange, *, whole: bool = False) -> DeleteRangeResult:
-    """Remove as many keys as one operation may; if `whole`, remove all or let the store refuse the operation."""
+    """Delete as many keys in a range as one operation can.
+
+    If `whole` is true, delete all of them; the store then refuses the operation if that is too much work.
+    """
     deleted = 0
     for key, stored in table.range(asked.start, asked.end):
         if not whole and table.is_spent:
@@ -78,7 +88,7 @@ def delete_range(table: KeyTable, asked: op.DeleteRange, *, whole: bool = False)
 
 
 def compare_and_swap(table: KeyTable, asked: op.Cas) -> CasResult:
-    """Replace the expected value."""
+    """Replace or delete a key if it has the expected value."""
     stored = table.get(asked.key)
     previous = None if stored is None else table.entry(stored)
     is_expected = asked.expected == (None if previous is None else previous.value)
@@ -90,14 +100,14 @@ def compare_and_swap(table: KeyTable, asked: op.Cas) -> CasResult:
 
 
 def keep_alive(table: KeyTable, asked: op.LeaseKeepAlive) -> LeaseResult:
-    """Begin a lease's ttl anew."""
+    """Renew a lease by restarting its ttl."""
     found = table.expiry.live(asked.lease)
     table.expiry.move(asked.lease, found, table.expiry.after(found.ttl_ns))
     return LeaseResult(found.ttl_ns, table.head.revision)
 
 
 def revoke(table: KeyTable, asked: op.LeaseRevoke) -> RevokeResult:
-    """End a lease, or go on with a lease that is over, and remove as many of its keys as one operation may."""
+    """Revoke a lease, or continue with one that has already ended, and delete as many keys as one operation can."""
     found = table.expiry.find(asked.lease)
     if found is None:
         raise RefusalKind.LEASE_MISSING.error(lease=asked.lease)
@@ -106,19 +116,20 @@ def revoke(table: KeyTable, asked: op.LeaseRevoke) -> RevokeResult:
 
 
 def compact(table: KeyTable, asked: op.Compact) -> int:
-    """Give up the history before a revision; return the store's revision."""
+    """Discard the history before a revision, and return the store's current revision."""
     revision = asked.revision
     head = table.head
     if revision > head.revision:
         raise RefusalKind.FUTURE_REVISION.error(revision=revision, current=head.revision)
-    if revision <= (compacted := table.history.compacted(table.ctx.grants)):
+    compacted = table.history.compacted(table.ctx.grants)
+    if revision <= compacted:
         raise RefusalKind.COMPACTED.error(revision=revision, oldest=compacted)
     table.compact(revision)
     return head.revision
 
 
 def alarm(table: KeyTable, asked: op.Alarm) -> bool:
-    """Set or clear an alarm; return whether the alarm was set before."""
+    """Set or clear an alarm, and return whether it was previously set."""
     before = table.head.alarms
     table.head.alarms = tuple(sorted({*before, asked.number} if asked.is_set else {*before} - {asked.number}))
     if len(table.head.alarms) > ALARMS_MAX:

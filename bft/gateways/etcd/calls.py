@@ -1,4 +1,4 @@
-"""Runs a call's handler in the same way for gRPC and JSON, and cuts the calls that must not wait any longer."""
+"""Runs call handlers in the same way for gRPC and JSON, and interrupts calls that should not wait any longer."""
 
 import asyncio
 import logging
@@ -14,21 +14,21 @@ from bft.gateways.etcd.gateway import Send
 from bft.gateways.etcd.routes import BidiStream, Blocking, Route, ServerStream, Unary
 from bft.gateways.limits import Exhausted, Limited, current
 
-# etcd's limit of 1.5 MiB counts the 17 bytes that etcd wraps a request in.
+# etcd's limit of 1.5 MiB includes the 17 bytes in which etcd wraps a request.
 REQUEST_BYTES_MAX: Final = (3 << 19) - 17
-_REQUESTS_IN_A_TURN_MAX: Final = 256  # of one stream, in one turn of the event loop
-_NO_REQUEST: Final = Refused(GrpcStatus.INTERNAL, "the call has no request")
+_REQUESTS_IN_A_TURN_MAX: Final = 256  # from one stream, in one iteration of the event loop
+_NO_REQUEST: Final = Refused(GrpcStatus.INTERNAL, "the call ended without a request message")
 _log: Final = logging.getLogger(__name__)
 
 
 class Calls:
-    """All calls of a gateway. A call that is not unary may last for ever; such a call is called a stream here."""
+    """Runs all of a gateway's calls.  Any call that is not unary can last indefinitely, and is called a stream here."""
 
     def __init__(self, probe: health.Probe) -> None:
-        """`probe` returns when the cluster has answered."""
+        """Create the runner.  `probe` must return once the cluster has responded."""
         self.handled: Counter[tuple[str, GrpcStatus]] = Counter()  # by gRPC path and outcome
         self._probe = probe
-        self._streams: dict[asyncio.Timeout, Refused | None] = {}  # each with the reason, once the stream is cut
+        self._streams: dict[asyncio.Timeout, Refused | None] = {}  # with the reason, once a stream is interrupted
         self._need_leader: set[asyncio.Timeout] = set()
         self._probing: asyncio.Task[None] | None = None
         self._is_stopping = False
@@ -36,21 +36,21 @@ class Calls:
     async def run(
         self, route: Route, requests: AsyncIterator[Message], send: Send, *, needs_leader: bool
     ) -> Refused | None:
-        """Serve a call to its end, and return the error for the client, if any. `requests` may raise Refused.
+        """Run a call to completion, and return the error for the client, or None if it succeeded.
 
-        A stream that `needs_leader` is cut when the cluster does not answer, so that its client tries another gateway.
+        `requests` may raise Refused.  If `needs_leader` is true, a stream is interrupted when the cluster stops
+        responding, so that its client tries another gateway.
         """
         refused = None
         try:
             if isinstance(route, Unary):
                 request = await _only(requests)
-                with current.get().child():  # for the pages of a range, until they are a response
+                with current.get().child():  # accounts for the pages of a range until they become a response
                     response = await route.handler(request)
                 await send(response)
             else:
-                with current.get().child(
-                    Limited.STREAM
-                ):  # fewer than the calls: waiting locks must not block the unlock
+                # Streams have a lower limit than calls, so that waiting locks cannot block an unlock.
+                with current.get().child(Limited.STREAM):
                     await self._run_stream(route, requests, send, needs_leader=needs_leader)
         except (Exception, asyncio.CancelledError) as error:  # the client needs an answer, unless the client is gone
             if isinstance(error, asyncio.CancelledError) and _is_cancelled():
@@ -60,7 +60,7 @@ class Calls:
         return refused
 
     def stop(self) -> None:
-        """Cut all streams, also future streams, because clients open their streams again elsewhere."""
+        """Interrupt all current and future streams.  Their clients will reopen them on another gateway."""
         self._is_stopping = True
         for stream in self._streams:
             self._cut(stream, STOPPED)
@@ -110,7 +110,7 @@ class Calls:
 
 
 class _Paced:
-    """A stream's requests. Other calls get turns in between, although a million requests may have arrived together."""
+    """Iterates over a stream's requests, pausing regularly so that a flood of requests cannot starve other calls."""
 
     def __init__(self, requests: AsyncIterator[Message]) -> None:
         self._requests = requests
@@ -142,10 +142,10 @@ def _refusal(route: Route, error: BaseException) -> Refused:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     if isinstance(error, Refused):
-        return error.with_traceback(None)  # a constant that is raised again and again would collect all frames
-    if isinstance(error, Exhausted):  # also the answer to a write, which has executed then
+        return error.with_traceback(None)  # a constant that is raised repeatedly would accumulate stack frames
+    if isinstance(error, Exhausted):  # this can also affect the response to a write that has already executed
         return Refused(GrpcStatus.UNAVAILABLE, f"etcdserver: too many requests: {error}")  # etcd's text: frozen
     if isinstance(error, BftError):
         return refusal_of(error)
     _log.error("%s failed", route.grpc_path, exc_info=error)
-    return Refused(GrpcStatus.UNKNOWN, "the gateway failed: see the gateway's log")
+    return Refused(GrpcStatus.UNKNOWN, "internal error in the gateway: see the gateway's log")

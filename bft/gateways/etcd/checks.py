@@ -1,4 +1,4 @@
-"""Checks every field of a request before anything is done, because a request may hold anything."""
+"""Validates every field of a request before anything is executed, because a request can contain anything."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -33,13 +33,13 @@ _TARGETS: Final = frozenset(SortTarget)
 _RESULTS: Final = frozenset(CompareResult)
 _COMPARED: Final = frozenset(CompareTarget)
 
-Keys = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
+Keys = tuple[bytes, bytes | None]  # start <= key < end; an end of None means no upper bound
 
 
 def keys_of(key: bytes, range_end: bytes) -> Keys:
-    """The keys that a request names.
+    """Return the range of keys that a request refers to.
 
-    Without an end the request names a single key.  An end of one zero byte is behind the last key.
+    An empty `range_end` selects the single key.  A `range_end` of one zero byte selects all keys from `key` on.
     """
     if not range_end:
         return key, key + b"\0"
@@ -47,7 +47,7 @@ def keys_of(key: bytes, range_end: bytes) -> Keys:
 
 
 def holds(keys: Keys, key: bytes) -> bool:
-    """Whether `key` is in the range."""
+    """Return whether `key` is in the range."""
     start, end = keys
     return start <= key and (end is None or key < end)
 

@@ -1,4 +1,4 @@
-"""Makes protobuf's message classes from typed declarations, so that no code is generated.
+"""Builds protobuf message classes from typed declarations at run time, so that no generated code is needed.
 
 A declaration is a class with one annotated attribute for each field, set to the field's number on the wire:
 
@@ -25,7 +25,7 @@ _SCALARS: Final = {
 
 @dataclass_transform(kw_only_default=True)
 class Message:
-    """The methods of protobuf's messages that the gateway uses. The class is for the type checker and never runs."""
+    """The methods of protobuf messages that the gateway uses.  They exist only for the type checker."""
 
     @classmethod
     def FromString(cls, data: bytes) -> Self:  # noqa: N802  # protobuf's names
@@ -49,18 +49,18 @@ class Message:
 
 
 def added(messages: list[T]) -> T:
-    """Append an empty message to a repeated field; return the new message, to be filled in."""
-    message: T = messages.add()  # type: ignore[attr-defined]  # it is protobuf's own kind of list
+    """Append an empty message to a repeated field, and return it so that it can be filled in."""
+    message: T = messages.add()  # type: ignore[attr-defined]  # the list is really a protobuf container
     return message
 
 
 def number(value: int, oneof: str = "") -> Any:
-    """The number of a field; of the fields with the same `oneof`, a message has at most one."""
+    """Declare a field's number.  A message can contain at most one of the fields that share a `oneof`."""
     return value, oneof
 
 
 def message_classes(package: str, declared: Iterable[type[Message]]) -> dict[str, Any]:
-    """Return the protobuf class of each declaration, by name. An enum is nested in each message that uses the enum."""
+    """Return the protobuf class for each declaration, by name.  An enum is nested in every message that uses it."""
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto3")
     for declaration in declared:
         _describe(declaration, package, file.message_type.add(name=declaration.__name__))

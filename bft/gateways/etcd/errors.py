@@ -1,7 +1,7 @@
-"""The refusals that etcd's clients know: a gRPC status and a text, which some clients compare.
+"""The errors that etcd's clients expect, each a gRPC status and a text that some clients compare literally.
 
-The statuses and the texts are therefore frozen, except for the wording of our own advice.  So is every text in this
-package that begins with `etcdserver:`, `mvcc:` or `grpc:`.
+The statuses and texts are therefore frozen, except for the wording of our own advice.  The same applies to every text
+in this package that begins with `etcdserver:`, `mvcc:` or `grpc:`.
 """
 
 from enum import IntEnum
@@ -10,11 +10,11 @@ from typing import Final
 from bft.client import NotAuthorised
 from bft.errors import ApplicationError, BftError, Overloaded
 
-_TEXT_LENGTH_MAX: Final = 1000  # clients refuse large trailers
+_TEXT_LENGTH_MAX: Final = 1000  # clients reject large trailers
 
 
 class GrpcStatus(IntEnum):
-    """The status codes of gRPC that the gateway uses."""
+    """The gRPC status codes that the gateway uses."""
 
     OK = 0
     UNKNOWN = 2
@@ -30,7 +30,7 @@ class GrpcStatus(IntEnum):
 
 
 class Refused(Exception):
-    """A call that is answered with an error."""
+    """An error response to a call."""
 
     def __init__(self, status: GrpcStatus, text: str) -> None:
         super().__init__(text)
@@ -68,9 +68,9 @@ NO_LEADER_ELECTED: Final = Refused(GrpcStatus.UNKNOWN, "election: no leader")
 LEADER_MISSING: Final = Refused(GrpcStatus.UNKNOWN, '"leader" field must be provided')
 NO_DEFRAGMENTATION: Final = Refused(
     GrpcStatus.UNIMPLEMENTED,
-    "a gateway has no data: an administrator shrinks the replicas' files with `bft cluster defragment`",
+    "a gateway stores no data: to shrink the replicas' files, an administrator can run `bft cluster defragment`",
 )
-ONLY_NOSPACE: Final = Refused(GrpcStatus.INVALID_ARGUMENT, "this store has only the alarm NOSPACE")
+ONLY_NOSPACE: Final = Refused(GrpcStatus.INVALID_ARGUMENT, "this store only supports the NOSPACE alarm")
 
 _OF_SERVICE: Final = {
     "bad_value": TOO_LARGE,
@@ -89,15 +89,15 @@ _OF_SERVICE: Final = {
 
 
 def refusal_of(error: BftError) -> Refused:
-    """The error for an etcd client when the cluster refused an operation, or did not answer.
+    """Convert an SDK error to the error for an etcd client.
 
-    Only a refusal of the service says that nothing was done.  In all other cases the client has to find out.
+    Only a refusal by the service guarantees that nothing was changed.  In all other cases the client has to check.
     """
     match error:
         case ApplicationError(code="importing"):
             return Refused(GrpcStatus.UNAVAILABLE, str(error))
         case NotAuthorised():  # not the caller's fault: another gateway may serve the call
-            return Refused(GrpcStatus.UNAVAILABLE, f"the cluster refuses the gateway: {error}")
+            return Refused(GrpcStatus.UNAVAILABLE, f"the cluster refused the gateway: {error}")
         case Overloaded() | ApplicationError(code="history_full"):
             return Refused(GrpcStatus.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
         case ApplicationError():

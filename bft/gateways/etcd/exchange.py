@@ -1,4 +1,4 @@
-"""One HTTP request with its response, whichever version of HTTP carries them."""
+"""An HTTP request and its response, independent of the HTTP version."""
 
 from collections.abc import Mapping
 from typing import Protocol
@@ -7,9 +7,9 @@ Headers = list[tuple[bytes, bytes]]
 
 
 class HttpExchange(Protocol):
-    """The task that serves an exchange is cancelled when the client goes away.
+    """One HTTP request and its response.  The task that serves it is cancelled when the client disconnects.
 
-    `write`, and `respond` with status 200, raise Exhausted before they send, if the client holds too much.
+    If the client is over its memory limit, `write` and `respond` (with status 200) raise Exhausted before sending.
     """
 
     method: str
@@ -17,16 +17,16 @@ class HttpExchange(Protocol):
     headers: Mapping[bytes, bytes]  # names are in lower case
 
     async def read(self) -> bytes:
-        """The next part of the request's body; empty at the end."""
+        """Return the next part of the request's body, or empty bytes at the end."""
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
         """Send the whole response."""
 
     async def begin(self, content_type: str) -> None:
-        """Begin a response with status 200 whose body follows in parts."""
+        """Start a response with status 200, whose body will be sent in parts."""
 
     async def write(self, data: bytes) -> None:
-        """Send a part of the body. Waits while the client does not read."""
+        """Send a part of the body, waiting if the client is not reading."""
 
     async def end(self) -> None:
         """End the body."""

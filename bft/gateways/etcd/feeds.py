@@ -1,9 +1,9 @@
-"""Shares the cluster's events among any number of subscriptions.
+"""Distributes the cluster's events to any number of subscriptions.
 
-A *feed* is one watch at the cluster, on the smallest range that holds the keys of all its subscriptions.  There is a
-feed for each range that the gateway may read, so usually one.  A subscription gets new changes from its feed.  Changes
-from before the subscription began, and changes that a slow subscriber left waiting for too long, are read from the
-store's history.  So the gateway keeps no history, and a slow subscriber holds up no other.
+A *feed* is a single watch on the cluster, over the smallest range that contains the keys of all its subscriptions.
+There is one feed for each range that the gateway may read, so usually just one.  A subscription receives new changes
+from its feed.  Changes from before the subscription began, and changes that a slow subscriber did not collect in time,
+are read from the store's history.  The gateway therefore keeps no history, and a slow subscriber never delays others.
 """
 
 import asyncio
@@ -24,16 +24,16 @@ from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.limits import current
 from bft.range_index import RangeIndex
 
-# Of the changes that wait for all subscribers of a feed.  A slow subscriber's changes are dropped and read again.
+# The limit on the changes queued for all subscribers of a feed.  A slow subscriber's changes are dropped and reread.
 _WAITING_BYTES_MAX: Final = 64 << 20
-# Of the changes that a subscriber takes at once; the last change may go past the limit.  Many clients accept at most
-# 4 MiB in a response.  But as in etcd, the changes from before a watch began come together, up to a bound on memory.
+# The limit on the changes that a subscriber takes in one call, which the last change may exceed.  Many clients accept
+# at most 4 MiB in a response.  As in etcd, changes from before a watch began are sent together, up to a higher limit.
 _TAKEN_BYTES_MAX: Final = 3 << 20
 _TAKEN_PAST_BYTES_MAX: Final = 12 << 20
 _EVENT_OVERHEAD_BYTES: Final = 512  # in memory
-_SHARE_BYTES: Final = 192  # that each subscriber's copy of a change takes, and 8 for each event; the events are shared
-_ANSWER_BYTES_MAX: Final = 2 << 20  # of a query
-_PAUSE_S: Final = 1.0  # before a watch that the replicas had no room for is begun again
+_SHARE_BYTES: Final = 192  # for each subscriber's copy of a change, plus 8 per event; the events themselves are shared
+_ANSWER_BYTES_MAX: Final = 2 << 20  # of one query
+_PAUSE_S: Final = 1.0  # before retrying a watch that the replicas had no room for
 
 
 class Feeds:
@@ -41,13 +41,16 @@ class Feeds:
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
-        self._feeds: dict[Keys, _Feed] = {}  # by the range that the gateway may read
+        self._feeds: dict[Keys, _Feed] = {}  # keyed by the range that the gateway may read
 
     @contextmanager
     def subscription(
         self, keys: Keys, status: kv.StoreStatus, since: int, *, previous: bool = False
     ) -> Iterator["FeedSubscription"]:
-        """The changes of `keys` from revision `since` on, for a block; `status` is `Gateway.status` of the keys."""
+        """Subscribe to the changes of `keys` from revision `since` on, for the duration of the block.
+
+        `status` must be the result of `Gateway.status` for those keys.
+        """
         readable = status.readable or keys
         feed = self._feeds.get(readable)
         if feed is None or feed.failure is not None:
@@ -62,7 +65,7 @@ class Feeds:
 
 
 class FeedSubscription:
-    """The changes of one range of keys, in order and without a gap, at the subscriber's pace."""
+    """The changes to one range of keys, delivered in order, without gaps, and at the subscriber's pace."""
 
     def __init__(self, gateway: Gateway, feed: "_Feed", keys: Keys, since: int, *, began: int, previous: bool) -> None:
         self.keys: Final = keys
@@ -87,11 +90,11 @@ class FeedSubscription:
         return (self._feed.position if self.is_up_to_date else min(self._position, self._feed.position)) - 1
 
     async def catch_up(self, revision: int) -> None:
-        """Let the feed see the changes up to a revision that the store has reached.  Raises BftError."""
+        """Advance the feed to a revision that the store has already reached.  Raises BftError."""
         await self._feed.catch_up(revision)
 
     async def next_changes(self) -> list[Change]:
-        """Wait for changes, and take them.  Raises as `take`."""
+        """Wait for changes and return them.  Raises the same errors as `take`."""
         while True:
             await self.wait()
             await current.get().account.wait_for_room()
@@ -103,13 +106,16 @@ class FeedSubscription:
         """Wait until there may be changes to take.  Raises BftError."""
         while self.is_up_to_date:
             if self._feed.failure is not None:
-                # A client that subscribes again finds out whether its own keys are concerned.
-                raise Timeout(f"the watch at the cluster has ended: {self._feed.failure}", ambiguous=False)
+                # By subscribing again, the client finds out whether its own keys are affected.
+                raise Timeout(f"the gateway's watch on the cluster has failed: {self._feed.failure}", ambiguous=False)
             self._news.clear()
             await self._news.wait()
 
     async def take(self) -> list[Change]:
-        """The next changes, if any.  Raises Compacted if the history lacks the changes, and other BftErrors."""
+        """Return the next changes, if any.
+
+        Raises Compacted if they are no longer in the history, or another BftError if they cannot be read.
+        """
         taken: list[Change] = []
         size = 0
         while size < (_TAKEN_PAST_BYTES_MAX if self._position <= self._began else _TAKEN_BYTES_MAX):
@@ -127,7 +133,8 @@ class FeedSubscription:
                 self._position = changes[0].revision + 1
             else:
                 break
-            self.taken = changes[-1].revision if changes else self.taken
+            if changes:
+                self.taken = changes[-1].revision
             if self.previous and any(_lacks_previous(event) for change in changes for event in change.events):
                 changes = [await self._with_previous(change) for change in changes]
             taken += changes
@@ -135,36 +142,36 @@ class FeedSubscription:
         return taken
 
     def on_change(self, change: Change) -> None:
-        """The feed has a change of the subscription's keys."""
+        """Queue a change to the subscription's keys.  Called by the feed."""
         if change.revision >= self._position:
             self._waiting.append(change)
             self._news.set()
 
     def is_behind(self, revision: int) -> bool:
-        """Whether a change from before this revision waits."""
+        """Return whether a change from before this revision is still queued."""
         return bool(self._waiting) and self._waiting[0].revision < revision
 
     def on_gap(self, revision: int) -> None:
-        """The feed goes on with `revision`; the changes before have to be read from the history."""
-        if self._position >= self._fed_from:  # nothing happened before the first change that waits
+        """Note that the feed continues at `revision`, so that earlier changes must be read from the history."""
+        if self._position >= self._fed_from:  # nothing happened before the first queued change
             self._position = max(self._position, self._waiting[0].revision if self._waiting else self._feed.position)
         self._fed_from = revision
         self._waiting.clear()
         self._news.set()
 
     def on_failure(self) -> None:
-        """The feed has ended."""
+        """Wake the subscriber, because the feed has failed."""
         self._news.set()
 
     async def _read_history(self) -> list[Change]:
         until = self._fed_from - 1
-        with closing(current.get().child(size=_ANSWER_BYTES_MAX)):  # otherwise thousands of streams could ask at once
+        with closing(current.get().child(size=_ANSWER_BYTES_MAX)):  # limits how many streams can query concurrently
             reading = _read(self._gateway, self.keys, self._position, until, previous=self.previous)
             changes, self._position = await reading
         return changes
 
     async def _with_previous(self, change: Change) -> Change:
-        """Add the previous entries that were too large for the store's answer, unless they are compacted."""
+        """Fetch the previous entries that were too large for the store's answer, unless they have been compacted."""
         events = list(change.events)
         with suppress(ApplicationError):
             for at, event in enumerate(events):
@@ -175,18 +182,18 @@ class FeedSubscription:
 
 
 class _Feed:
-    """One watch at the cluster, whose range grows with the subscriptions."""
+    """A single watch on the cluster, whose range grows as subscriptions are added."""
 
     def __init__(self, gateway: Gateway, keys: Keys, since: int) -> None:
-        self.position = since  # the subscriptions have got all changes before this revision
+        self.position = since  # the subscriptions have received all changes before this revision
         self.failure: BftError | None = None
         self._gateway = gateway
         self._scope = keys, False  # the range, and whether events have the previous entry
         self._subscriptions: RangeIndex[FeedSubscription] = RangeIndex()
         self._following: asyncio.Task[None] | None = None
         self._catching_up = asyncio.Lock()
-        self._swept = since  # the position at the last look for slow subscribers
-        self._delivered_bytes = 0  # since then
+        self._swept = since  # the position at the last check for slow subscribers
+        self._delivered_bytes = 0  # since that check
 
     def add(self, subscription: FeedSubscription) -> None:
         self._subscriptions.add(subscription, *subscription.keys)
@@ -200,7 +207,7 @@ class _Feed:
             self._following = asyncio.create_task(self._follow())
 
     def remove(self, subscription: FeedSubscription) -> bool:
-        """Return whether subscriptions are left; otherwise the feed ends."""
+        """Remove a subscription and return whether any remain.  If none do, the feed stops."""
         self._subscriptions.remove(subscription)
         is_used = bool(self._subscriptions)
         if not is_used and self._following is not None:
@@ -208,12 +215,12 @@ class _Feed:
         return is_used
 
     async def catch_up(self, revision: int) -> None:
-        """Ask for the changes, because a watch says only once a second that nothing has happened."""
+        """Query the changes up to `revision` directly, because an idle watch reports progress only once a second."""
         async with self._catching_up:
             while self.position <= revision:
                 keys, previous = scope = self._scope
                 try:
-                    with current.get().child():  # what waits for subscribers has a limit of its own
+                    with current.get().child():  # the changes queued for subscribers have their own limit
                         changes, end = await _read(self._gateway, keys, self.position, revision, previous=previous)
                 except Compacted as error:
                     self._skip_to(error.revision)
@@ -232,7 +239,7 @@ class _Feed:
                 async with aclosing(watch) as changes:
                     async for change in changes:
                         self._deliver(change)
-            except Compacted as error:  # perhaps only keys between those of the subscriptions
+            except Compacted as error:  # this may only affect keys that lie between the subscriptions
                 self._skip_to(error.revision)
             except Overloaded:
                 await asyncio.sleep(_PAUSE_S)
@@ -252,9 +259,8 @@ class _Feed:
             subscription.on_change(Change(change.revision, tuple(events)))
         self.position = change.revision + 1
         if concerned:
-            self._delivered_bytes += _bytes_of([change]) + sum(
-                _SHARE_BYTES + 8 * len(each) for each in concerned.values()
-            )
+            self._delivered_bytes += _bytes_of([change])
+            self._delivered_bytes += sum(_SHARE_BYTES + 8 * len(each) for each in concerned.values())
             if self._delivered_bytes > _WAITING_BYTES_MAX // 2:
                 self._drop_old_changes()
 
@@ -273,7 +279,7 @@ class _Feed:
 
 
 async def _read(gateway: Gateway, keys: Keys, since: int, until: int, *, previous: bool) -> tuple[list[Change], int]:
-    """Some changes from the history, and the revision at which to go on.  Raises Compacted."""
+    """Read a page of changes from the history, and return it with the revision to continue at.  Raises Compacted."""
     found = kv.decode_events(await gateway.query(kv.encode_events(since, *keys, previous=previous, until=until)))
     if isinstance(found, int):
         raise Compacted(found)
@@ -289,7 +295,8 @@ def _bytes_of(changes: Iterable[Change]) -> int:
     for change in changes:
         for event in change.events:
             size += len(event.key) + _EVENT_OVERHEAD_BYTES
-            size += (len(event.entry.value) if event.entry else 0) + (
-                len(event.previous.value) if event.previous else 0
-            )
+            if event.entry is not None:
+                size += len(event.entry.value)
+            if event.previous is not None:
+                size += len(event.previous.value)
     return size

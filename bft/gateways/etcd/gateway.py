@@ -1,4 +1,4 @@
-"""The part that all of etcd's services share: the cluster, and the response header."""
+"""What all of etcd's services share: the connection to the cluster, and the response header."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import replace
@@ -12,8 +12,8 @@ from bft.gateways.etcd.errors import TOO_LARGE
 from bft.gateways.etcd.messages import ResponseHeader
 from bft.gateways.limits import OWN_BYTES, current
 
-Send = Callable[[Message], Awaitable[None]]  # the server's side of a stream
-RAFT_TERM: Final = 1  # any value above 0 will do for clients
+Send = Callable[[Message], Awaitable[None]]  # sends one response on a stream
+RAFT_TERM: Final = 1  # clients accept any value above 0
 
 
 class ClusterClient(Protocol):
@@ -29,13 +29,13 @@ class ClusterClient(Protocol):
 
 
 class Gateway:
-    """A client of the cluster on behalf of etcd's clients.  All state is in the cluster, so many gateways may run.
+    """Accesses the cluster on behalf of etcd's clients.  All state is in the cluster, so many gateways can run at once.
 
-    Every method that asks the cluster raises BftError, and Refused if the operation is too large.
+    Every method that contacts the cluster can raise BftError, or Refused if the operation is too large.
     """
 
     def __init__(self, cluster: ClusterClient, *, name: str, address: str) -> None:
-        """`name` is the cluster's, and `address` where clients reach this gateway."""
+        """Create a gateway for the cluster called `name`.  `address` is the URL at which clients reach the gateway."""
         self.cluster: Final = cluster
         self.name = name
         self.address = address
@@ -43,14 +43,14 @@ class Gateway:
         self.member_id = member_id(name, address)
 
     async def call(self, operation: bytes) -> bytes:
-        """Have the cluster execute an operation."""
+        """Execute an operation on the cluster and return its result."""
         try:
             return (await self.cluster.call(operation)).value
         except ValueError:
             raise TOO_LARGE from None
 
     async def query(self, operation: bytes) -> bytes:
-        """Read linearizably.  A large result counts until the `current` hold ends.  Raises Exhausted."""
+        """Perform a linearizable read.  A large result is charged to the `current` hold, which may raise Exhausted."""
         try:
             result = (await self.cluster.query(operation)).value
         except ValueError:
@@ -60,15 +60,15 @@ class Gateway:
         return result
 
     async def status(self, keys: tuple[bytes, bytes | None] | None = None) -> kv.StoreStatus:
-        """The store's status; see `kv.encode_status`."""
+        """Return the store's status; see `kv.encode_status`."""
         return kv.decode_status(await self.query(kv.encode_status(keys)))
 
     async def page(self, asked: kv.Range) -> kv.RangeResult:
-        """One page of a range."""
+        """Read one page of a range."""
         return kv.decode_range(await self.query(kv.encode_page(asked)))
 
     async def pages(self, asked: kv.Range) -> AsyncIterator[kv.RangeResult]:
-        """All pages of a range, as of one moment."""
+        """Yield all pages of a range, from a consistent snapshot."""
         page = await self.page(asked)
         yield page
         while page.next is not None:
@@ -76,17 +76,17 @@ class Gateway:
             yield page
 
     def header(self, revision: int) -> ResponseHeader:
-        """The header of a response."""
+        """Return a response header for the given revision."""
         return ResponseHeader(
             cluster_id=self.cluster_id, member_id=self.member_id, raft_term=RAFT_TERM, revision=revision
         )
 
 
 def member_id(cluster: str, url: str) -> int:
-    """The ID of the gateway at a URL, which all gateways of a cluster agree on."""
+    """Return the member ID of the gateway at `url`.  All gateways of a cluster compute the same ID."""
     return _number(f"{cluster} {url}")
 
 
 def _number(name: str) -> int:
-    """An id above 0 that is the same each time, and below 2**63, as not every client knows unsigned numbers."""
+    """Derive a stable ID from a name.  It is between 1 and 2**63 - 1, because some clients lack unsigned integers."""
     return int.from_bytes(sha256(name.encode()).digest()[:8], "big") >> 1 or 1

@@ -1,4 +1,4 @@
-"""etcd's interface in gRPC: messages with a length prefix on an HTTP/2 stream, and the status in trailers.
+"""etcd's gRPC API: length-prefixed messages on an HTTP/2 stream, with the status in the trailers.
 
 The errors that begin with `grpc:` are frozen, because clients match them.
 """
@@ -28,7 +28,7 @@ _UNESCAPED: Final = " " + punctuation.replace("%", "")
 
 
 class GrpcInterface:
-    """Serves each route at the route's gRPC path."""
+    """Serves each route at its gRPC path."""
 
     def __init__(self, routes: Iterable[Route], calls: Calls) -> None:
         self._routes = {f"/{route.grpc_path}": route for route in routes}
@@ -70,7 +70,7 @@ class _Call:
         self._stream = stream
         self._kind = kind
         self._buffer = bytearray()
-        self._held = 0  # bytes of the last request, which count until the handler asks for the next
+        self._held = 0  # the size of the last request, which is counted until the handler asks for the next one
 
     def __aiter__(self) -> Self:
         return self
@@ -90,11 +90,11 @@ class _Call:
         return request
 
     async def send(self, response: Message) -> None:
-        """Send one of a stream's responses, and wait while the client does not read."""
+        """Send one response on a stream, waiting if the client is not reading."""
         await self._stream.write(self._framed(response))
 
     async def send_only(self, response: Message) -> None:
-        """Send the only response, which then leaves together with the trailers."""
+        """Queue the only response of a unary call, to be sent together with the trailers."""
         self._stream.send_data(self._framed(response))
 
     def _framed(self, response: Message) -> bytes:
@@ -104,13 +104,15 @@ class _Call:
         return _PREFIX.pack(False, len(data)) + data
 
     def _take(self) -> Message | None:
-        """The next request, if all of the request has arrived. The refusals have etcd's texts."""
+        """Return the next request, or None if it has not fully arrived.  The errors use etcd's texts."""
         if len(self._buffer) < _PREFIX.size:
             return None
         is_compressed, size = _PREFIX.unpack_from(self._buffer)
-        if is_compressed and (encoding := self._stream.headers.get(b"grpc-encoding", b"")) != b"gzip":
-            text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
-            raise Refused(GrpcStatus.UNIMPLEMENTED, text)
+        if is_compressed:
+            encoding = self._stream.headers.get(b"grpc-encoding", b"")
+            if encoding != b"gzip":
+                text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
+                raise Refused(GrpcStatus.UNIMPLEMENTED, text)
         if size > MESSAGE_BYTES_MAX:
             text = f"grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})"
             raise Refused(GrpcStatus.RESOURCE_EXHAUSTED, text)
@@ -133,7 +135,7 @@ class _Call:
 
 
 def _unpacked(packed: bytes) -> bytes:
-    """A request in gzip, of which no more is unpacked than a request may have."""
+    """Decompress a gzipped request, stopping as soon as it exceeds the size limit.  Raises Refused."""
     unpacker = zlib.decompressobj(_GZIP)
     try:
         data = unpacker.decompress(packed, MESSAGE_BYTES_MAX + 1)

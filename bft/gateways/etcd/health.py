@@ -1,4 +1,4 @@
-"""Whether the cluster answers, and gRPC's service Health, which tells that to clients and proxies."""
+"""Checks whether the cluster is responding, and reports this to clients and proxies through gRPC's Health service."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -20,7 +20,10 @@ Probe = Callable[[Empty], Awaitable[object]]
 
 
 async def obstacle(probe: Probe) -> Refused | None:
-    """None if the cluster answers within about three seconds, if only to refuse the call; otherwise why not."""
+    """Probe the cluster, and return None if it responds within about three seconds, or else the error for clients.
+
+    A refusal counts as a response.
+    """
 
     async def ask() -> Refused | None:
         while True:
@@ -28,7 +31,7 @@ async def obstacle(probe: Probe) -> Refused | None:
                 await probe(Empty())
             except (Refused, ApplicationError, Overloaded):
                 return None
-            except (NotAuthorised, RolledBack) as error:  # asking again would not help
+            except (NotAuthorised, RolledBack) as error:  # retrying would not help
                 return refusal_of(error)
             except BftError:
                 await asyncio.sleep(PROBE_INTERVAL_S / 2)
@@ -47,7 +50,7 @@ async def obstacle(probe: Probe) -> Refused | None:
 
 
 class HealthService:
-    """A gateway serves while the cluster answers."""
+    """gRPC's Health service.  The gateway reports that it is serving as long as the cluster responds."""
 
     def __init__(self, probe: Probe) -> None:
         self._probe = probe
@@ -55,24 +58,26 @@ class HealthService:
         self._next: asyncio.Task[Refused | None] | None = None  # one probe for all watches
 
     async def check(self, request: HealthRequest) -> HealthResponse:
-        """Report SERVING if the cluster answers."""
+        """Report SERVING if the cluster responds."""
         if request.service:
             raise SERVICE_NOT_FOUND
         await self._probe(Empty())
         return HealthResponse(status=_SERVING)
 
     async def watch(self, request: HealthRequest, send: Send) -> None:
-        """Send the status, and then each change."""
-        if request.service:  # the protocol keeps the call open, because the service might still come
+        """Send the current status, and then every change to it."""
+        if request.service:  # the protocol keeps the call open, because the service might appear later
             await send(HealthResponse(status=_SERVICE_UNKNOWN))
             await asyncio.Future()
         self._watches += 1
         try:
-            told, refused = 0, await obstacle(self._probe)
+            last_sent = 0
+            refused = await obstacle(self._probe)
             while True:
                 status = _NOT_SERVING if refused else _SERVING
-                if status != told:
-                    await send(HealthResponse(status=(told := status)))
+                if status != last_sent:
+                    last_sent = status
+                    await send(HealthResponse(status=status))
                 if self._next is None or self._next.done():
                     self._next = asyncio.create_task(self._probe_later())
                 refused = await asyncio.shield(self._next)

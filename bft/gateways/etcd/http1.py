@@ -10,7 +10,7 @@ from bft.gateways.etcd.json_interface import JsonInterface
 from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Hold, Limited, current
 
-_MESSAGE_BYTES_MAX: Final = 64 << 10  # of a WebSocket, which carries only the short requests of watches and leases
+_MESSAGE_BYTES_MAX: Final = 64 << 10  # for WebSockets, which only carry short requests for watches and leases
 
 
 class _Exchange:
@@ -28,7 +28,7 @@ class _Exchange:
         return await self._request.content.readany()
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
-        if status == HTTPStatus.OK:  # an error is short, and says why the client's bytes were too many
+        if status == HTTPStatus.OK:  # errors are short, and must get through even if the client is over its limit
             self._hold.add(len(body))
         self.response = web.StreamResponse(status=status, headers={"Content-Type": content_type})
         self.response.content_length = len(body)
@@ -44,11 +44,11 @@ class _Exchange:
         self._hold.remove(len(data))
 
     async def end(self) -> None:
-        """Nothing to do: aiohttp ends the response when the handler returns."""
+        """Do nothing, because aiohttp ends the response when the handler returns."""
 
 
 def application(interface: JsonInterface) -> web.Application:
-    """An application that hands each request to the interface."""
+    """Create an aiohttp application that passes every request to `interface`."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
         try:
@@ -67,9 +67,9 @@ def application(interface: JsonInterface) -> web.Application:
         await interface.serve(exchange)
         return exchange.response
 
-    made = web.Application()
-    made.router.add_route("*", "/{path:.*}", handle)
-    return made
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", handle)
+    return app
 
 
 async def _messages(socket: web.WebSocketResponse) -> AsyncIterator[bytes]:

@@ -1,4 +1,4 @@
-"""Connects libnghttp2, which implements HTTP/2, to asyncio: a task serves each stream."""
+"""Connects libnghttp2, which implements HTTP/2, to asyncio.  Each stream is served by its own task."""
 
 import asyncio
 import logging
@@ -15,12 +15,12 @@ from bft.gateways.etcd.exchange import Headers
 from bft.gateways.limits import OWN_BYTES, Exhausted, Hold, Limited, current
 from bft.net.tcp import keep_little_unsent
 
-PREFACE_BEGINS: Final = b"PRI"  # no method of HTTP/1.1 begins so
-STREAM_WINDOW_BYTES: Final = 1 << 20  # that a client may send on a stream before the handler has read them
-_WRITE_BYTES_MAX: Final = 256 << 10  # that go to the transport at a time, and that the kernel keeps unsent
-_UNSENT_RESETS_MAX: Final = 10_000  # a client that goes on calling, and reads no refusal, loses its connection
-_HEADER_BYTES: Final = 100  # in memory, besides name and value
-_LINGER_S: Final = 1.0  # for the client to close a connection that has ended
+PREFACE_BEGINS: Final = b"PRI"  # no HTTP/1.1 method begins with this
+STREAM_WINDOW_BYTES: Final = 1 << 20  # how much a client may send on a stream before the handler reads it
+_WRITE_BYTES_MAX: Final = 256 << 10  # the limit on each write to the transport, and on the kernel's unsent data
+_UNSENT_RESETS_MAX: Final = 10_000  # a client that keeps calling without reading the refusals is disconnected
+_HEADER_BYTES: Final = 100  # the memory overhead of a header, in addition to its name and value
+_LINGER_S: Final = 1.0  # how long the client has to close a connection that has ended
 _UNLIMITED: Final = 2**31 - 1
 _SETTINGS: Final = {
     ngh2.Setting.MAX_CONCURRENT_STREAMS: _UNLIMITED,  # as in etcd; at a limit, an unlock would queue behind its locks
@@ -31,15 +31,15 @@ _SETTINGS: Final = {
 _IN_TURNS: Final = ngh2.Priority(incremental=True)
 _CONFIGURATION: Final = ngh2.Configuration(
     auto_window_update=False,
-    max_inbound_header_list_size=16 << 10,  # as gRPC's own servers
+    max_inbound_header_list_size=16 << 10,  # the same as in gRPC's own servers
     max_inbound_header_count=100,
-    stream_reset_rate_limit=(_UNLIMITED, _UNLIMITED),  # each call that a client cancels is a reset, and no attack
+    stream_reset_rate_limit=(_UNLIMITED, _UNLIMITED),  # every cancelled call is a reset, which is not an attack
 )
 _log: Final = logging.getLogger(__name__)
 
 
 class Http2Stream:
-    """An exchange over HTTP/2. A response may end with trailers.  A method that takes a body may raise Exhausted."""
+    """An exchange over HTTP/2, whose response may end with trailers.  Methods that send a body may raise Exhausted."""
 
     __slots__ = (
         "_connection",
@@ -57,12 +57,12 @@ class Http2Stream:
     )
 
     def __init__(self, connection: "Http2Connection", request: ngh2.RequestReceived, hold: Hold) -> None:
-        self.hold = hold  # until the stream is closed, which may be long after the handler has returned
-        self.queued = 0  # bytes of the response's body so far
+        self.hold = hold  # kept until the stream is closed, which may be long after the handler has returned
+        self.queued = 0  # the number of body bytes queued so far
         self.headers: Mapping[bytes, bytes] = dict(request.headers)
         self.method = self.headers[b":method"].decode("latin-1")
         self.target = self.headers.get(b":path", b"").decode("latin-1")
-        self.is_begun = False  # the response's headers are sent
+        self.is_begun = False  # whether the response's headers have been sent
         self._connection = connection
         self._id = request.stream_id
         self._received: list[bytes] = []
@@ -89,7 +89,7 @@ class Http2Stream:
         return self.take()
 
     def take(self) -> bytes:
-        """The bytes that have arrived and were not read. The client may then send as many again."""
+        """Return the bytes that have arrived but have not been read, and allow the client to send that many more."""
         data = b"".join(self._received)
         self._received.clear()
         self.hold.remove(len(data))
@@ -97,7 +97,7 @@ class Http2Stream:
         return data
 
     def discard_rest(self) -> None:
-        """Nobody reads any more. Otherwise a client that sends all of its body before reading would wait for ever."""
+        """Discard the rest of the request, so that a client that sends its whole body before reading does not hang."""
         self._is_served = True
         self.take()
 
@@ -116,8 +116,8 @@ class Http2Stream:
     def _queue(self, data: bytes, *, is_last: bool) -> None:
         session = self._connection.sending(self._id)
         if session is not None:
-            if self.queued <= OWN_BYTES < self.queued + len(data):  # a short response starves nobody
-                with suppress(ngh2.NGH2Error):  # the client has cancelled the call already
+            if self.queued <= OWN_BYTES < self.queued + len(data):  # a short response cannot starve other streams
+                with suppress(ngh2.NGH2Error):  # the client has already cancelled the call
                     session.set_stream_priority(self._id, _IN_TURNS, ignore_client_signal=True)
             self.queued += len(data)
             session.send_data(self._id, data, end_stream=is_last)
@@ -128,7 +128,7 @@ class Http2Stream:
             session.send_trailers(self._id, trailers)
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
-        if status == HTTPStatus.OK:  # an error is short, and says why the client's bytes were too many
+        if status == HTTPStatus.OK:  # errors are short, and must get through even if the client is over its limit
             self.hold.add(len(body))
         self.send_headers([(b":status", b"%d" % status), (b"content-type", content_type.encode())])
         self._queue(b"" if self.method == "HEAD" else body, is_last=True)
@@ -146,21 +146,24 @@ class Http2Stream:
 
 
 class Http2Connection(asyncio.Protocol):
-    """The server's end of a connection. The responses of one turn of the event loop leave in one write."""
+    """The server side of an HTTP/2 connection.  Responses from one event loop iteration are sent in a single write."""
 
     def __init__(
         self, serve: Callable[[Http2Stream], Coroutine[None, None, None]], tasks: "set[asyncio.Task[None]]"
     ) -> None:
-        """`serve` must end the stream's response. `tasks` holds each task of `serve` until the task is done."""
+        """Create a connection that runs `serve` for each stream.
+
+        `serve` must end the stream's response.  Each of its tasks is kept in `tasks` until it is done.
+        """
         self._serve = serve
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._streams: dict[int, tuple[Http2Stream, asyncio.Task[None]]] = {}
-        self._draining: dict[asyncio.Future[None], int] = {}  # the writers that wait, and their streams
-        self._resetting: set[int] = set()  # the streams whose reset is not sent yet
+        self._draining: dict[asyncio.Future[None], int] = {}  # the waiting writers, and their streams
+        self._resetting: set[int] = set()  # the streams whose reset has not been sent yet
         self._hold = current.get()
-        self._sent: dict[int, int] = {}  # at the last look: the bytes that each stream with unsent bytes had sent
+        self._sent: dict[int, int] = {}  # for each stream with unsent data, the bytes it had sent at the last check
         self._timer = self._loop.call_later(limits.IDLE_S, self._reset_unread)
         self._is_flush_due = False
         self._awaits_ping = False
@@ -168,9 +171,9 @@ class Http2Connection(asyncio.Protocol):
         self._is_over = False
 
     def send_goaway(self) -> None:
-        """Ask the client to begin its next call on another connection, and close when all calls are served.
+        """Tell the client to use another connection for new calls, and close this one when all calls have finished.
 
-        The calls that the client sent before it saw the GOAWAY arrive before the answer to a ping.  RFC 9113 §6.8
+        Any calls that the client sent before it saw the GOAWAY arrive before its reply to our ping.  RFC 9113 §6.8
         """
         if not self._is_over:
             self._session.send_shutdown_notice()
@@ -183,20 +186,20 @@ class Http2Connection(asyncio.Protocol):
     # --- for the streams ----------------------------------------------------------------------------------------------
 
     def sending(self, stream_id: int) -> ngh2.Connection | None:
-        """The session to queue a stream's frames with, which are then sent; None if the stream is closed."""
+        """Schedule a flush and return the session for queueing a stream's frames, or None if the stream is closed."""
         if stream_id not in self._streams:
             return None
         self._flush_soon()
         return self._session
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Give the room of bytes that were read back to the client."""
+        """Return `size` consumed bytes to the client's flow-control window."""
         if size and not self._is_over:
             self._session.acknowledge_received_data(size, stream_id)
             self._flush_soon()
 
     async def drain(self, stream_id: int) -> None:
-        """Wait until few of a stream's bytes are unsent."""
+        """Wait until most of a stream's queued data has been sent."""
         if not self._is_over and self._session.queued_body_size(stream_id) > OWN_BYTES:
             drained = self._loop.create_future()
             self._draining[drained] = stream_id
@@ -210,10 +213,10 @@ class Http2Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         sock = transport.get_extra_info("socket")
-        if sock.family != socket.AF_UNIX:  # otherwise an answer waits behind megabytes that have had their turn
+        if sock.family != socket.AF_UNIX:  # otherwise a response could wait behind megabytes in the kernel's buffer
             keep_little_unsent(sock, _WRITE_BYTES_MAX)
         self._session.initiate_connection(_SETTINGS)
-        self._session.set_local_window_size(_UNLIMITED)  # so that a stream that is not read blocks no other stream
+        self._session.set_local_window_size(_UNLIMITED)  # so that an unread stream does not block other streams
         self._flush()
 
     def data_received(self, data: bytes) -> None:
@@ -240,7 +243,7 @@ class Http2Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._close()
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------------
 
     async def _run(self, stream: Http2Stream) -> None:
         current.set(stream.hold)
@@ -264,7 +267,7 @@ class Http2Connection(asyncio.Protocol):
                     self._on_closed(event)
                 case ngh2.TrailersReceived():
                     self._on_data(event.stream_id, b"", is_last=True)
-                case ngh2.PingAcknowledged() if self._awaits_ping:  # a client can send these unasked
+                case ngh2.PingAcknowledged() if self._awaits_ping:  # a client can send these unsolicited
                     self._awaits_ping = False
                     self._session.send_goaway()
 
@@ -294,10 +297,10 @@ class Http2Connection(asyncio.Protocol):
             self._end(closed.stream_id)
         elif closed.stream_id in self._resetting:
             self._resetting.remove(closed.stream_id)
-        else:  # libnghttp2 tells no more than the code
+        else:  # libnghttp2 reports only the error code
             _log.warning(
-                "a call was reset with HTTP/2's error %d, because its headers are invalid.  etcd's Go client 3.4 sends "
-                "such headers to a unix socket whose name has a slash: give it the bare file name, or use 3.5",
+                "a call was reset with HTTP/2 error %d because its headers are invalid; etcd's Go client 3.4 sends "
+                "such headers if the path of a unix socket contains a slash: use the bare file name, or use 3.5",
                 closed.error_code,
             )
 
@@ -320,15 +323,20 @@ class Http2Connection(asyncio.Protocol):
         self._flush_soon()
 
     def _reset_unread(self) -> None:
-        """Reset each stream whose client has taken nothing of the response since the last look."""
+        """Reset every stream whose client has not read any of the response since the last check."""
         self._timer = self._loop.call_later(limits.IDLE_S, self._reset_unread)
         before = self._sent
         self._sent = {}
         for stream_id, (stream, _) in list(self._streams.items()):
-            if not self._is_over and (unsent := self._session.queued_body_size(stream_id)):
+            if self._is_over:
+                break
+            unsent = self._session.queued_body_size(stream_id)
+            if unsent:
                 self._sent[stream_id] = stream.queued - unsent
                 if before.get(stream_id) == self._sent[stream_id]:
-                    _log.warning("reset a call of %r, whose client does not read the answer", stream.target[:100])
+                    _log.warning(
+                        "reset a call to %r because the client is not reading the response", stream.target[:100]
+                    )
                     self._reset(stream_id, ngh2.ErrorCode.ENHANCE_YOUR_CALM)
 
     def _flush_soon(self) -> None:
@@ -357,14 +365,14 @@ class Http2Connection(asyncio.Protocol):
             stream.hold.close()
             task.cancel()
         self._streams.clear()
-        # A socket that is closed at once answers the client's next frame with a reset, which may destroy responses.
+        # If we closed the socket now, the client's next frame would cause a TCP reset, which can lose responses.
         if not self._transport.is_closing():
             if self._transport.can_write_eof():
                 self._transport.write_eof()
             self._loop.call_later(_LINGER_S, self._hang_up)
 
     def _hang_up(self) -> None:
-        """`close` would wait for the client's close_notify, which an idle client may never send."""
+        """Close the transport.  Abort it if possible, because an idle client may never send its close_notify."""
         if self._transport.is_closing():
             return
         if self._transport.get_write_buffer_size():

@@ -1,6 +1,6 @@
-"""Copies a running etcd into an empty store, through etcd's interface in JSON.  `bft.kv.imports` is the store's side.
+"""Copies a running etcd into an empty store, using etcd's JSON API.  `bft.kv.imports` is the store's side.
 
-The keys are read in pages at one revision.  The memory holds one page, and the numbers of the leases.
+The keys are read in pages at a single revision.  Only one page and the IDs of the leases are kept in memory.
 """
 
 import asyncio
@@ -27,8 +27,8 @@ from bft.net.resolver import resolve
 from bft.rules.limits import IMPORTED_REVISION_MAX
 
 PAGE_KEYS_MAX: Final = 1000
-RESPONSE_BYTES_MAX: Final = 32 << 20  # etcd bounds a page by keys alone, so a larger page is dropped and read in parts
-_OPERATION_KEYS_MAX: Final = 200  # far within the limit on work, also if the keys are long
+RESPONSE_BYTES_MAX: Final = 32 << 20  # etcd limits pages only by key count, so a larger page is reread in parts
+_OPERATION_KEYS_MAX: Final = 200  # well within the limit on work, even if the keys are long
 _OPERATION_BYTES_MAX: Final = 1 << 20  # a single key may exceed the limit
 _LEASES_AT_ONCE: Final = 32
 _SHOWN_BYTES_MAX: Final = 120
@@ -41,12 +41,12 @@ _ABOUT_USERS: Final = (
 )
 _ALL_KEYS: Final = b"\0"  # as the first key, and as the end of a range
 _AGAIN: Final = "run the import again"
-_REMEDIES: Final = {  # by the code of the store's refusal
-    "permission_denied": "act as a name with the role root, or grant the role with `bft policy apply`",
-    "no_space": f"with a higher limit, {_AGAIN}",
+_REMEDIES: Final = {  # keyed by the store's error code
+    "permission_denied": "use an identity that has the role root, or grant the role with `bft policy apply`",
+    "no_space": f"after raising the limit, {_AGAIN}",
     "quota_exceeded": f"raise the quota with `bft policy apply`, then {_AGAIN}",
-    "too_many_leases": "or found a cluster with a higher leases_per_tenant",
-    "bad_operation": f"let only one import run, and {_AGAIN}",
+    "too_many_leases": "or create a cluster with a higher leases_per_tenant",
+    "bad_operation": f"make sure that no other import is running, then {_AGAIN}",
 }
 
 T = TypeVar("T")
@@ -100,11 +100,11 @@ class Imported(NamedTuple):
     revision: int
     keys: int
     leases: int
-    later_revisions: int  # that etcd has made since, and that the store lacks
+    later_revisions: int  # revisions that etcd created during the import, which were not copied
 
 
 class Etcd:
-    """Reads one member of an etcd.  Every method raises BftError."""
+    """A client that reads from one member of an etcd cluster.  Every method can raise BftError."""
 
     def __init__(self, session: aiohttp.ClientSession, url: str, user: tuple[str, str] | None) -> None:
         self._session = session
@@ -113,12 +113,12 @@ class Etcd:
         self._headers: dict[str, str] = {}
 
     async def present(self) -> tuple[int, int]:
-        """Return etcd's revision, and the number of keys."""
+        """Return etcd's current revision and its number of keys."""
         page = await self._ask("kv/range", _Page, key=_ALL_KEYS, range_end=_ALL_KEYS, count_only=True)
         return page.header.revision, page.count
 
     async def pages(self, revision: int) -> AsyncIterator[list[_Pair]]:
-        """Yield all keys at a revision.  Pages begin small and grow, because the sizes of the values are unknown."""
+        """Yield all keys at a revision, in pages.  Pages start small and grow, because the value sizes are unknown."""
         start = _ALL_KEYS
         limit = 1
         while True:
@@ -128,7 +128,7 @@ class Etcd:
                 )
             except _TooLarge:
                 if limit == 1:
-                    raise _too_long(f"the first value from key {_shown(start)} on", kv.VALUE_BYTES_MAX) from None
+                    raise _too_long(f"the first value at or after key {_shown(start)}", kv.VALUE_BYTES_MAX) from None
                 limit = 1
                 continue
             yield page.kvs
@@ -139,7 +139,7 @@ class Etcd:
                 limit = min(2 * limit, PAGE_KEYS_MAX)
 
     async def leases(self, attached: set[int]) -> list[tuple[int, int]]:
-        """Return etcd's leases and the leases `attached`, each with the granted TTL, or the shortest if it is over."""
+        """Return the ID and granted TTL of each lease in etcd or in `attached`.  Expired leases get the minimum TTL."""
         numbers = sorted(attached.union(each.number for each in (await self._ask("lease/leases", _Leases)).leases))
         found: list[_Lease] = []
         for first in range(0, len(numbers), _LEASES_AT_ONCE):
@@ -149,7 +149,7 @@ class Etcd:
         return [(each.number, each.granted_ttl or TTL_MIN_S) for each in found]
 
     async def log_in(self) -> None:
-        """Get a token, if there is a user."""
+        """Authenticate and store the token, if a user was specified."""
         if self._user is not None:
             answer = await self._post("auth/authenticate", {"name": self._user[0], "password": self._user[1]}, {})
             self._headers = {"Authorization": self._decoded(*answer, _Token).token}
@@ -170,56 +170,66 @@ class Etcd:
                 async for part in response.content.iter_any():
                     body += part
                     if len(body) > RESPONSE_BYTES_MAX:
-                        raise _TooLarge(f"etcd's answer to {url} is too large: revoke leases that nobody needs")
+                        raise _TooLarge(f"etcd's response from {url} is too large: revoke any unused leases")
                 return response.status, body
         except (aiohttp.ClientError, TimeoutError) as error:
-            reason = str(error) or "the timeout is over"
+            reason = str(error) or "timed out"
             raise EnvironmentFailure(
-                f"etcd at {self._url} does not answer ({reason}): check --endpoint, --cacert and --cert, and {_AGAIN}"
+                f"etcd at {self._url} is not responding ({reason}): check --endpoint, --cacert and --cert, "
+                f"then {_AGAIN}"
             ) from error
 
     def _decoded(self, status: int, body: bytearray, kind: type[T]) -> T:
         if status == HTTPStatus.BAD_REQUEST and body.startswith(b"CommonName"):
             raise ConfigurationError(
-                "etcd has users, and then refuses a certificate with a common name in its interface in JSON: "
-                "give --user, and --cert with a certificate that has no common name"
+                "etcd has authentication enabled, so its JSON API rejects certificates with a common name: specify "
+                "--user, and pass --cert a certificate without a common name"
             )
         try:
             if status == HTTPStatus.OK:
-                return msgspec.json.decode(body, type=kind, strict=False)  # not strict, because numbers come as text
+                return msgspec.json.decode(body, type=kind, strict=False)  # not strict, because numbers are strings
             refusal = msgspec.json.decode(body, type=_Refusal)
         except msgspec.DecodeError:
             raise EnvironmentFailure(
-                f"{self._url} answers {status} {_shown(bytes(body).strip())}, which is not etcd's interface in JSON: "
-                "give a client URL of etcd 3.4 or newer that has enable-grpc-gateway"
+                f"{self._url} returned {status} {_shown(bytes(body).strip())}, which is not a response from etcd's "
+                "JSON API: specify a client URL of etcd 3.4 or newer that has enable-grpc-gateway set"
             ) from None
         if refusal.code == GrpcStatus.OUT_OF_RANGE:
-            raise BftError(f"etcd has compacted the revision that was being read: stop etcd's writers, and {_AGAIN}")
-        remedy = f"check etcd, and {_AGAIN}"
+            raise BftError(f"etcd has compacted the revision that was being read: stop etcd's writers, then {_AGAIN}")
+        remedy = f"check etcd, then {_AGAIN}"
         if refusal.code in _ABOUT_USERS:
-            remedy = "if etcd has users, and only then, give --user with a user that may read all keys"
-        raise EnvironmentFailure(f'etcd at {self._url} answers "{refusal.message}": {remedy}')
+            remedy = "if etcd has authentication enabled, pass --user a user that can read all keys; otherwise omit it"
+        raise EnvironmentFailure(f'etcd at {self._url} returned "{refusal.message}": {remedy}')
 
 
 def tls_context(ca: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
-    """Trust `ca`, or the system's CAs, and show `certificate`, if any.  Raises ConfigurationError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # Python's default refuses some certificates that etcdctl takes
+    """Create a TLS context that trusts `ca` (by default the system's CAs) and presents `certificate`, if any.
+
+    Raises ConfigurationError if a file cannot be loaded.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # Python's default rejects some certificates that etcdctl accepts
     try:
-        context.load_verify_locations(ca) if ca else context.load_default_certs()
+        if ca:
+            context.load_verify_locations(ca)
+        else:
+            context.load_default_certs()
     except OSError as error:
-        raise ConfigurationError(f"{ca}: {error.strerror}: give --cacert the certificate of etcd's CA") from error
+        raise ConfigurationError(
+            f"could not load {ca}: {error.strerror}: pass the certificate of etcd's CA to --cacert"
+        ) from error
     try:
         if certificate is not None:
             context.load_cert_chain(certificate, key)
     except OSError as error:
         raise ConfigurationError(
-            f"{certificate} and {key}: {error.strerror}: give --cert and --key a client's certificate and its key"
+            f"could not load {certificate} and {key}: {error.strerror}: pass a client's certificate to --cert and its "
+            "key to --key"
         ) from error
     return context
 
 
 class _Resolver(AbstractResolver):
-    """aiohttp's own resolver would keep the command from ending while a name server does not answer."""
+    """A DNS resolver that, unlike aiohttp's own, lets the command exit while a name server is not responding."""
 
     async def resolve(self, host: str, port: int = 0, family: int = socket.AF_UNSPEC) -> list[ResolveResult]:
         return [
@@ -235,7 +245,10 @@ class _Resolver(AbstractResolver):
 async def reading(
     url: str, *, tls: ssl.SSLContext, user: tuple[str, str] | None, timeout: float
 ) -> AsyncIterator[Etcd]:
-    """The etcd at `url`, for a block; `user` is a name and a password, and `timeout` the seconds for one answer."""
+    """Connect to the etcd at `url` for the duration of the block.
+
+    `user` is a name and a password, and `timeout` is the number of seconds to wait for each response.
+    """
     connector = aiohttp.TCPConnector(ssl=tls, resolver=_Resolver())
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=timeout)) as session:
         etcd = Etcd(session, url, user)
@@ -246,13 +259,17 @@ async def reading(
 async def import_store(
     etcd: Etcd, call: Callable[[bytes], Awaitable[Result]], *, holder: str, progress: Callable[[int, int], object]
 ) -> Imported:
-    """Import etcd's present with `call`, a client's; `progress` gets the keys that are done, and the number of all.
+    """Import the current contents of etcd into the store, executing the operations with a client's `call` method.
 
-    The name `holder` holds the leases.  Raises BftError with the next step; the store then takes another import.
+    `progress` is called with the number of keys imported so far and the total.  The imported leases belong to the
+    client named `holder`.  On failure, raises a BftError that says what to do next; the import can then be run again.
     """
     revision, total = await etcd.present()
     if revision > IMPORTED_REVISION_MAX:
-        raise BftError(f"etcd's revision is above {IMPORTED_REVISION_MAX}: copy the keys with `etcdctl make-mirror`")
+        raise BftError(
+            f"etcd's revision must be at most {IMPORTED_REVISION_MAX}, got {revision}: copy the keys with "
+            "`etcdctl make-mirror` instead"
+        )
     while not kv.decode_import_begin(await _execute(call, kv.encode_import_begin(revision))):
         pass
     done = 0
@@ -263,7 +280,7 @@ async def import_store(
             attached.update(entry.lease for _, entry in items if entry.lease)
             done += len(items)
             progress(done, total)
-    # The leases come last, because a lease's TTL begins when the store has the lease.
+    # Import the leases last, because a lease's TTL starts running as soon as the store has it.
     leases = await etcd.leases(attached)
     latest, _ = await etcd.present()
     for first in range(0, len(leases), kv.RANGE_LIMIT_MAX):
@@ -280,9 +297,9 @@ async def _execute(call: Callable[[bytes], Awaitable[Result]], operation: bytes)
             raise
         raise ApplicationError(error.code, f"{error}; {_REMEDIES[error.code]}") from error
     except Timeout as error:
-        raise Timeout(f"{error}; {_AGAIN} when the cluster answers", ambiguous=error.ambiguous) from error
+        raise Timeout(f"{error}; {_AGAIN} when the cluster is responding", ambiguous=error.ambiguous) from error
     except ValueError as error:
-        raise ConfigurationError(f"{error}: found a cluster with the default request_bytes_max") from error
+        raise ConfigurationError(f"{error}: create a cluster with the default request_bytes_max") from error
 
 
 def _in_operations(page: list[_Pair]) -> Iterator[list[tuple[bytes, kv.Entry]]]:
@@ -309,9 +326,12 @@ def _bytes_of(pair: _Pair) -> int:
 
 
 def _too_long(what: str, bytes_max: int) -> BftError:
-    return BftError(f"{what} has more than the {bytes_max} bytes that the store takes: delete it in etcd, and {_AGAIN}")
+    return BftError(f"{what} exceeds the store's limit of {bytes_max} bytes: delete it in etcd, then {_AGAIN}")
 
 
 def _shown(text: bytes) -> str:
-    """The beginning of a key or of a response, for an error."""
-    return repr(text[:_SHOWN_BYTES_MAX])[1:] + "..." * (len(text) > _SHOWN_BYTES_MAX)
+    """Return the beginning of a key or a response, quoted for an error message."""
+    quoted = repr(text[:_SHOWN_BYTES_MAX]).removeprefix("b")
+    if len(text) > _SHOWN_BYTES_MAX:
+        return quoted + "..."
+    return quoted

@@ -1,6 +1,6 @@
-"""etcd's interface in JSON over HTTP. The same handlers serve gRPC, so both interfaces do the same.
+"""etcd's JSON API over HTTP.  It uses the same handlers as gRPC, so both interfaces behave identically.
 
-Bytes are base64, numbers of 64 bits are strings, and fields with the default value are left out.
+Bytes are encoded as base64 and 64-bit numbers as strings.  Fields that have their default value are omitted.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _HTTP_STATUS: Final = {
 
 
 class JsonInterface:
-    """Serves each route at the route's JSON paths, and the pages for monitoring."""
+    """Serves each route at its JSON paths, as well as the monitoring pages."""
 
     def __init__(
         self, routes: Iterable[Route], calls: Calls, monitoring: Monitoring, listener: GatewayListener
@@ -72,14 +72,14 @@ class JsonInterface:
             await self._serve_document(exchange, route)
 
     def takes_websocket(self, exchange: HttpExchange) -> bool:
-        """Whether the request may become a WebSocket."""
+        """Return whether the request may be upgraded to a WebSocket."""
         route = self._routes.get(exchange.target.partition("?")[0])
         return isinstance(route, BidiStream) and self._listener.refusal(exchange.headers) is None
 
     async def serve_websocket(
         self, exchange: HttpExchange, messages: AsyncIterator[bytes], write: Callable[[str], Awaitable[None]]
     ) -> None:
-        """Serve a stream whose requests and responses are the messages of a WebSocket, until the messages end."""
+        """Serve a streaming call over a WebSocket, with one message for each response, until the client closes it."""
         route = self._routes[exchange.target.partition("?")[0]]
         until_closed = asyncio.timeout(None)
 
@@ -88,7 +88,7 @@ class JsonInterface:
                 with closing(current.get().child(size=len(message))):
                     for request in _parsed(message, route.request):
                         yield request
-            until_closed.reschedule(0)  # a client cannot close only its own half of a WebSocket
+            until_closed.reschedule(0)  # a WebSocket cannot be half-closed
 
         async def tell(document: object) -> None:
             text = json_text(document)
@@ -120,7 +120,7 @@ class JsonInterface:
             await exchange.respond(*_error_page(refused))
 
     async def _serve_lines(self, exchange: HttpExchange, route: Route) -> None:
-        """A line for each response."""
+        """Serve a streaming call, writing one line of JSON for each response."""
         is_begun = False
 
         async def send(response: Message) -> None:
@@ -132,7 +132,8 @@ class JsonInterface:
 
         refused = await self._calls.run(route, _Body(exchange, route), send, needs_leader=_needs_leader(exchange))
         if not is_begun:
-            await exchange.respond(*(Page(HTTPStatus.OK, JSON, b"") if refused is None else _error_page(refused)))
+            page = Page(HTTPStatus.OK, JSON, b"") if refused is None else _error_page(refused)
+            await exchange.respond(*page)
             return
         if refused is not None:
             with suppress(Exhausted):
@@ -141,7 +142,7 @@ class JsonInterface:
 
 
 class _Body:
-    """Iterates over the requests in a body, when all of the body has arrived."""
+    """Reads a whole request body, and then iterates over the requests in it."""
 
     def __init__(self, exchange: HttpExchange, route: Route) -> None:
         self._exchange = exchange
@@ -173,14 +174,14 @@ def _needs_leader(exchange: HttpExchange) -> bool:
 
 
 def _parsed(body: bytes, kind: type[Message]) -> Iterator[Message]:
-    """The requests that follow each other in a body. Raises Refused."""
+    """Parse and yield the concatenated requests in a body.  Raises Refused."""
     try:
         text = body.decode().strip()
         position = 0
         while position < len(text):
             document, position = json.JSONDecoder().raw_decode(text, position)
             request: Message = ParseDict(_known(document, kind.DESCRIPTOR), kind())  # type: ignore[attr-defined]
-            del document  # may be many times as large as its text, and a stream stays here for long
+            del document  # it may be many times larger than its text, and a stream can pause here for a long time
             if request.ByteSize() > REQUEST_BYTES_MAX:
                 raise TOO_LARGE
             yield request
@@ -189,16 +190,16 @@ def _parsed(body: bytes, kind: type[Message]) -> Iterator[Message]:
     except (ParseError, ValueError, OverflowError) as error:
         raise Refused(GrpcStatus.INVALID_ARGUMENT, str(error)) from None
     except RecursionError:
-        raise Refused(GrpcStatus.INVALID_ARGUMENT, "too deeply nested") from None
+        raise Refused(GrpcStatus.INVALID_ARGUMENT, "the request is nested too deeply") from None
 
 
 def _known(document: Any, descriptor: Descriptor) -> dict[str, Any]:
-    """The document without unknown fields, which etcd ignores.
+    """Return the document without its unknown fields, which etcd ignores.
 
     Protobuf's own option to ignore unknown fields would also ignore misspelt enum names, and invalid base64 in bytes.
     """
     if not isinstance(document, dict):
-        raise ParseError(f"{descriptor.name} is an object")
+        raise ParseError(f"{descriptor.name} must be a JSON object")
     fields = {name: field for field in descriptor.fields for name in (field.name, field.json_name)}
     return {name: _checked(value, fields[name]) for name, value in document.items() if name in fields}
 
@@ -209,7 +210,7 @@ def _checked(value: Any, field: FieldDescriptor) -> Any:
     if value is not None and field.type == field.TYPE_MESSAGE:
         return _known(value, field.message_type)
     if isinstance(value, str) and field.type == field.TYPE_ENUM and not value.isascii():
-        raise ParseError(f"{field.name} has no such value")
+        raise ParseError(f"invalid enum value for the field {field.name}")
     if isinstance(value, str) and field.type == field.TYPE_BYTES:
         value = value.replace("\r", "").replace("\n", "")  # as in Go; Ruby's and Perl's encoders break lines
         b64decode(value, validate=True)
@@ -234,7 +235,7 @@ def _error_page(refused: Refused) -> Page:
 
 
 def _stream_error(refused: Refused) -> object:
-    """The last message of a stream that has failed."""
+    """Return the final message for a stream that has failed."""
     status = _http_status(refused)
     told = {"grpc_code": refused.status, "http_code": status, "message": refused.text, "http_status": status.phrase}
     return {"error": told}

@@ -1,4 +1,4 @@
-"""etcd's service KV: ranges, puts, deletions, transactions, compaction."""
+"""etcd's KV service: ranges, puts, deletions, transactions and compaction."""
 
 from typing import Final
 
@@ -25,13 +25,13 @@ from bft.gateways.etcd.transactions import fill_response, is_read_only, translat
 
 
 class KVService:
-    """A call that may write becomes an operation, and any other call a query."""
+    """Translates calls that may write into operations, and all other calls into queries."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway: Final = gateway
 
     async def range(self, request: RangeRequest) -> RangeResponse:
-        """Read keys; a serializable read is linearizable too."""
+        """Read a range of keys.  Reads are always linearizable, even if the client asks for a serializable one."""
         check_range(request)
         asked = first_page(request)
         page = await self._gateway.page(asked)
@@ -51,7 +51,7 @@ class KVService:
         return answer
 
     async def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
-        """Remove keys; more keys than one operation can remove go in several revisions."""
+        """Delete a range of keys.  If there are too many for one operation, the deletion spans several revisions."""
         check_delete(request)
         if request.prev_kv:
             done = await self._execute(TxnRequest(success=[RequestOp(request_delete_range=request)]))
@@ -73,7 +73,7 @@ class KVService:
         return await self._execute(request)
 
     async def compact(self, request: CompactionRequest) -> HeaderOnly:
-        """Give up the history before a revision; see `bft.Client.compact`."""
+        """Discard the history before a revision; see `bft.Client.compact`."""
         revision = kv.decode_compact(await self._gateway.call(kv.encode_compact(request.revision)))
         return HeaderOnly(header=self._gateway.header(revision))
 
@@ -83,7 +83,8 @@ class KVService:
             operation = kv.encode_txn(txn.compare, txn.then, txn.otherwise)
         except ValueError:
             raise TOO_MANY_OPERATIONS from None
-        ask = self._gateway.query if (is_read := is_read_only(txn)) else self._gateway.call
+        is_read = is_read_only(txn)
+        ask = self._gateway.query if is_read else self._gateway.call
         result = kv.decode_txn(await ask(operation), txn.then, txn.otherwise)
         answer = TxnResponse(header=self._gateway.header(result.revision))
         try:
@@ -92,5 +93,7 @@ class KVService:
             if is_read:
                 raise
             # A refusal would tell the client that nothing was written.
-            raise Timeout(f"the transaction executed, but its ranges are not known: {error}", ambiguous=True) from None
+            raise Timeout(
+                f"the transaction was executed, but its ranges could not be read: {error}", ambiguous=True
+            ) from None
         return answer

@@ -1,4 +1,4 @@
-"""etcd's service Lease.  The leases are in the store, so every gateway knows every lease."""
+"""etcd's Lease service.  Leases are kept in the store, so every gateway knows every lease."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -25,20 +25,20 @@ from bft.gateways.limits import Hold, Limited, current
 
 TTL_MIN_S: Final = 2
 TTL_MAX_S: Final = kv.TTL_NS_MAX // 10**9
-_RENEWALS_MAX: Final = 1024  # of one stream at a time
-_NO_LEASE: Final = "no_lease"  # the service's code for a lease that is over, or never was
+_RENEWALS_MAX: Final = 1024  # concurrent renewals on one stream
+_NO_LEASE: Final = "no_lease"  # the service's error code for a lease that has expired or never existed
 
 _Renewal = tuple[Hold, asyncio.Task[LeaseKeepAliveResponse]]  # counts as a call until it is answered
 
 
 class LeaseService:
-    """Grants, keeps, revokes and lists leases.  Reads are ordered too, because only a batch advances the clock."""
+    """Grants, renews, revokes and lists leases.  Even reads are ordered, because only a batch advances the clock."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
 
     async def grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
-        """Grant a lease; the cluster chooses the ID if the client gives none."""
+        """Grant a lease.  The cluster chooses the ID if the client does not specify one."""
         if request.TTL > TTL_MAX_S:
             raise LEASE_TOO_LONG
         ttl = max(request.TTL, TTL_MIN_S)
@@ -51,18 +51,18 @@ class LeaseService:
         return LeaseGrantResponse(header=self._gateway.header(revision), ID=lease, TTL=ttl)
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:
-        """End a lease, and answer when all its keys are removed."""
+        """Revoke a lease, and respond once all of its keys have been deleted."""
         operation = kv.encode_lease_revoke(request.ID)
         revoked = kv.decode_lease_revoke(await self._gateway.call(operation))
         while revoked.more:
             result = await self._call_if_exists(operation)
-            if result is None:  # the replicas have removed the rest meanwhile
+            if result is None:  # the replicas have deleted the remaining keys in the meantime
                 return HeaderOnly(header=await self._header())
             revoked = kv.decode_lease_revoke(result)
         return HeaderOnly(header=self._gateway.header(revoked.revision))
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
-        """Renew the leases side by side, and answer in the order of the requests."""
+        """Renew leases concurrently, and respond in the order of the requests."""
         renewals: asyncio.Queue[_Renewal | None] = asyncio.Queue(_RENEWALS_MAX)
 
         async def answer() -> None:
@@ -77,7 +77,7 @@ class LeaseService:
             await renewals.put(None)
 
     async def _renew(self, lease: int) -> LeaseKeepAliveResponse:
-        """A TTL of 0 says that there is no such lease."""
+        """Renew one lease.  A TTL of 0 in the response means that the lease does not exist."""
         result = await self._call_if_exists(kv.encode_lease_keep_alive(lease))
         if result is None:
             return LeaseKeepAliveResponse(header=await self._header(), ID=lease)
@@ -85,7 +85,7 @@ class LeaseService:
         return LeaseKeepAliveResponse(header=self._gateway.header(renewed.revision), ID=lease, TTL=round(renewed.ttl))
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
-        """The remaining TTL of a lease, and the attached keys; a TTL of -1 says that there is no such lease."""
+        """Return a lease's remaining TTL and its attached keys.  A TTL of -1 means that the lease does not exist."""
         answer = LeaseTimeToLiveResponse(ID=request.ID)
         following: bytes | None = b""
         while following is not None:
@@ -94,14 +94,15 @@ class LeaseService:
             if result is None:
                 return LeaseTimeToLiveResponse(header=await self._header(), ID=request.ID, TTL=-1)
             status = kv.decode_lease_status(result)
-            answer.TTL, answer.grantedTTL = int(status.remaining), round(status.ttl)
+            answer.TTL = int(status.remaining)
+            answer.grantedTTL = round(status.ttl)
             answer.keys.extend(status.keys)
             following = status.next if request.keys else None
         answer.header.CopyFrom(await self._header())
         return answer
 
     async def leases(self, _: Empty) -> LeaseLeasesResponse:
-        """All leases; as in etcd, the lease that ends first comes first."""
+        """List all leases in order of expiry, as etcd does."""
         found: list[tuple[int, int]] = []
         following: int | None = 1
         while following is not None:
@@ -114,7 +115,7 @@ class LeaseService:
         return answer
 
     async def _call_if_exists(self, operation: bytes) -> bytes | None:
-        """The result of an operation on a lease; None if there is no such lease."""
+        """Execute an operation on a lease and return its result, or None if the lease does not exist."""
         try:
             return await self._gateway.call(operation)
         except ApplicationError as error:

@@ -1,7 +1,7 @@
-"""etcd's services Lock and Election.
+"""etcd's Lock and Election services.
 
-Both are a queue of keys below a name, one key for each lease: the key with the lowest `create_revision` holds the lock
-or leads.  etcd's clients and the SDK make locks of the same keys, so all of them can wait for the same lock.
+Both use a queue of keys under a name, with one key for each lease.  The key with the lowest `create_revision` holds the
+lock or is the leader.  etcd's clients and the SDK use the same keys, so they can all wait for the same lock.
 """
 
 import asyncio
@@ -43,14 +43,14 @@ from bft.gateways.etcd.messages import (
 from bft.gateways.etcd.ranges import Pair, fill
 from bft.gateways.limits import Exhausted, current
 
-_SESSION_TTL_S: Final = 60  # of the lease for a caller that names none, as in etcd
-# In these two services etcd gives the usual texts another status.  Both are frozen.
+_SESSION_TTL_S: Final = 60  # the TTL of the lease for a caller that does not specify one, as in etcd
+# In these two services, etcd returns the usual texts with a different status.  Both are frozen.
 _KEY_MISSING: Final = Refused(GrpcStatus.UNKNOWN, KEY_MISSING.text)
 _LEASE_NOT_FOUND: Final = Refused(GrpcStatus.UNKNOWN, LEASE_NOT_FOUND.text)
 
 
 class LockService:
-    """Locks and elections."""
+    """Implements locks and elections on top of the store."""
 
     def __init__(self, gateway: Gateway, feeds: Feeds, leases: LeaseService) -> None:
         self._gateway = gateway
@@ -61,12 +61,12 @@ class LockService:
     # --- Lock ---------------------------------------------------------------------------------------------------------
 
     async def lock(self, request: LockRequest) -> LockResponse:
-        """Wait for the lock."""
+        """Wait until the lock is acquired."""
         place, revision = await self._acquire(request.name, request.lease, b"")
         return LockResponse(header=self._gateway.header(revision), key=place.key)
 
     async def unlock(self, request: UnlockRequest) -> HeaderOnly:
-        """Give up the lock."""
+        """Release the lock."""
         if not request.key:
             raise _KEY_MISSING
         deletion = kv.decode_delete(await self._gateway.call(kv.encode_delete(request.key)))
@@ -75,7 +75,7 @@ class LockService:
     # --- Election -----------------------------------------------------------------------------------------------------
 
     async def campaign(self, request: CampaignRequest) -> CampaignResponse:
-        """Wait to be the leader."""
+        """Wait until the caller is elected leader."""
         place, revision = await self._acquire(request.name, request.lease, request.value)
         return CampaignResponse(header=self._gateway.header(revision), leader=place)
 
@@ -87,19 +87,19 @@ class LockService:
         return HeaderOnly(header=self._gateway.header(result.revision))
 
     async def resign(self, request: ProclaimRequest) -> HeaderOnly:
-        """Let the next candidate lead."""
+        """Step down, so that the next candidate becomes the leader."""
         result = await self._if_still_queued(request, kv.Delete(request.leader.key))
         return HeaderOnly(header=self._gateway.header(result.revision))
 
     async def leader(self, request: LeaderRequest) -> LeaderResponse:
-        """The leader's key and value."""
+        """Return the leader's key and value."""
         queue, revision = await self._queue(request.name, keys_only=False)
         if not queue:
             raise NO_LEADER_ELECTED
         return self._leader_response(*queue[0], revision)
 
     async def observe(self, request: LeaderRequest, send: Send) -> None:
-        """Send each leader, and each value that a leader proclaims."""
+        """Stream every change of leader, and every value that a leader proclaims."""
         shown = None
         async with aclosing(self._leaders(request.name)) as leaders:
             async for leader, revision in leaders:
@@ -110,9 +110,9 @@ class LockService:
     # --- the queue ----------------------------------------------------------------------------------------------------
 
     async def _acquire(self, name: bytes, lease: int, value: bytes) -> tuple[LeaderKey, int]:
-        """Join the queue and wait to be the first; return the place, and the revision at which that was seen.
+        """Join the queue and wait to reach its front.  Return the place and the revision at which it was first.
 
-        A caller that asks again keeps its place, and writes the key again: see `_leave`.
+        A caller that repeats its request keeps its place and rewrites the key; see `_leave`.
         """
         lease = lease or (await self._leases.grant(LeaseGrantRequest(TTL=_SESSION_TTL_S))).ID
         key = b"%s/%x" % (name, lease)
@@ -137,7 +137,7 @@ class LockService:
 
     async def _until_first(self, name: bytes, key: bytes, created: int) -> int:
         while True:
-            with current.get().child():  # the queue is in memory only so long
+            with current.get().child():  # the queue is in memory only during this block
                 ahead, revision = await self._ahead_of(name, key, created)
             if ahead is None:
                 return revision
@@ -147,7 +147,7 @@ class LockService:
                 await news.next_changes()
 
     async def _ahead_of(self, name: bytes, key: bytes, created: int) -> tuple[bytes | None, int]:
-        """The key before `key` in the queue, if any, and the revision."""
+        """Return the key that precedes `key` in the queue, or None, and the revision at which the queue was read."""
         queue, revision = await self._queue(name, keys_only=True)
         places = [(other, entry.create_revision) for other, entry in queue]
         if (key, created) not in places:
@@ -156,12 +156,12 @@ class LockService:
         return places[at - 1][0] if at else None, revision
 
     async def _leave(self, joining: "asyncio.Future[kv.Entry]", name: bytes, key: bytes) -> None:
-        """Remove the key of a call that was cancelled, unless another call with the same lease may hold the lock.
+        """Delete the key of a cancelled call, unless another call with the same lease may hold the lock.
 
-        A later call, perhaps at another gateway, has written the key again.  An earlier call may have got the lock if
-        the key is the first.
+        A later call, perhaps through another gateway, will have rewritten the key.  An earlier call may have acquired
+        the lock if the key is at the front of the queue.
         """
-        with suppress(BftError, Refused):  # the lease ends anyway
+        with suppress(BftError, Refused):  # the key is deleted anyway when the lease expires
             entry = await joining
             if entry.version > 1:
                 queue, _ = await self._queue(name, keys_only=True)
@@ -170,10 +170,10 @@ class LockService:
             await self._txn([kv.Compare.mod_revision(key, "==", entry.mod_revision)], [kv.Delete(key)])
 
     async def _leaders(self, name: bytes) -> AsyncGenerator[tuple[Pair | None, int], None]:
-        """The first of the queue, if any, now and after each change of the queue; each with the revision."""
+        """Yield the front of the queue (or None) and the revision, initially and after every change to the queue."""
         keys = _keys_below(name)
         while True:
-            with current.get().child():  # of the queue
+            with current.get().child():  # accounts for the queue's memory
                 pairs, revision = await self._queue(name, keys_only=False)
                 queue = dict(pairs)  # stays in the order of creation
                 yield next(iter(pairs), None), revision
@@ -189,7 +189,7 @@ class LockService:
                             yield next(iter(queue.items()), None), change.revision
 
     async def _queue(self, name: bytes, *, keys_only: bool) -> tuple[list[Pair], int]:
-        """The keys below the name in the order of their creation, and the revision at which they were read."""
+        """Return the keys under `name` in order of creation, and the revision at which they were read."""
         pages = [page async for page in self._gateway.pages(kv.Range(*_keys_below(name), keys_only=keys_only))]
         queue = [pair for page in pages for pair in page.items]
         return sorted(queue, key=lambda pair: pair[1].create_revision), pages[0].revision

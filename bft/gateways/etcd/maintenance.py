@@ -1,4 +1,4 @@
-"""etcd's services Cluster, Maintenance and Auth, as far as clients use the services to learn about the server."""
+"""The parts of etcd's Cluster, Maintenance and Auth services that clients use to learn about the server."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -24,21 +24,21 @@ from bft.gateways.etcd.messages import (
 )
 from bft.gateways.limits import current
 
-VERSION: Final = "3.5.24"  # of etcd; kubeadm 1.34 refuses an older version
+VERSION: Final = "3.5.24"  # the etcd version that we report; kubeadm 1.34 rejects older ones
 
 
 class MaintenanceService:
-    """The gateway answers as a member, and as the leader, because every gateway serves every call."""
+    """Presents the gateway as an etcd member and as the leader, because every gateway can serve every call."""
 
     def __init__(self, gateway: Gateway, members: Iterable[str] = ()) -> None:
-        """`members` are the URLs of the other gateways; the gateway's own URL may be among them."""
+        """Create the service.  `members` lists the URLs of the other gateways, and may include this gateway's own."""
         self._gateway = gateway
         self._members = sorted({gateway.address, *members})
 
     # --- Maintenance --------------------------------------------------------------------------------------------------
 
     async def status(self, _: Empty) -> StatusResponse:
-        """The store's size and revision."""
+        """Return the store's size and revision."""
         status = await self._gateway.status()
         size = max(status.size, 1)
         return StatusResponse(
@@ -54,7 +54,7 @@ class MaintenanceService:
         )
 
     async def alarm(self, request: AlarmRequest) -> AlarmResponse:
-        """List the alarms, or set or clear one.  The alarm of a full store goes only when the store has more space."""
+        """List, set or clear alarms.  The alarm for a full store is cleared only when the store has more space."""
         members: list[int] = []
         if request.action != AlarmAction.GET and request.alarm == AlarmType.NOSPACE:
             is_set = request.action == AlarmAction.ACTIVATE
@@ -67,11 +67,14 @@ class MaintenanceService:
         return AlarmResponse(alarms=[AlarmMember(memberID=member, alarm=AlarmType.NOSPACE) for member in members])
 
     def _alarms(self, status: kv.StoreStatus) -> list[int]:
-        """The members that have the alarm NOSPACE."""
-        return sorted({*status.alarms, *[self._gateway.member_id] * status.is_full})
+        """Return the IDs of the members for which the NOSPACE alarm is set."""
+        members = set(status.alarms)
+        if status.is_full:
+            members.add(self._gateway.member_id)
+        return sorted(members)
 
     async def hash_kv(self, request: HashKVRequest) -> HashKVResponse:
-        """A checksum of the store at a revision, to compare gateways."""
+        """Return a checksum of the store at a revision, for comparing gateways."""
         checksum = 1  # as in etcd, an empty store's checksum is not 0
         pages = self._gateway.pages(kv.Range(revision=max(request.revision, 0)))
         while True:
@@ -88,13 +91,13 @@ class MaintenanceService:
         )
 
     async def hash(self, _: Empty) -> HashKVResponse:
-        """The same checksum, at the current revision."""
+        """Return a checksum of the store at the current revision."""
         answer = await self.hash_kv(HashKVRequest())
         answer.compact_revision = 0
         return answer
 
     async def defragment(self, _: Empty) -> HeaderOnly:
-        """Refuse, because only a replica's own administrator may have the replica copy its state."""
+        """Refuse the request, because only a replica's own administrator may make it copy its state."""
         raise NO_DEFRAGMENTATION
 
     # --- Cluster ------------------------------------------------------------------------------------------------------
@@ -110,20 +113,20 @@ class MaintenanceService:
             member.clientURLs.append(url)
         return answer
 
-    # --- Auth: certificates identify the client, and there are no passwords -------------------------------------------
+    # --- Auth: clients are identified by certificates, and there are no passwords -------------------------------------
 
     async def authenticate(self, _: Empty) -> HeaderOnly:
-        """Refuse passwords, as etcd does while authentication is off."""
+        """Refuse password authentication, as etcd does while authentication is disabled."""
         raise AUTH_OFF
 
     async def auth_enable(self, _: Empty) -> HeaderOnly:
-        """Refuse to begin with passwords."""
+        """Refuse to enable password authentication."""
         raise NO_ROOT
 
     async def auth_status(self, _: Empty) -> AuthStatusResponse:
-        """Authentication is off, and its settings are at their first revision."""
+        """Report that authentication is disabled and that its settings are at their first revision."""
         return AuthStatusResponse(header=self._gateway.header((await self._gateway.status()).revision), authRevision=1)
 
     async def no_auth(self, _: Empty) -> HeaderOnly:
-        """There are no users and no roles, and authentication is off."""
+        """Return an empty response, because there are no users or roles and authentication is disabled."""
         return HeaderOnly(header=self._gateway.header((await self._gateway.status()).revision))

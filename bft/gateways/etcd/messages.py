@@ -1,6 +1,6 @@
 """The messages of etcd's v3 API, with the field names, types and numbers that etcd's clients send and expect.
 
-Fields and messages of features that the gateway does not offer are left out.
+Fields and messages for features that the gateway does not support are omitted.
 """
 
 from enum import IntEnum, unique
@@ -12,7 +12,7 @@ from bft.gateways.etcd.descriptors import Message, message_classes, number
 
 
 class ResponseHeader(Message):
-    """In each answer."""
+    """The header that is included in every response."""
 
     cluster_id: int = number(1)
     member_id: int = number(2)
@@ -21,7 +21,7 @@ class ResponseHeader(Message):
 
 
 class KeyValue(Message):
-    """A key and the key's entry."""
+    """A key with its value, revisions, version and lease."""
 
     key: bytes = number(1)
     create_revision: int = number(2)
@@ -52,7 +52,7 @@ class SortTarget(IntEnum):
 
 
 class RangeRequest(Message):
-    """Keys to read: `bft.gateways.etcd.checks.keys_of` explains `key` and `range_end`."""
+    """A request to read keys.  `bft.gateways.etcd.checks.keys_of` explains `key` and `range_end`."""
 
     key: bytes = number(1)
     range_end: bytes = number(2)
@@ -79,7 +79,7 @@ class RangeResponse(Message):
 
 
 class PutRequest(Message):
-    """A key to write."""
+    """A request to write a key."""
 
     key: bytes = number(1)
     value: bytes = number(2)
@@ -90,14 +90,14 @@ class PutRequest(Message):
 
 
 class PutResponse(Message):
-    """A key was written."""
+    """The response to a put."""
 
     header: ResponseHeader = number(1)
     prev_kv: KeyValue = number(2)
 
 
 class DeleteRangeRequest(Message):
-    """Keys to delete."""
+    """A request to delete a range of keys."""
 
     key: bytes = number(1)
     range_end: bytes = number(2)
@@ -105,7 +105,7 @@ class DeleteRangeRequest(Message):
 
 
 class DeleteRangeResponse(Message):
-    """How many keys were deleted."""
+    """The response to a deletion, with the number of keys deleted."""
 
     header: ResponseHeader = number(1)
     deleted: int = number(2)
@@ -113,7 +113,7 @@ class DeleteRangeResponse(Message):
 
 
 class RequestOp(Message):
-    """An operation of a transaction."""
+    """One operation in a transaction."""
 
     request_range: RangeRequest = number(1, "request")
     request_put: PutRequest = number(2, "request")
@@ -122,7 +122,7 @@ class RequestOp(Message):
 
 
 class ResponseOp(Message):
-    """The result of an operation of a transaction."""
+    """The result of one operation in a transaction."""
 
     response_range: RangeResponse = number(1, "response")
     response_put: PutResponse = number(2, "response")
@@ -132,7 +132,7 @@ class ResponseOp(Message):
 
 @unique
 class CompareResult(IntEnum):
-    """The relation that must hold, with the stored part on the left."""
+    """The comparison operator, with the stored field on its left-hand side."""
 
     EQUAL = 0
     GREATER = 1
@@ -142,7 +142,7 @@ class CompareResult(IntEnum):
 
 @unique
 class CompareTarget(IntEnum):
-    """The part of an entry that is compared."""
+    """The field of an entry that is compared."""
 
     VERSION = 0
     CREATE = 1
@@ -166,7 +166,7 @@ class Compare(Message):
 
 
 class TxnRequest(Message):
-    """If all conditions hold, execute `success`, otherwise `failure`."""
+    """A transaction, which executes `success` if all conditions hold and `failure` otherwise."""
 
     compare: list[Compare] = number(1)
     success: list[RequestOp] = number(2)
@@ -182,20 +182,20 @@ class TxnResponse(Message):
 
 
 class CompactionRequest(Message):
-    """Discard the history before `revision`."""
+    """A request to discard the history before `revision`."""
 
     revision: int = number(1)
     physical: bool = number(2)
 
 
 class HeaderOnly(Message):
-    """The answer of Compact, LeaseRevoke, Defragment and similar calls."""
+    """A response that contains only a header, as for Compact, LeaseRevoke and Defragment."""
 
     header: ResponseHeader = number(1)
 
 
 class Empty(Message):
-    """A request without fields that the gateway reads."""
+    """A request whose fields, if any, the gateway ignores."""
 
 
 # --- watches ----------------------------------------------------------------------------------------------------------
@@ -210,7 +210,7 @@ class EventType(IntEnum):
 
 
 class Event(Message):
-    """A change of one key."""
+    """A change to one key."""
 
     type: EventType = number(1)
     kv: KeyValue = number(2)
@@ -219,14 +219,14 @@ class Event(Message):
 
 @unique
 class FilterType(IntEnum):
-    """Events that a watch does not want."""
+    """The kinds of events that a watch can filter out."""
 
     NOPUT = 0
     NODELETE = 1
 
 
 class WatchCreateRequest(Message):
-    """Begin a watch."""
+    """A request to create a watch."""
 
     key: bytes = number(1)
     range_end: bytes = number(2)
@@ -239,13 +239,13 @@ class WatchCreateRequest(Message):
 
 
 class WatchCancelRequest(Message):
-    """End a watch."""
+    """A request to cancel a watch."""
 
     watch_id: int = number(1)
 
 
 class WatchRequest(Message):
-    """A client's side of a stream of watches."""
+    """A message from the client on a watch stream."""
 
     create_request: WatchCreateRequest = number(1, "request_union")
     cancel_request: WatchCancelRequest = number(2, "request_union")
@@ -253,7 +253,7 @@ class WatchRequest(Message):
 
 
 class WatchResponse(Message):
-    """A frame of a stream of watches."""
+    """A message from the server on a watch stream."""
 
     header: ResponseHeader = number(1)
     watch_id: int = number(2)
@@ -269,7 +269,7 @@ class WatchResponse(Message):
 
 
 class LeaseGrantRequest(Message):
-    """Grant a lease of TTL seconds; ID 0 means that the server chooses."""
+    """A request for a lease that lasts TTL seconds.  If ID is 0, the server chooses the ID."""
 
     TTL: int = number(1)
     ID: int = number(2)
@@ -284,13 +284,13 @@ class LeaseGrantResponse(Message):
 
 
 class LeaseRequest(Message):
-    """A lease to revoke or to keep alive."""
+    """A request to revoke or renew a lease."""
 
     ID: int = number(1)
 
 
 class LeaseKeepAliveResponse(Message):
-    """How long the lease lives from now on; 0: there is no such lease."""
+    """The new TTL of a renewed lease, or 0 if the lease does not exist."""
 
     header: ResponseHeader = number(1)
     ID: int = number(2)
@@ -298,14 +298,14 @@ class LeaseKeepAliveResponse(Message):
 
 
 class LeaseTimeToLiveRequest(Message):
-    """Ask how long a lease still lives."""
+    """A request for the remaining TTL of a lease."""
 
     ID: int = number(1)
     keys: bool = number(2)
 
 
 class LeaseTimeToLiveResponse(Message):
-    """How long a lease still lives; -1: there is no such lease."""
+    """The remaining TTL of a lease, or -1 if the lease does not exist."""
 
     header: ResponseHeader = number(1)
     ID: int = number(2)
@@ -315,13 +315,13 @@ class LeaseTimeToLiveResponse(Message):
 
 
 class LeaseStatus(Message):
-    """One lease of a list."""
+    """One entry in a list of leases."""
 
     ID: int = number(1)
 
 
 class LeaseLeasesResponse(Message):
-    """All leases."""
+    """The list of all leases."""
 
     header: ResponseHeader = number(1)
     leases: list[LeaseStatus] = number(2)
@@ -331,7 +331,7 @@ class LeaseLeasesResponse(Message):
 
 
 class LockRequest(Message):
-    """Wait for a lock, to be held as long as the lease lasts."""
+    """A request to acquire a lock, which is then held for as long as the lease lasts."""
 
     name: bytes = number(1)
     lease: int = number(2)
@@ -345,13 +345,13 @@ class LockResponse(Message):
 
 
 class UnlockRequest(Message):
-    """Give up a lock."""
+    """A request to release a lock."""
 
     key: bytes = number(1)
 
 
 class CampaignRequest(Message):
-    """Wait to be the leader, with a value for the observers."""
+    """A request to become the leader, with a value to publish to observers."""
 
     name: bytes = number(1)
     lease: int = number(2)
@@ -368,21 +368,21 @@ class LeaderKey(Message):
 
 
 class CampaignResponse(Message):
-    """The caller leads."""
+    """The response that tells a candidate that it is now the leader."""
 
     header: ResponseHeader = number(1)
     leader: LeaderKey = number(2)
 
 
 class ProclaimRequest(Message):
-    """A leader's new value; without the value, also the request to resign."""
+    """A request to change the leader's value.  Without the value, it also serves as the request to resign."""
 
     leader: LeaderKey = number(1)
     value: bytes = number(2)
 
 
 class LeaderRequest(Message):
-    """Ask for the leader of an election."""
+    """A request for the current leader of an election."""
 
     name: bytes = number(1)
 
@@ -407,7 +407,7 @@ class Member(Message):
 
 
 class MemberListResponse(Message):
-    """All members."""
+    """The list of all members."""
 
     header: ResponseHeader = number(1)
     members: list[Member] = number(2)
@@ -424,7 +424,7 @@ class AlarmType(IntEnum):
 
 @unique
 class AlarmAction(IntEnum):
-    """What to do with alarms."""
+    """The action that an alarm request performs."""
 
     GET = 0
     ACTIVATE = 1
@@ -432,7 +432,7 @@ class AlarmAction(IntEnum):
 
 
 class AlarmRequest(Message):
-    """List the alarms, or set or clear an alarm."""
+    """A request to list, set or clear alarms."""
 
     action: AlarmAction = number(1)
     memberID: int = number(2)  # noqa: N815  # etcd's name
@@ -440,7 +440,7 @@ class AlarmRequest(Message):
 
 
 class AlarmMember(Message):
-    """An alarm."""
+    """An alarm that is set for one member."""
 
     memberID: int = number(1)  # noqa: N815  # etcd's name
     alarm: AlarmType = number(2)
@@ -468,7 +468,7 @@ class StatusResponse(Message):
 
 
 class HashKVRequest(Message):
-    """Ask for the hash of the store at a revision."""
+    """A request for the hash of the store at a revision."""
 
     revision: int = number(1)
 
@@ -490,17 +490,17 @@ class AuthStatusResponse(Message):
 
 
 class HealthRequest(Message):
-    """gRPC's own health check; a request without a name is about all services."""
+    """A request in gRPC's health checking protocol.  An empty name refers to all services."""
 
     service: str = number(1)
 
 
 class HealthResponse(Message):
-    """gRPC's own answer to whether a server serves: 1 says yes."""
+    """A response in gRPC's health checking protocol.  A status of 1 means SERVING."""
 
     status: int = number(1)
 
 
-# From here on each name is protobuf's class; a type checker sees the declaration above instead.
+# From here on, each name refers to the protobuf class, while a type checker still sees the declaration above.
 _DECLARED: Final = [kind for kind in Message.__subclasses__() if kind.__module__ == __name__]
 globals().update(message_classes("bft.gateways.etcd", _DECLARED))

@@ -1,4 +1,4 @@
-"""The pages that probes and monitoring systems get from etcd: /version, /health, /livez, /readyz and /metrics."""
+"""etcd's pages for probes and monitoring systems: /version, /health, /livez, /readyz and /metrics."""
 
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -23,7 +23,7 @@ Query = Mapping[str, list[str]]
 
 
 class Page(NamedTuple):
-    """A whole response."""
+    """A complete HTTP response."""
 
     status: HTTPStatus
     content_type: str
@@ -31,7 +31,7 @@ class Page(NamedTuple):
 
 
 class Monitoring:
-    """Makes the pages. A page that needs the cluster waits for about three seconds at most."""
+    """Generates the monitoring pages.  A page that needs the cluster waits at most about three seconds for it."""
 
     def __init__(self, maintenance: MaintenanceService, calls: Calls) -> None:
         self._maintenance = maintenance
@@ -48,28 +48,30 @@ class Monitoring:
         return json_page({"etcdserver": VERSION, "etcdcluster": f"{VERSION.rpartition('.')[0]}.0"})
 
     async def _health(self, query: Query) -> Page:
-        """A liveness probe gives `serializable=true`, and asks about the gateway alone."""
+        """Report the cluster's health or, with `serializable=true` as in a liveness probe, only the gateway's."""
         reasons: list[str] = []
 
         async def read_alarms(_: Empty) -> None:
             names = [AlarmType(member.alarm).name for member in (await self._maintenance.alarm(AlarmRequest())).alarms]
             reasons.extend(f"ALARM {name}" for name in names if name not in query.get("exclude", []))
 
-        if query.get("serializable") != ["true"] and (refused := await obstacle(read_alarms)):
-            reasons.append("RAFT NO LEADER" if refused is NO_LEADER else refused.text)
+        if query.get("serializable") != ["true"]:
+            refused = await obstacle(read_alarms)
+            if refused is not None:
+                reasons.append("RAFT NO LEADER" if refused is NO_LEADER else refused.text)
         if reasons:
             return json_page({"health": "false", "reason": reasons[0]}, HTTPStatus.SERVICE_UNAVAILABLE)
         return json_page({"health": "true", "reason": ""})
 
     async def _livez(self, _: Query) -> Page:
-        """The cluster is not asked, because a restart of the gateway would not bring a lost cluster back."""
+        """Report liveness without contacting the cluster, because restarting the gateway would not fix the cluster."""
         return Page(HTTPStatus.OK, TEXT, b"ok\n")
 
     async def _readyz(self, _: Query) -> Page:
         refused = await obstacle(self._maintenance.status)
         if refused is None:
             return Page(HTTPStatus.OK, TEXT, b"ok\n")
-        why = "the cluster does not answer" if refused is NO_LEADER else refused.text
+        why = "the cluster is not responding" if refused is NO_LEADER else refused.text
         return Page(HTTPStatus.SERVICE_UNAVAILABLE, TEXT, f"[-]linearizable_read failed: {why}\n".encode())
 
     async def _metrics(self, _: Query) -> Page:
@@ -86,7 +88,7 @@ class Monitoring:
 
 
 class _Metrics(Collector):
-    """The metrics of etcd that have a meaning for a gateway, under etcd's names."""
+    """The etcd metrics that are meaningful for a gateway, under their etcd names."""
 
     def __init__(self, calls: Calls, status: StatusResponse | None, *, has_leader: bool) -> None:
         self._calls = calls
@@ -94,10 +96,10 @@ class _Metrics(Collector):
         self._has_leader = has_leader
 
     def collect(self) -> Iterator[Metric]:
-        version = GaugeMetricFamily("etcd_server_version", "The version of the interface.", labels=["server_version"])
+        version = GaugeMetricFamily("etcd_server_version", "The version of the etcd API.", labels=["server_version"])
         version.add_metric([VERSION], 1)
         yield version
-        yield GaugeMetricFamily("etcd_server_has_leader", "1 if the cluster answers.", int(self._has_leader))
+        yield GaugeMetricFamily("etcd_server_has_leader", "1 if the cluster is responding.", int(self._has_leader))
         if self._status is not None:
             yield GaugeMetricFamily("etcd_mvcc_db_total_size_in_bytes", "The store's size.", self._status.dbSize)
             revision = self._status.header.revision
@@ -111,10 +113,10 @@ class _Metrics(Collector):
 
 
 def json_text(document: object) -> str:
-    """JSON without spaces, as etcd writes it."""
+    """Encode a document as JSON without spaces, as etcd does."""
     return json.dumps(document, separators=(",", ":"))
 
 
 def json_page(document: object, status: HTTPStatus = HTTPStatus.OK) -> Page:
-    """A response with one JSON document."""
+    """Return a response that contains one JSON document."""
     return Page(status, JSON, json_text(document).encode())

@@ -1,4 +1,4 @@
-"""A single port for gRPC and for JSON, as in etcd: a connection's first bytes identify the version of HTTP."""
+"""Serves gRPC and JSON on a single port, as etcd does.  A connection's first bytes identify the HTTP version."""
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Sequence
@@ -20,7 +20,7 @@ from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.gateways.process import GRACE_S, POSITIONS_S
 
-# An API server of Kubernetes has a connection and a watch for each kind of resource, and 600 requests at a time.
+# A Kubernetes API server opens a connection and a watch for each kind of resource, and makes 600 concurrent requests.
 LIMITS: Final = {Limited.CONNECTION: 4096, Limited.CALL: 32_768, Limited.STREAM: 16_384, Limited.WATCH: 65_536}
 _CLEANUP_S: Final = 1.0  # for handlers that were cancelled at shutdown
 
@@ -32,11 +32,12 @@ async def listening(
     address: str,
     credentials: GatewayCredentials | None = None,
 ) -> AsyncIterator[None]:
-    """Serve etcd's clients at host:port or unix:PATH until the block ends.
+    """Serve etcd's clients at host:port or unix:PATH for the duration of the block.
 
-    Raises the errors of `GatewayListener.listen`.
-    At shutdown the watches are told their positions, and then streams are cut.  Unary calls may finish, because a
-    client without a response does not know whether a write executed.
+    At shutdown, watches are sent their positions and streams are then interrupted.  Unary calls are allowed to finish,
+    because a client that gets no response cannot know whether its write was executed.
+
+    Raises the same errors as `GatewayListener.listen`.
     """
     calls = Calls(maintenance.status)
     listener = GatewayListener(address, credentials)
@@ -64,12 +65,12 @@ async def _before_stop(routes: Sequence[Route]) -> None:
 
 
 class _Port:
-    """The open connections. aiohttp keeps those of HTTP/1.1."""
+    """The open connections on the gateway's port, except for HTTP/1.1 connections, which aiohttp tracks."""
 
     def __init__(self, grpc: GrpcInterface, json: JsonInterface, listener: GatewayListener) -> None:
         self.http1 = web.AppRunner(http1.application(json), shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
         self.connections: set[_Accepted] = set()
-        self.tasks: set[asyncio.Task[None]] = set()  # of the streams of HTTP/2
+        self.tasks: set[asyncio.Task[None]] = set()  # the tasks that serve HTTP/2 streams
         self.is_draining = False
         self._grpc = grpc
         self._json = json
@@ -81,7 +82,7 @@ class _Port:
         return self._grpc.serve(stream) if is_served else self._json.serve(stream)
 
     async def drain(self) -> None:
-        """Ask the clients to go elsewhere, and keep serving until the clients have disconnected."""
+        """Tell clients to reconnect elsewhere, and keep serving them until they disconnect or the grace period ends."""
         self.is_draining = True
         for connection in self.connections:
             connection.send_goaway()
@@ -99,10 +100,10 @@ class _Accepted(asyncio.Protocol):
     """A connection of an admitted client."""
 
     def __init__(self, port: _Port) -> None:
-        self.released = asyncio.get_running_loop().create_future()  # the connection is closed, or is aiohttp's
+        self.released = asyncio.get_running_loop().create_future()  # done when closed or handed over to aiohttp
         self._port = port
         self._first = b""
-        self._inner: asyncio.Protocol | None = None  # of either version
+        self._inner: asyncio.Protocol | None = None  # the protocol for HTTP/1.1 or HTTP/2
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)

@@ -1,4 +1,4 @@
-"""Translates a range: the store gives pages in key order, and the gateway joins, filters and sorts the pages."""
+"""Translates range requests.  The store returns pages in key order, which the gateway joins, filters and sorts."""
 
 import sys
 from collections.abc import Callable
@@ -25,7 +25,7 @@ _SORTED: Final[dict[int, Callable[[Pair], Any]]] = {
 
 
 def first_page(request: RangeRequest) -> kv.Range:
-    """The store's range with which the answer to a request begins."""
+    """Return the store query for the first page of a range request."""
     start, end = keys_of(request.key, request.range_end)
     keys_only = request.keys_only and request.sort_target != SortTarget.VALUE
     limit = min(_needed(request), kv.RANGE_LIMIT_MAX)
@@ -33,7 +33,7 @@ def first_page(request: RangeRequest) -> kv.Range:
 
 
 async def rest_of(gateway: Gateway, asked: kv.Range, page: kv.RangeResult, needed: int) -> list[Pair]:
-    """The first `needed` entries of the range that begins with `page`, as of the page's moment."""
+    """Return the first `needed` entries of the range that begins with `page`, from the same snapshot as that page."""
     found = list(page.items)
     while page.next is not None and len(found) < needed:
         limit = min(needed - len(found), kv.RANGE_LIMIT_MAX)
@@ -45,7 +45,7 @@ async def rest_of(gateway: Gateway, asked: kv.Range, page: kv.RangeResult, neede
 async def fill_range(
     gateway: Gateway, request: RangeRequest, asked: kv.Range, page: kv.RangeResult, answer: RangeResponse
 ) -> None:
-    """Write the response, but for the header; `page` is the store's answer to `asked`, the `first_page`."""
+    """Fill in the response except for its header.  `page` is the store's answer to `asked`, from `first_page`."""
     found = page.items if page.next is None else await rest_of(gateway, asked, page, _needed(request))
     count = page.count or 0
     while page.uncounted:
@@ -54,11 +54,13 @@ async def fill_range(
     answer.count = count
     if request.count_only:
         return
-    if is_filtered := _is_filtered(request):
+    is_filtered = _is_filtered(request)
+    if is_filtered:
         found = [pair for pair in found if _passes(request, pair[1])]
     if request.sort_order or request.sort_target:
         found = sorted(found, key=_SORTED[request.sort_target], reverse=request.sort_order == SortOrder.DESCEND)
-    if 0 < request.limit < (len(found) if is_filtered else count):
+    matching = len(found) if is_filtered else count
+    if 0 < request.limit < matching:
         found = found[: request.limit]
         answer.more = True
     pairs = answer.kvs
@@ -68,7 +70,7 @@ async def fill_range(
 
 
 def fill(pair: KeyValue, key: bytes, entry: Entry, *, with_value: bool = True) -> None:
-    """Write a key and an entry into a message."""
+    """Copy a key and its entry into a KeyValue message."""
     pair.key = key
     pair.create_revision = entry.create_revision
     pair.mod_revision = entry.mod_revision
@@ -79,7 +81,7 @@ def fill(pair: KeyValue, key: bytes, entry: Entry, *, with_value: bool = True) -
 
 
 def _needed(request: RangeRequest) -> int:
-    """How many entries, in key order, decide the response."""
+    """Return how many entries must be read, in key order, to compute the response."""
     if request.count_only:
         return 0
     if request.limit <= 0 or _is_filtered(request):

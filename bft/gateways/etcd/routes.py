@@ -1,6 +1,6 @@
-"""The table of etcd's methods, which both the gRPC interface and the JSON interface serve.
+"""The table of etcd's methods, which is shared by the gRPC and JSON interfaces.
 
-A handler raises Refused or BftError, and is cancelled when its client goes away.
+A handler can raise Refused or BftError, and is cancelled when its client disconnects.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -21,20 +21,22 @@ from bft.gateways.etcd.watches import WatchService
 
 Request = TypeVar("Request", bound=Message)
 
-_RECONFIGURE: Final = "`bft cluster reconfigure` changes the replicas"
-_RIGHTS: Final = "`bft policy show` says who may read and write which keys"
+_RECONFIGURE: Final = (
+    "etcd's membership changes are not supported: use `bft cluster reconfigure` to change the replicas"
+)
+_RIGHTS: Final = "etcd's users and roles are not supported: use `bft policy show` to see who can access which keys"
 _UNIMPLEMENTED: Final = (
     ("Cluster/MemberAdd", "cluster/member/add", _RECONFIGURE),
     ("Cluster/MemberRemove", "cluster/member/remove", _RECONFIGURE),
     ("Cluster/MemberUpdate", "cluster/member/update", _RECONFIGURE),
     ("Cluster/MemberPromote", "cluster/member/promote", _RECONFIGURE),
-    ("Maintenance/Snapshot", "maintenance/snapshot", "a snapshot of this store is made with `bft backup`"),
+    ("Maintenance/Snapshot", "maintenance/snapshot", "etcd snapshots are not supported: use `bft backup` instead"),
     (
         "Maintenance/MoveLeader",
         "maintenance/transfer-leadership",
-        "the replicas choose their primary; `bft cluster restart` replaces it",
+        "the leader cannot be moved, because the replicas choose their primary: `bft cluster restart` replaces it",
     ),
-    ("Maintenance/Downgrade", "maintenance/downgrade", "the gateway serves one version of etcd's interface"),
+    ("Maintenance/Downgrade", "maintenance/downgrade", "the gateway supports only one version of the etcd API"),
     ("Auth/UserAdd", "auth/user/add", _RIGHTS),
     ("Auth/UserGet", "auth/user/get", _RIGHTS),
     ("Auth/UserDelete", "auth/user/delete", _RIGHTS),
@@ -58,28 +60,28 @@ class _Method(Generic[Request]):
 
 @dataclass(frozen=True, slots=True)
 class Unary(_Method[Request]):
-    """One request and one response. A gateway that stops lets the call finish."""
+    """A method with one request and one response.  A gateway that is shutting down lets the call finish."""
 
     handler: Callable[[Request], Awaitable[Message]]
 
 
 @dataclass(frozen=True, slots=True)
 class Blocking(_Method[Request]):
-    """One request and one response that may take for ever, as a lock's does. The call is cut like a stream."""
+    """A method with one response that may block indefinitely, such as Lock.  It is interrupted like a stream."""
 
     handler: Callable[[Request], Awaitable[Message]]
 
 
 @dataclass(frozen=True, slots=True)
 class ServerStream(_Method[Request]):
-    """One request and many responses."""
+    """A method with one request and a stream of responses."""
 
     handler: Callable[[Request, Send], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
 class BidiStream(_Method[Request]):
-    """Many requests and many responses."""
+    """A method with a stream of requests and a stream of responses."""
 
     handler: Callable[[AsyncIterator[Request], Send], Awaitable[None]]
     before_stop: Callable[[], Awaitable[None]] | None = None  # sends the last responses of all streams
@@ -89,7 +91,7 @@ Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
 
 
 def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
-    """All methods of a gateway."""
+    """Create etcd's services for a gateway, and return a route for each of their methods."""
     kv = KVService(gateway)
     leases = LeaseService(gateway)
     feeds = Feeds(gateway)

@@ -1,4 +1,4 @@
-"""Runs a gateway until a signal arrives."""
+"""Runs an etcd gateway until it receives a signal."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -25,10 +25,11 @@ async def run(
     ready: Callable[[], object],
     admin_address: Address | None = None,
 ) -> None:
-    """Serve etcd's clients at `address` until SIGINT or SIGTERM; `ready` is called when clients may connect.
+    """Serve etcd's clients at `address` until SIGINT or SIGTERM is received.
 
-    Clients reach this gateway at `url`, and the other gateways at `members`.
-    Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
+    `ready` is called once clients can connect.  `url` is where clients reach this gateway, and `members` lists the URLs
+    of the other gateways.  Raises BftError if the cluster does not respond, and EnvironmentFailure if the address
+    cannot be bound.
     """
     name = load_cluster(directory).cluster
     async with connect(directory, identity=identity) as cluster:

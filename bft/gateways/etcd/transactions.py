@@ -1,6 +1,6 @@
-"""Translates a transaction into one transaction of the store, and the store's result into the response.
+"""Translates an etcd transaction into a single transaction of the store, and the store's result into the response.
 
-A write that asks for the previous entries becomes two operations: a range, and then the write.
+A write that requests the previous entries becomes two operations: a range followed by the write.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,7 +29,7 @@ _RELATIONS: Final = {
     CompareResult.LESS: kv.Relation.LESS,
     CompareResult.NOT_EQUAL: kv.Relation.NOT_EQUAL,
 }
-_TARGETS: Final = {  # and the field that has the operand
+_TARGETS: Final = {  # each with the name of the field that contains the operand
     CompareTarget.VERSION: (kv.Target.VERSION, "version"),
     CompareTarget.CREATE: (kv.Target.CREATE_REVISION, "create_revision"),
     CompareTarget.MOD: (kv.Target.MOD_REVISION, "mod_revision"),
@@ -42,18 +42,18 @@ _Done = Iterator[tuple[Any, Any]]  # the store's operations of a branch, each wi
 
 
 def translate(request: TxnRequest) -> kv.Txn:
-    """The store's transaction for a valid request."""
+    """Convert a validated request to a transaction of the store."""
     return kv.Txn([_condition(each) for each in request.compare], _branch(request.success), _branch(request.failure))
 
 
 def is_read_only(txn: kv.Txn) -> bool:
-    """Whether no branch writes."""
+    """Return whether the transaction only reads, in all of its branches."""
     parts = (*txn.then, *txn.otherwise)
     return all(is_read_only(part) if isinstance(part, kv.Txn) else isinstance(part, kv.Range) for part in parts)
 
 
 def _condition(compare: Compare) -> kv.Compare:
-    """Always about a range, because there, as in etcd, no condition on the value of a missing key holds."""
+    """Convert a comparison.  It always uses a range, so that value comparisons on a missing key fail, as in etcd."""
     start, end = keys_of(compare.key, compare.range_end)
     target, field = _TARGETS[compare.target]
     return kv.Compare(start, target, _RELATIONS[compare.result], getattr(compare, field), end)
@@ -65,16 +65,19 @@ def _branch(operations: Iterable[RequestOp]) -> list[kv.TxnOperation]:
         match operation.WhichOneof("request"):
             case "request_range":
                 asked = first_page(operation.request_range)
-                is_negative = operation.request_range.revision < 0  # etcd reads the present outside a transaction only
+                # etcd treats a negative revision as the current one, but only outside a transaction.
+                is_negative = operation.request_range.revision < 0
                 parts.append(replace(asked, position=_BEFORE_ALL_REVISIONS) if is_negative else asked)
             case "request_put":
                 put = operation.request_put
-                parts += [kv.Range(*keys_of(put.key, b""))] * put.prev_kv
+                if put.prev_kv:
+                    parts.append(kv.Range(*keys_of(put.key, b"")))
                 parts.append(kv.Put(put.key, put.value, None, put.lease, put.ignore_value, put.ignore_lease))
             case "request_delete_range":
                 deletion = operation.request_delete_range
                 keys = keys_of(deletion.key, deletion.range_end)
-                parts += [kv.Range(*keys)] * deletion.prev_kv
+                if deletion.prev_kv:
+                    parts.append(kv.Range(*keys))
                 parts.append(kv.DeleteRange(*keys))
             case _:
                 parts.append(translate(operation.request_txn))
@@ -84,10 +87,12 @@ def _branch(operations: Iterable[RequestOp]) -> list[kv.TxnOperation]:
 async def fill_response(
     gateway: Gateway, request: TxnRequest, txn: kv.Txn, result: kv.TxnResult, answer: TxnResponse
 ) -> None:
-    """Write the response, but for the header.  Reads the rest of each range that did not fit into the result."""
+    """Fill in the response except for its header, fetching the rest of any range that did not fit into the result."""
     answer.succeeded = result.succeeded
-    done = zip(txn.then if result.succeeded else txn.otherwise, result.results, strict=True)
-    for operation in request.success if result.succeeded else request.failure:
+    branch = txn.then if result.succeeded else txn.otherwise
+    operations = request.success if result.succeeded else request.failure
+    done = zip(branch, result.results, strict=True)
+    for operation in operations:
         await _fill_operation(gateway, operation, done, added(answer.responses))
 
 
@@ -119,6 +124,7 @@ async def _previous(gateway: Gateway, done: _Done) -> list[KeyValue]:
     asked, page = next(done)
     pairs = []
     for key, entry in await rest_of(gateway, asked, page, ALL):
-        pairs.append(pair := KeyValue())
+        pair = KeyValue()
         fill(pair, key, entry)
+        pairs.append(pair)
     return pairs

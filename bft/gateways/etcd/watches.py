@@ -1,4 +1,4 @@
-"""etcd's service Watch: any number of watches, on any number of streams.  Each watch is a subscription to a feed."""
+"""etcd's Watch service.  Each stream can carry many watches, and each watch is a subscription to a feed."""
 
 import asyncio
 from collections import deque
@@ -20,19 +20,19 @@ from bft.gateways.etcd.ranges import fill
 from bft.gateways.limits import Exhausted, Hold, Limited, current
 from bft.service import DENIED
 
-PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
-FRAME_BYTES_MAX: Final = 2 << 20  # of a frame, if the watch takes fragments
-_REQUESTS_AHEAD_MAX: Final = 256  # of a stream, whose queries are under way together
-_DELIVERIES_MAX: Final = 16  # watches of a stream that hold their next events in memory
-_ENDED_MAX: Final = 256  # watches of a stream that the gateway has ended, and that keep their IDs
-_CATCH_UP_S: Final = 1.0  # for the cluster's answers before a stop; then the feeds' positions will do
-_RETRY_S: Final = 0.01  # until a stream looks again whether all its watches have sent their events
+PROGRESS_S: Final = 5.0  # the interval between progress notifications for an idle watch
+FRAME_BYTES_MAX: Final = 2 << 20  # applies only if the watch accepts fragments
+_REQUESTS_AHEAD_MAX: Final = 256  # requests of one stream whose queries may be in flight together
+_DELIVERIES_MAX: Final = 16  # watches of one stream that may hold their next events in memory
+_ENDED_MAX: Final = 256  # watches of one stream that the gateway has ended, but whose IDs are still reserved
+_CATCH_UP_S: Final = 1.0  # how long to wait for the cluster at shutdown before falling back to the feeds' positions
+_RETRY_S: Final = 0.01  # how often a stream checks whether all of its watches have sent their events
 _FIRST_KEY: Final = b"\0"
-_NO_WATCH: Final = -1  # the watch ID of a response that is about no watch, or about the whole stream
+_NO_WATCH: Final = -1  # the watch ID in a response that concerns no watch, or the whole stream
 
 
 class WatchService:
-    """All watches of the gateway."""
+    """Serves all of the gateway's watches."""
 
     def __init__(self, gateway: Gateway, feeds: Feeds) -> None:
         self._gateway = gateway
@@ -40,9 +40,10 @@ class WatchService:
         self._streams: set[_Stream] = set()
 
     async def watch(self, requests: AsyncIterator[WatchRequest], send: Send) -> None:
-        """Serve one stream until the client is gone.  Watches continue after the client's last request."""
+        """Serve one stream until the client disconnects.  Watches continue after the client's last request."""
         tasks = asyncio.TaskGroup()
-        self._streams.add(stream := _Stream(self._gateway, self._feeds, send, tasks))
+        stream = _Stream(self._gateway, self._feeds, send, tasks)
+        self._streams.add(stream)
         try:
             async with tasks:
                 tasks.create_task(stream.notify_progress())
@@ -54,9 +55,10 @@ class WatchService:
             self._streams.remove(stream)
 
     async def tell_positions(self) -> None:
-        """Before a stop, send every watch a progress notification.  Waits for ever for a client that does not read.
+        """Send a progress notification to every watch before shutting down.
 
-        A client resumes after the last revision that it was told.  For a quiet watch that may have left the history.
+        A client resumes after the last revision that it was told about, which for an idle watch may no longer be in the
+        history.  This method blocks indefinitely if a client does not read.
         """
         await asyncio.gather(*[stream.tell_positions() for stream in self._streams], return_exceptions=True)
 
@@ -68,22 +70,22 @@ class _Watcher:
     number: int
     request: WatchCreateRequest
     subscription: FeedSubscription
-    compacted: int  # as in etcd, the entries that were replaced in this revision are not shown
-    sent: int  # the client knows that it has all events up to this revision
+    compacted: int  # as in etcd, previous entries are omitted for changes up to this revision
+    sent: int  # the client knows that it has received all events up to this revision
     task: "asyncio.Task[None]" = field(init=False)
     is_quiet: bool = True  # no events since the last progress notification
 
 
 class _Asked(NamedTuple):
-    """A request that waits for the answers to the requests before it."""
+    """A request that is waiting until the earlier requests have been answered."""
 
     request: WatchRequest
     hold: Hold
-    status: "asyncio.Task[tuple[kv.StoreStatus, str]]"  # of the store, and the reason for refusing a watch
+    status: "asyncio.Task[tuple[kv.StoreStatus, str]]"  # the store's status, and the reason for refusing the watch
 
 
 class _Stream:
-    """The watches of one stream.  A progress notification says that all events up to its revision were sent."""
+    """The watches of one stream.  A progress notification promises that all events up to its revision were sent."""
 
     def __init__(self, gateway: Gateway, feeds: Feeds, send: Send, tasks: asyncio.TaskGroup) -> None:
         self._gateway = gateway
@@ -91,7 +93,7 @@ class _Stream:
         self._send = send
         self._tasks = tasks
         self._sending = asyncio.Lock()  # so that the fragments of a response stay together
-        self._taken: dict[int, Hold] = {}  # by ID; a watch that the gateway has ended stays until the client cancels
+        self._taken: dict[int, Hold] = {}  # by ID; a watch that the gateway ended remains until the client cancels it
         self._ended: deque[tuple[int, Hold]] = deque()
         self._watchers: dict[int, _Watcher] = {}
         self._numbers = count()
@@ -103,11 +105,11 @@ class _Stream:
     # --- the client's requests ----------------------------------------------------------------------------------------
 
     async def on_request(self, request: WatchRequest) -> None:
-        """Ask the cluster at once, so that many requests share a round trip.  Raises Exhausted."""
+        """Queue a request and query the cluster immediately, so that requests share a round trip.  Raises Exhausted."""
         try:
             hold = self._hold.child(Limited.WATCH if request.HasField("create_request") else Limited.CALL)
             refusal = ""
-        except Exhausted as error:  # the stream's other watches go on
+        except Exhausted as error:  # the stream's other watches are unaffected
             # The text is frozen, because etcd's clients match it.
             hold = self._hold.child(Limited.CALL)
             refusal = f"etcdserver: too many requests: {error}"
@@ -115,7 +117,7 @@ class _Stream:
         await self._requests.put(_Asked(request, hold, self._tasks.create_task(self._status_for(request, refusal))))
 
     async def answer_requests(self) -> None:
-        """Answer in the order of the requests, by which a client tells its new watches apart."""
+        """Answer the requests in order, because clients rely on the order to identify their new watches."""
         while True:
             request, hold, asking = await self._requests.get()
             status, refusal = await asking
@@ -164,21 +166,24 @@ class _Stream:
         watcher = _Watcher(number, request, stack.enter_context(subscription), status.compacted, sent)
         self._watchers[number] = watcher
         watcher.task = self._tasks.create_task(self._deliver(watcher))
-        watcher.task.add_done_callback(lambda _: stack.close())  # also if the task is cancelled before it begins
+        watcher.task.add_done_callback(lambda _: stack.close())  # even if the task is cancelled before it starts
         return None
 
     async def _cancel(self, number: int, revision: int) -> None:
         if number not in self._taken:
             return
         self._taken.pop(number).close()
-        async with self._sending:  # in one step, because progress notifications cover the watch until the response
+        async with self._sending:  # atomically, because progress notifications cover the watch until the response
             watcher = self._watchers.pop(number, None)
             if watcher is not None:
                 watcher.task.cancel()
             await self._send(self._response(revision, number, canceled=True))
 
     def _end(self, number: int) -> None:
-        """The history lacks a watch's events.  Not every client cancels such a watch, so it counts no more."""
+        """End a watch whose events are no longer in the history.
+
+        Not every client cancels such a watch, so it stops counting against the limit immediately.
+        """
         self._watchers.pop(number, None)
         hold = self._taken.get(number)
         if hold is not None:
@@ -250,14 +255,17 @@ class _Stream:
             idle = [each for each in self._watchers.values() if each.request.progress_notify and each.is_quiet]
             for watcher in self._watchers.values():
                 watcher.is_quiet = True
-            if idle and (revision := await self._catch_up(idle)):
+            if not idle:
+                continue
+            revision = await self._catch_up(idle)
+            if revision:
                 for watcher in idle:
                     async with self._sending:
-                        if self._watchers.get(watcher.number) is watcher:  # another watch may have the ID by now
+                        if self._watchers.get(watcher.number) is watcher:  # the ID may have been reused by now
                             await self._send_progress(watcher.number, [watcher], revision)
 
     async def answer_progress_requests(self) -> None:
-        """Answer with the store's revision, once all watches have sent their events up to that revision."""
+        """Answer progress requests with the store's revision, once all watches have sent their events up to it."""
         while True:
             await self._progress_wanted.wait()
             self._progress_wanted.clear()
@@ -267,15 +275,15 @@ class _Stream:
                     if await self._send_progress(_NO_WATCH, list(self._watchers.values()), revision):
                         break
                 await asyncio.sleep(_RETRY_S)
-                # Not to the store's revision again: on a busy store that would bring new events each time.
+                # Do not catch up to the store's latest revision again: on a busy store we would never finish.
                 watchers = list(self._watchers.values())
                 revision = await self._catch_up(watchers, max([revision, *[each.sent for each in watchers]]))
 
     async def tell_positions(self) -> None:
-        """Notify each watch that has not been sent the store's revision, also one without `progress_notify`.
+        """Notify every watch that has not been sent the store's revision, even if it did not set `progress_notify`.
 
-        A notification never names the revision of the watch's last event: Go's client of etcd 3.4 resumes with the
-        notified revision and not after it, and would get that event twice.
+        A notification never carries the revision of the watch's last event.  The Go client of etcd 3.4 resumes at the
+        notified revision rather than after it, so it would receive that event twice.
         """
         left = list(self._watchers.values())
         revision = 0
@@ -294,20 +302,20 @@ class _Stream:
             await asyncio.sleep(_RETRY_S if left else 0)
 
     async def _catch_up(self, watchers: list[_Watcher], revision: int = 0) -> int:
-        """Let the watches' feeds reach a revision, by default the store's; return it, or 0 without an answer."""
+        """Advance the watches' feeds to `revision`, which defaults to the store's.  Return it, or 0 on failure."""
         try:
             revision = revision or (await self._gateway.status()).revision
             for watcher in watchers:
                 await watcher.subscription.catch_up(revision)
         except BftError:
-            return 0  # no notification is true now; the watches go on when the cluster is back
+            return 0  # we cannot promise anything now; the watches continue when the cluster is back
         return revision
 
     async def _send_progress(self, number: int, watchers: list[_Watcher], least: int) -> bool:
-        """Notify about watches, with revision `least` or a later one; return False if that is not possible yet.
+        """Send a progress notification for revision `least` or later, or return False if that is not possible yet.
 
-        The caller holds `_sending`.  A client resumes a watch after the notification's revision.  So that revision is
-        not below one that the client knows, and there is no notification while a watch begins in the future.
+        The caller must hold `_sending`.  A client resumes a watch after the notified revision, so that revision is
+        never lower than one that the client already knows.  Nothing is sent while a watch starts in the future.
         """
         if not all(each.subscription.is_up_to_date and each.sent >= each.subscription.taken for each in watchers):
             return False

@@ -1,5 +1,5 @@
-"""A gateway that offers any service over HTTP: a client of the cluster, and a server for programs in any language.
+"""A gateway that exposes any service over HTTP, so that programs in any language can use the cluster.
 
-`interface` answers the requests, `openapi` describes them, `failures` lists the errors, and `run` runs the
+`interface` handles the requests, `openapi` describes them, `failures` defines the errors, and `run` runs the
 process.  See docs/coding/http.md.
 """

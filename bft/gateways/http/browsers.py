@@ -1,4 +1,4 @@
-"""Lets the pages of some origins call the gateway: CORS, as the Fetch standard defines it."""
+"""Allows web pages from selected origins to call the gateway, using CORS as defined by the Fetch standard."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -14,21 +14,24 @@ _PREFLIGHT: Final = {
 
 
 class Browsers:
-    """An origin has to match exactly.  The gateway never allows cookies, so a page has only the token that it sends."""
+    """The origins whose pages may call the gateway.
+
+    An origin must match exactly.  The gateway never allows cookies, so a page's only credential is the token it sends.
+    """
 
     def __init__(self, origins: Iterable[str] = ()) -> None:
         self._origins: Final = frozenset(origins)
 
     def allows(self, request: web.Request) -> bool:
-        """Whether the request is from a program, or from a page of one of the origins."""
+        """Return whether the request comes from a program, or from a page with an allowed origin."""
         return "Origin" not in request.headers or request.headers["Origin"] in self._origins
 
     def is_preflight(self, request: web.Request) -> bool:
-        """Whether a browser asks if a page of one of the origins may send a request."""
+        """Return whether the request is a CORS preflight request from an allowed origin."""
         return request.method == "OPTIONS" and request.headers.get("Origin") in self._origins
 
     async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Called for every response, including errors and subscriptions."""
+        """Add the CORS headers to a response.  Called for every response, including errors and subscriptions."""
         if self._origins:
             response.headers["Vary"] = "Origin"
         if request.headers.get("Origin") in self._origins:

@@ -1,6 +1,6 @@
-"""The errors that an HTTP caller gets. The status alone tells whether the operation executed.
+"""The errors that the gateway returns to HTTP callers.  The status code alone tells whether the operation executed.
 
-4xx and 503: the operation had no effect.  504: the operation may have executed.  502: the operation executed.
+After 4xx or 503 the operation had no effect, after 504 it may have executed, and after 502 it did execute.
 """
 
 import math
@@ -17,7 +17,7 @@ _EXECUTED: Final = {HTTPStatus.GATEWAY_TIMEOUT: "maybe", HTTPStatus.BAD_GATEWAY:
 
 
 class HttpFailure(Exception):
-    """A request that is answered with an error."""
+    """An error response to an HTTP request."""
 
     def __init__(self, status: HTTPStatus, code: str, message: str, **more: int) -> None:
         super().__init__(message)
@@ -34,25 +34,25 @@ class HttpFailure(Exception):
 
 
 def bad_request(message: str) -> HttpFailure:
-    """The caller's mistake; the message says what to send instead."""
+    """Return the error for a malformed request.  The message should say what to send instead."""
     return HttpFailure(HTTPStatus.BAD_REQUEST, "bad_request", message)
 
 
 def unavailable(message: str) -> HttpFailure:
-    """The operation was not sent to the cluster."""
+    """Return the error for an operation that was not sent to the cluster."""
     return HttpFailure(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message)
 
 
 def unknown_outcome(message: str) -> HttpFailure:
-    """The operation may have executed, or may execute later."""
+    """Return the error for an operation that may have executed, or may execute later."""
     return HttpFailure(HTTPStatus.GATEWAY_TIMEOUT, "unknown_outcome", message)
 
 
 def failure_of_receipt(error: BftError) -> HttpFailure:
-    """As `failure_of`, for a receipt afterwards, which executes nothing."""
+    """Convert an SDK error from fetching a past receipt.  No operation is executed, so the outcome is never unknown."""
     match error:
         case NotSignedYet():
-            text = "the replicas sign at their next checkpoint: ask again, or with fresh=true"
+            text = "the replicas will sign the receipt at their next checkpoint: try again, or use fresh=true"
             return HttpFailure(HTTPStatus.SERVICE_UNAVAILABLE, "not_signed_yet", text, retry_after=1)
         case ReceiptGone():
             return HttpFailure(HTTPStatus.GONE, "receipt_gone", str(error))
@@ -63,7 +63,7 @@ def failure_of_receipt(error: BftError) -> HttpFailure:
 
 
 def failure_of(error: BftError) -> HttpFailure:
-    """The failure for an error of the SDK. The outcome is unknown unless the error proves otherwise."""
+    """Convert an SDK error to an HTTP error.  The outcome is reported as unknown unless the error proves otherwise."""
     text = str(error)
     match error:
         case ApplicationError(code=code, message=message):

@@ -1,4 +1,4 @@
-"""Answers HTTP requests with calls of the SDK. Operations and results are the bodies: JSON, or bytes as they are."""
+"""Handles HTTP requests by calling the SDK.  Operations and results are sent as bodies, in JSON or as raw bytes."""
 
 import asyncio
 import json
@@ -44,22 +44,22 @@ from bft.service.loader import KEY_VALUE
 from bft.service.typed import WITH_OFFSET
 from bft.service.users import for_user
 
-# A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.
+# A call is counted from its headers until the caller has read the response.  The cluster's limits bound its size.
 LIMITS: Final = {Limited.CONNECTION: 4096, Limited.CALL: 512}
-BODY_S: Final = 30.0  # for a caller to send the operation
-OPENING_S: Final = 1.0  # a subscription without events waits so long for a refusal, which then has a status
+BODY_S: Final = 30.0  # how long a caller has to send the operation
+OPENING_S: Final = 1.0  # how long a new subscription waits for a refusal, so that it can be sent as an HTTP status
 HEARTBEAT_S: Final = 15.0
-LAST_EVENT_S: Final = 1.0  # for a subscriber to take the error that ends the subscription
-_TOLD_S: Final = 0.05  # until a gateway that stops looks again whether the subscribers know their positions
+LAST_EVENT_S: Final = 1.0  # how long a subscriber has to read the error that ends its subscription
+_TOLD_S: Final = 0.05  # how often a stopping gateway checks whether the subscribers know their positions
 _OFFSET_MAX: Final = (1 << 64) - 1
-_STOPS: Final = "the gateway stops"
-# A gateway that remembered such keys would forget them in the very crash after which a caller repeats its request.
+_STOPS: Final = "the gateway is shutting down"
+# If the gateway remembered such keys, it would lose them in exactly the crash that makes a caller repeat its request.
 _IDEMPOTENCY_KEYS: Final = ("Idempotency-Key", "X-Idempotency-Key")
 _NO_IDEMPOTENCY: Final = (
-    "the gateway cannot honour Idempotency-Key, so a repeated request would execute again: drop the header, put the "
-    "key into the operation, and let the service refuse a key that it has seen"
+    "the gateway does not support Idempotency-Key, so a repeated request would execute again: remove the header, "
+    "include the key in the operation, and have the service refuse keys that it has already seen"
 )
-_GET_ONLY: Final = ("subscribe", "receipt")  # unless the service has such an operation
+_GET_ONLY: Final = ("subscribe", "receipt")  # unless the service has an operation with that name
 _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 
@@ -67,7 +67,7 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class HttpInterface:
-    """Serves the paths of docs/coding/http.md. A handler is cancelled when the handler's caller disconnects."""
+    """Serves the paths described in docs/coding/http.md.  A handler is cancelled when its caller disconnects."""
 
     def __init__(
         self,
@@ -82,32 +82,32 @@ class HttpInterface:
         self._tickets = tickets
         self._client = client
         self._listener = listener
-        self._interface: Interface | None = None  # of a typed service, as last seen
-        self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
+        self._interface: Interface | None = None  # of a typed service, as last fetched
+        self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, with its grace period after `stop`
         self._is_stopping = False
-        self._told: dict[int, int] = {}  # by request: the last offset that each subscriber was sent
+        self._told: dict[int, int] = {}  # the last offset sent to each subscriber, keyed by request
 
     def application(self) -> web.Application:
         @web.middleware
         async def serve(request: web.Request, handler: _Handler) -> web.StreamResponse:
             return await self._serve(request, handler)
 
-        made = web.Application(middlewares=[serve], client_max_size=self._client.cluster.parameters.request_bytes_max)
-        made.on_response_prepare.append(self._browsers.add_headers)
-        made.router.add_post("/call", self._call)
-        made.router.add_post("/query", self._query)
-        made.router.add_route("*", "/{operation:[A-Za-z0-9_]+}/{form:receipt}", self._typed)
-        made.router.add_get("/subscribe", self._subscribe, allow_head=False)
-        made.router.add_get("/receipt", self._receipt, allow_head=False)
+        app = web.Application(middlewares=[serve], client_max_size=self._client.cluster.parameters.request_bytes_max)
+        app.on_response_prepare.append(self._browsers.add_headers)
+        app.router.add_post("/call", self._call)
+        app.router.add_post("/query", self._query)
+        app.router.add_route("*", "/{operation:[A-Za-z0-9_]+}/{form:receipt}", self._typed)
+        app.router.add_get("/subscribe", self._subscribe, allow_head=False)
+        app.router.add_get("/receipt", self._receipt, allow_head=False)
         for path, probe in (("/livez", self._livez), ("/readyz", self._readyz)):
-            made.router.add_get(path, probe)
-            made.router.add_options(path, probe)  # as HAProxy checks by default
-        made.router.add_get("/openapi.json", self._openapi)
-        made.router.add_route("*", "/{operation:(?!(call|query|livez|readyz)$)[A-Za-z0-9_]+}", self._typed)
-        return made
+            app.router.add_get(path, probe)
+            app.router.add_options(path, probe)  # HAProxy checks with OPTIONS by default
+        app.router.add_get("/openapi.json", self._openapi)
+        app.router.add_route("*", "/{operation:(?!(call|query|livez|readyz)$)[A-Za-z0-9_]+}", self._typed)
+        return app
 
     async def tell_positions(self) -> None:
-        """Before `stop`, give the subscriptions a moment to reach the present, so that they resume from there."""
+        """Wait briefly for the subscriptions to catch up, so that they can resume from there.  Call before `stop`."""
         with suppress(TimeoutError, HttpFailure):
             async with asyncio.timeout(POSITIONS_S):
                 following = await self._next_offset() if self._told else 0
@@ -115,14 +115,14 @@ class HttpInterface:
                     await asyncio.sleep(_TOLD_S)
 
     def stop(self) -> None:
-        """End the subscriptions now, and the operations in flight after the grace period. Begin nothing more."""
+        """Refuse new work, end all subscriptions immediately, and cancel running operations after the grace period."""
         self._is_stopping = True
         for scope, grace_s in self._graces.items():
             scope.reschedule(asyncio.get_running_loop().time() + grace_s)
 
     @asynccontextmanager
     async def _until_stopped(self, grace_s: float, failure: HttpFailure) -> AsyncIterator[None]:
-        """Cancel the block `grace_s` after `stop`, and raise `failure`."""
+        """Cancel the block `grace_s` seconds after `stop` is called, and raise `failure` in that case."""
         if self._is_stopping:
             raise unavailable(_STOPS)
         scope = asyncio.timeout(None)
@@ -134,7 +134,7 @@ class HttpInterface:
                 finally:
                     del self._graces[scope]
         except TimeoutError:
-            if not scope.expired():  # the SDK's Timeout, which says more
+            if not scope.expired():  # the SDK's own Timeout, which is more informative
                 raise
             raise failure from None
 
@@ -151,26 +151,30 @@ class HttpInterface:
             return failure_of(Overloaded(f"{error}: try again later")).response()
         with hold:
             response = await _response(request, handler)
-            if not isinstance(response, web.Response):  # a subscription, which has been sent
+            if not isinstance(response, web.Response):  # a subscription, which has already been sent
                 return response
             body = cast("bytes", response.body)
             sent = web.StreamResponse(status=response.status, headers=response.headers)
             sent.content_length = len(body)
-            await write_in_slices(request, sent, body)  # here, so that a response that the caller does not read counts
+            await write_in_slices(request, sent, body)  # inside the hold, so that an unread response is counted
             return sent
 
     def _refusal(self, request: web.Request) -> str | None:
-        """A page cannot make a browser send a token that the page does not have, so with users any Host will do."""
+        """Return the reason to refuse a request from a web page, or None if it may be served.
+
+        If the gateway authenticates users, any Host is accepted, because a page cannot make a browser send a token that
+        the page does not have.
+        """
         if self._users is None:
             return self._listener.refusal({name.lower(): value for name, value in request.raw_headers})
-        return None if self._browsers.allows(request) else "the gateway does not serve pages of this origin"
+        return None if self._browsers.allows(request) else "web pages from this origin cannot use this gateway"
 
     async def _login(self, request: web.Request) -> Login | None:
         """Return the caller's login, or None if the gateway has no users.  Raises HttpFailure."""
         return None if self._users is None else await self._users.login_of(request.headers.get("Authorization", ""))
 
     async def _livez(self, _: web.Request) -> web.Response:
-        """The cluster is not asked, because a restart of the gateway would not bring a lost cluster back."""
+        """Report liveness without contacting the cluster, because restarting the gateway would not fix the cluster."""
         return web.Response(text="ok\n")
 
     async def _readyz(self, _: web.Request) -> web.Response:
@@ -182,7 +186,7 @@ class HttpInterface:
         try:
             return await self._client.next_offset()
         except BftError as error:  # the request changes nothing, so the outcome does not matter
-            raise unavailable(f"the cluster does not answer: {error}") from error
+            raise unavailable(f"the cluster is not responding: {error}") from error
 
     # --- operations
 
@@ -193,21 +197,29 @@ class HttpInterface:
         return await self._in_bytes(request, is_query=True)
 
     async def _in_bytes(self, request: web.Request, *, is_query: bool) -> web.Response:
-        if self._users is not None:  # the bytes could name any user
+        if self._users is not None:  # raw bytes could impersonate any user
             raise HttpFailure(
-                HTTPStatus.FORBIDDEN, DENIED, "a gateway with users offers only the paths of /openapi.json"
+                HTTPStatus.FORBIDDEN,
+                DENIED,
+                "this gateway authenticates users, so it only serves the paths listed in /openapi.json",
             )
         form = _receipt_form(_parameters(request, "receipt"))
         return await self._execute(await self._received(request), form, _BYTES, is_query=is_query)
 
     async def _typed(self, request: web.Request) -> web.Response:
-        """What the known interface refuses is tried with the present one, because an upgrade may have added it."""
+        """Handle a call to a typed service.
+
+        If the cached interface rejects the call, fetch the current one and retry, because an upgrade may have added the
+        operation or its arguments.
+        """
         login = await self._login(request)
         name = request.match_info["operation"]
         known = self._interface
         interface = known if known is not None and name in known.operations else await self._fetch_interface()
         if interface is None or name not in interface.operations:
-            raise web.HTTPMethodNotAllowed(request.method, ["GET"]) if name in _GET_ONLY else web.HTTPNotFound
+            if name in _GET_ONLY:
+                raise web.HTTPMethodNotAllowed(request.method, ["GET"])
+            raise web.HTTPNotFound
         if request.method != "POST":
             raise web.HTTPMethodNotAllowed(request.method, ["POST"])
         is_query = interface.operations[name].query
@@ -215,12 +227,12 @@ class HttpInterface:
         form = "json" if "form" in request.match_info else _receipt_form(parameters)
         with_offset = _flag(parameters, "offset")
         if with_offset and form is not None:
-            raise bad_request("ask either for a receipt or for the offset")
+            raise bad_request("cannot request both a receipt and the offset")
         body = await self._received(request)
         try:
             arguments = parse_json(body or b"{}")
         except ValueError as error:
-            raise bad_request(f"send the arguments as a JSON object: {error}") from error
+            raise bad_request(f"the body must be a JSON object with the arguments: {error}") from error
         try:
             operation = interface.encode(name, arguments)
         except ApplicationError:
@@ -249,7 +261,7 @@ class HttpInterface:
         return self._interface
 
     async def _received(self, request: web.Request) -> bytes:
-        """The body."""
+        """Read and return the request's body.  Raises HttpFailure."""
         if any(name in request.headers for name in _IDEMPOTENCY_KEYS):
             raise bad_request(_NO_IDEMPOTENCY)
         async with self._until_stopped(0, unavailable(_STOPS)):
@@ -261,10 +273,12 @@ class HttpInterface:
         async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):
             try:
                 if form is None:
-                    result = await (client.query if is_query else client.call)(operation)
+                    send = client.query if is_query else client.call
+                    result = await send(operation)
                     proof = None
                 else:
-                    result, proof = await (proving.query if is_query else proving.call)(operation)
+                    send_with_receipt = proving.query if is_query else proving.call
+                    result, proof = await send_with_receipt(operation)
             except ValueError as error:
                 raise HttpFailure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", str(error)) from error
         headers = {"Bft-Seq": str(result.seq)}
@@ -275,22 +289,25 @@ class HttpInterface:
         receipt = proof.encode()
         if form == "file":
             return web.Response(body=receipt, content_type=_BYTES, headers=headers)
-        is_typed = content_type == _JSON
-        value = (
-            {"result": json.loads(result.value)} if is_typed else {"result_base64": b64encode(result.value).decode()}
-        )
+        if content_type == _JSON:
+            value = {"result": json.loads(result.value)}
+        else:
+            value = {"result_base64": b64encode(result.value).decode()}
         document = {**value, "receipt_base64": b64encode(receipt).decode(), "seq": result.seq}
         return web.json_response(document, headers=headers)
 
-    # --- receipts afterwards
+    # --- receipts for past calls and events
 
     async def _receipt(self, request: web.Request) -> web.Response:
-        """Every caller may subscribe as the gateway does, so the receipt of an event takes no ticket."""
+        """Serve the receipt for a past call or an event.
+
+        The receipt for an event requires no ticket, because every caller can subscribe with the gateway's rights.
+        """
         await self._login(request)
         asked = _parameters(request, "seq", "ticket", "offset", "prefix", "fresh")
         fresh = _flag(asked, "fresh")
         if asked.keys() not in ({"seq", "ticket"}, {"offset"}, {"offset", "prefix"}):
-            raise bad_request("use the path in a call's header Bft-Receipt, or give the offset of an event")
+            raise bad_request("expected the path from a call's Bft-Receipt header, or the offset of an event")
         try:
             async with self._until_stopped(0, unavailable(_STOPS)):
                 if "offset" in asked:
@@ -326,8 +343,8 @@ class HttpInterface:
                             raise unauthenticated("the token has expired: subscribe again with a new one")
                         if not stream.prepared:
                             await stream.prepare(request)
-                            await stream.write(b"id: %d\n\n" % (first - 1))  # for a resumption before the first event
-                        await stream.write(frame)  # waits for a slow subscriber, whose events wait at the replicas
+                            await stream.write(b"id: %d\n\n" % (first - 1))  # allows resuming before the first event
+                        await stream.write(frame)  # blocks for a slow subscriber, whose events stay on the replicas
                         self._told[id(request)] = offset or self._told[id(request)]
         except ConnectionError:
             pass
@@ -347,7 +364,7 @@ class HttpInterface:
 
 
 async def _response(request: web.Request, handler: _Handler) -> web.StreamResponse:
-    """The handler's response, or the response for the handler's error."""
+    """Run the handler and return its response, converting any error to a response."""
     try:
         return await handler(request)
     except HttpFailure as failure:
@@ -356,57 +373,66 @@ async def _response(request: web.Request, handler: _Handler) -> web.StreamRespon
         return failure_of(error).response()
     except web.HTTPNotFound:
         paths = (
-            "use a path of GET /openapi.json, or POST /call or /query, or GET /subscribe, /receipt, /livez or /readyz"
+            "unknown path: expected a path listed in GET /openapi.json, POST /call or /query, or GET /subscribe, "
+            "/receipt, /livez or /readyz"
         )
         return HttpFailure(HTTPStatus.NOT_FOUND, "not_found", paths).response()
     except web.HTTPMethodNotAllowed as error:
         allowed = error.headers["Allow"]
-        response = HttpFailure(HTTPStatus.METHOD_NOT_ALLOWED, "bad_method", f"this path takes {allowed}").response()
+        message = f"method not allowed: this path only supports {allowed}"
+        response = HttpFailure(HTTPStatus.METHOD_NOT_ALLOWED, "bad_method", message).response()
         response.headers["Allow"] = allowed
         return response
 
 
 def _parameters(request: web.Request, *known: str) -> dict[str, str]:
-    """The URL's parameters. A misspelt parameter is refused: otherwise an operation might execute without a receipt."""
+    """Return the URL's query parameters.
+
+    Unknown parameters are refused.  Otherwise a typo could cause an operation to execute without a receipt.
+    """
     pairs = parse_qsl(request.raw_path.partition("?")[2], keep_blank_values=True, errors="surrogateescape")
     parameters = dict(pairs)
     if len(parameters) < len(pairs) or parameters.keys() - known:
-        raise bad_request(f"this path takes no parameter but {' and '.join(known)}, and none twice")
+        raise bad_request(f"unknown or repeated query parameter: this path only accepts {', '.join(known)}")
     return parameters
 
 
 def _receipt_form(parameters: dict[str, str]) -> str | None:
     form = parameters.get("receipt")
     if form not in {None, "file", "json"}:
-        raise bad_request("write receipt=file or receipt=json")
+        raise bad_request("invalid value for receipt: expected receipt=file or receipt=json")
     return form
 
 
 def _flag(parameters: dict[str, str], name: str) -> bool:
-    """Remove a parameter that is true or false."""
+    """Remove a boolean parameter from `parameters` and return its value."""
     value = parameters.pop(name, "false")
     if value not in {"true", "false"}:
-        raise bad_request(f"write {name}=true or {name}=false")
+        raise bad_request(f"invalid value for {name}: expected {name}=true or {name}=false")
     return value == "true"
 
 
 async def _body(request: web.Request) -> bytes:
     if "Content-Encoding" in request.headers:
-        raise bad_request("send the operation as it is, without Content-Encoding")
+        raise bad_request("Content-Encoding is not supported: send the operation uncompressed")
     try:
         async with asyncio.timeout(BODY_S):
             return await request.read()
     except TimeoutError:
-        raise HttpFailure(HTTPStatus.REQUEST_TIMEOUT, "too_slow", f"send the body within {BODY_S:g} seconds") from None
+        text = f"the request body did not arrive within {BODY_S:g} seconds"
+        raise HttpFailure(HTTPStatus.REQUEST_TIMEOUT, "too_slow", text) from None
     except web.HTTPRequestEntityTooLarge:
-        text = f"an operation has to be smaller than {request.client_max_size} bytes"
+        text = f"an operation must be smaller than {request.client_max_size} bytes"
         raise HttpFailure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", text) from None
     except (web.RequestPayloadError, HttpProcessingError):
         raise bad_request("the body is not valid HTTP") from None
 
 
 def _subscription(request: web.Request) -> tuple[bytes, int | None]:
-    """The prefix and the first offset. A client that reconnects repeats the URL, so Last-Event-ID comes first."""
+    """Return the prefix and the first offset of a subscription.
+
+    Last-Event-ID takes precedence over `offset`, because a client that reconnects repeats the original URL.
+    """
     parameters = _parameters(request, "prefix", "offset")
     prefix = _prefix(parameters)
     if last := request.headers.get("Last-Event-ID"):
@@ -417,18 +443,18 @@ def _subscription(request: web.Request) -> tuple[bytes, int | None]:
 def _prefix(parameters: dict[str, str]) -> bytes:
     prefix = parameters.get("prefix", "").encode(errors="surrogateescape")
     if len(prefix) > TOPIC_BYTES_MAX:
-        raise bad_request(f"a prefix has at most {TOPIC_BYTES_MAX} bytes")
+        raise bad_request(f"the prefix must be at most {TOPIC_BYTES_MAX} bytes, got {len(prefix)}")
     return prefix
 
 
 def _number(name: str, text: str, least: int, most: int) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and least <= int(text) <= most):
-        raise bad_request(f"{name} is a whole number from {least} to {most}")
+        raise bad_request(f"{name} must be an integer between {least} and {most}")
     return int(text)
 
 
 async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> AsyncGenerator[tuple[bytes, int], None]:
-    """Server-sent events, each with its `id`, and a comment with 0 when nothing comes for a while. Closes `events`."""
+    """Yield each server-sent event with its `id`, or a heartbeat with 0 while idle.  Closes `events` at the end."""
     async with aclosing(events):
         following = asyncio.ensure_future(anext(events))
         wait_s = OPENING_S
@@ -439,7 +465,8 @@ async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> Asyn
                 if not following.done():
                     yield b": heartbeat\n\n", 0
                     continue
-                yield _frame(event := following.result()), event.offset
+                event = following.result()
+                yield _frame(event), event.offset
                 following = asyncio.ensure_future(anext(events))
         finally:
             following.cancel()
@@ -447,11 +474,11 @@ async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> Asyn
 
 
 def _frame(event: ServiceEvent | Progress) -> bytes:
-    """An `id` without data is no event, but a library for server-sent events resumes after it."""
+    """Format a server-sent event.  Progress is sent as a bare `id`, which clients do not deliver but resume from."""
     if isinstance(event, Progress):
         return b"id: %d\n\n" % event.offset
     offset, topic, data = event
-    # JSON has no line breaks, so the data of an event cannot pose as another event.
+    # The JSON contains no line breaks, so the data of one event cannot forge another event.
     document = json.dumps(
         {"offset": offset, **field("topic", topic), **field("data", data), **_typed_event(topic, data)}
     )
@@ -459,7 +486,7 @@ def _frame(event: ServiceEvent | Progress) -> bytes:
 
 
 def _typed_event(topic: bytes, data: bytes) -> dict[str, object]:
-    """The topic's name, the key and the value, if the event has the form that a typed service gives it."""
+    """Return the topic's name, the key and the value if the event is in the format of a typed service."""
     try:
         name, key, rest = topic.split(b"/")
         return {} if rest else {"name": name.decode(), "key": unescaped(key), "value": loads(data)}

@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document of a typed service behind the gateway."""
+"""Generates the OpenAPI 3.1 document for the typed service behind a gateway."""
 
 from typing import Any, Final
 
@@ -9,59 +9,63 @@ from bft.service.schema import Schema
 _JSON: Final = "application/json"
 _STRING: Final[Schema] = {"type": "string"}
 _INTEGER: Final[Schema] = {"type": "integer", "format": "int64"}
-_OWN_CODES: Final = (  # of the gateway, and of any typed service
+_OWN_CODES: Final = (  # the codes that the gateway or any typed service may return
     *("bad_argument", "bad_key", "bad_method", "bad_operation", "bad_request", "bad_value", "disk_full", "duplicate"),
     *("events_gone", "internal", "migrating", "no_receipt", "no_space", "not_found", "not_happened", "not_signed_yet"),
     *("overloaded", "permission_denied", "receipt_gone", "result_lost", "shared_request", "suspended", "too_deep"),
     *("too_large", "too_much_work", "too_slow", "unauthenticated", "unavailable", "unknown_outcome", "web_page"),
 )
 _FAILURES: Final = {
-    "400": "The body is no JSON, or the request is malformed.",
-    "401": "The gateway requires a valid token of its OpenID Connect provider.",
-    "403": "The gateway's client does not have the role.",
-    "404": "The service no longer has the operation.",
-    "408": "The body came too slowly.",
+    "400": "The body is not valid JSON, or the request is malformed.",
+    "401": "The gateway requires a valid token from its OpenID Connect provider.",
+    "403": "The gateway's client does not have the required role.",
+    "404": "The service no longer has this operation.",
+    "408": "The body did not arrive in time.",
     "413": "The body is too large.",
-    "422": "An argument is wrong, or the service refused. Nothing was changed.",
-    "502": "The operation was executed, but its result is lost. Do not repeat it.",
+    "422": "An argument is invalid, or the service refused the operation. Nothing was changed.",
+    "502": "The operation was executed, but its result was lost. Do not repeat it.",
     "503": "The operation was not sent to the cluster. Try again later.",
     "504": "The operation may have been executed, or may be executed later.",
 }
 _RECEIPT_PARAMETERS: Final[dict[str, tuple[Schema, str]]] = {
-    "seq": ({"type": "integer", "format": "int64"}, "Of a call, as in its header Bft-Receipt."),
-    "ticket": ({"type": "string"}, "Of that call, as in the same header."),
-    "offset": ({"type": "integer", "format": "int64"}, "Of an event, in place of seq and ticket."),
-    "prefix": ({"type": "string"}, "With which the event's topic begins, if the service insists on it."),
-    "fresh": ({"type": "boolean"}, "Bring the cluster to its next checkpoint instead of waiting for it."),
+    "seq": ({"type": "integer", "format": "int64"}, "The sequence number from a call's Bft-Receipt header."),
+    "ticket": ({"type": "string"}, "The ticket from a call's Bft-Receipt header."),
+    "offset": ({"type": "integer", "format": "int64"}, "The offset of an event. Use this instead of seq and ticket."),
+    "prefix": ({"type": "string"}, "A prefix of the event's topic, if the service requires one."),
+    "fresh": ({"type": "boolean"}, "Advance the cluster to its next checkpoint instead of waiting for it."),
 }
 _RECEIPT_FAILURES: Final = {
     "400": "The request is malformed.",
-    "403": "There is no such call or event, or none that the caller may see.",
-    "409": "The receipt would show calls of other callers.",
+    "403": "The call or event does not exist, or the caller is not allowed to see it.",
+    "409": "The receipt would reveal the calls of other callers.",
     "410": "The replicas no longer keep that part of the journal.",
-    "422": "The cluster has not come so far.",
-    "503": "The replicas have not signed it yet, or do not answer. Try again later.",
+    "422": "The cluster has not reached that sequence number or offset yet.",
+    "503": "The replicas have not signed the receipt yet, or are not responding. Try again later.",
 }
 _TICKET: Final = {"Bft-Receipt": {"description": "The path of the call's receipt.", "schema": {"type": "string"}}}
 _OFFSET: Final = {
-    "Bft-Offset": {"description": "With offset=true: subscribe from here to get every later event.", "schema": _INTEGER}
+    "Bft-Offset": {
+        "description": "Present if offset=true. Subscribe from this offset to receive every later event.",
+        "schema": _INTEGER,
+    }
 }
 _SUBSCRIPTION_PARAMETERS: Final[dict[str, tuple[Schema, str]]] = {
-    "prefix": (_STRING, "A topic's name and a slash, and then perhaps a key and a slash."),
-    "offset": (_INTEGER, "Of the first event; by default the subscription begins with the next event."),
+    "prefix": (_STRING, "The name of a topic and a slash, optionally followed by a key and another slash."),
+    "offset": (_INTEGER, "The offset to start from. By default, the subscription begins with the next event."),
 }
 _SUBSCRIPTION_FAILURES: Final = {
     "400": "The request is malformed.",
-    "403": "The service does not let the gateway's client subscribe to these topics.",
-    "410": "The replicas no longer keep the events from this offset on.",
-    "503": "The cluster does not answer. Try again later.",
+    "403": "The service does not allow the gateway's client to subscribe to these topics.",
+    "410": "The replicas no longer keep the events at this offset.",
+    "503": "The cluster is not responding. Try again later.",
 }
 
 
 def document_of(interface: Interface, discovery_url: str | None = None) -> dict[str, Any]:
-    """Two paths for each operation.  Records and enumerations become components, so that generators name them.
+    """Return the OpenAPI document for a service's interface.
 
-    `discovery_url` is that of the OpenID Connect provider, if callers need its tokens.
+    Each operation has two paths, with and without a receipt.  Records and enumerations become components, so that code
+    generators can name them.  If callers need tokens, pass the OpenID Connect provider's `discovery_url`.
     """
     components = _Components()
     codes = {code for each in interface.operations.values() for code in each.refusals}
@@ -71,7 +75,12 @@ def document_of(interface: Interface, discovery_url: str | None = None) -> dict[
         name: components.extracted(_proven(name, each.result), name) for name, each in interface.operations.items()
     }
     events = [_event(name, schema) for name, schema in interface.topics.items()]
-    event = components.extracted({"anyOf": events} if len(events) > 1 else events[0], "event") if events else _STRING
+    if not events:
+        event = _STRING
+    elif len(events) == 1:
+        event = components.extracted(events[0], "event")
+    else:
+        event = components.extracted({"anyOf": events}, "event")
     components.end_results()
     paths: dict[str, dict[str, Any]] = {}
     for name, each in interface.operations.items():
@@ -87,7 +96,7 @@ def document_of(interface: Interface, discovery_url: str | None = None) -> dict[
         "components": {"schemas": components.schemas},
     }
     if discovery_url is not None:
-        scheme = {"type": "http", "scheme": "bearer", "description": f"A token of the provider at {discovery_url}"}
+        scheme = {"type": "http", "scheme": "bearer", "description": f"A token from the provider at {discovery_url}"}
         document["components"]["securitySchemes"] = {"user": scheme}
         document["security"] = [{"user": []}]
     return document
@@ -118,23 +127,25 @@ class _Components:
 
     def __init__(self) -> None:
         self.schemas: dict[str, Schema] = {}
-        self._of_results: frozenset[str] | None = None  # their names, once the arguments follow
+        self._of_results: frozenset[str] | None = None  # the names of the result schemas, set by `end_results`
 
     def end_results(self) -> None:
-        """The further schemas are those of arguments."""
+        """Mark the end of the result schemas.  All schemas extracted after this call describe arguments."""
         self._of_results = frozenset(self.schemas)
 
     def extracted(self, schema: Schema, place: str) -> Schema:
-        """The schema with a reference in place of each record and enumeration.  `place` names a nameless enumeration.
+        """Return the schema with each record and enumeration replaced by a reference to a component.
 
-        Arguments are closed: they take no unknown field.  Results and events are open to what a newer version may add.
-        So a record that is used in both has two components, such as Booking and BookingInput.
+        `place` provides the name for an anonymous enumeration.
+
+        Arguments are closed: they accept no unknown fields.  Results and events are open to later additions.
+        A record that is used in both therefore has two components, such as Booking and BookingInput.
         """
         schema = _opened(schema) if self._of_results is None else dict(schema)
-        if "default" in schema:  # for some generators a field with a default is always there
+        if "default" in schema:  # some generators assume that a field with a default is always present
             schema["x-default"] = schema.pop("default")
         if schema.get("type") == "integer":
-            schema["format"] = "int64"  # otherwise generators take 32 bits
+            schema["format"] = "int64"  # otherwise generators assume 32 bits
         if len(schema.get("enum", ())) > 1 and not schema.pop("x-closed", False):
             return self._enumeration(schema, place)
         for keyword in schema.keys() & {"items", "additionalProperties"}:
@@ -155,16 +166,21 @@ class _Components:
         return self._reference(title, schema)
 
     def _enumeration(self, schema: Schema, place: str) -> Schema:
-        """One component for equal values.  A result may also have a value that a newer version has added."""
+        """Return a reference to an enumeration, sharing one component between those with equal values.
+
+        In a result, the schema also allows values that a newer version may add.
+        """
         values = {"type": schema.pop("type"), "enum": schema.pop("enum")}
         title = _identifier(schema.pop("title", ""))
         equal = [name for name, each in self.schemas.items() if each == values]
         named = self._reference(title or next(iter(equal), _camel_case(place) or "Choice"), values)
         notes: Schema = {keyword: schema[keyword] for keyword in ("description", "x-default") if keyword in schema}
-        return named | notes if self._of_results is not None else {"anyOf": [named, {"type": values["type"]}], **notes}
+        if self._of_results is not None:
+            return named | notes
+        return {"anyOf": [named, {"type": values["type"]}], **notes}
 
     def _union(self, schema: Schema, place: str) -> Schema:
-        """Several records in a union differ in their first field, which becomes the discriminator."""
+        """Return the schema of a union.  Its records differ in their first field, which becomes the discriminator."""
         members = schema.pop("anyOf")
         records = [each for each in members if "properties" in each]
         tags = [next(iter(each["properties"].items())) for each in records] if len(records) > 1 else []
@@ -190,7 +206,7 @@ class _Components:
 
 
 def _opened(schema: Schema) -> Schema:
-    """The schema of a result without its bounds, because they may become wider."""
+    """Return the schema of a result without its bounds, because a newer version may widen them."""
     is_tuple = "prefixItems" in schema
     opened = {keyword: value for keyword, value in schema.items() if keyword not in BOUND_KEYWORDS or is_tuple}
     opened.pop("propertyNames", None)
@@ -214,9 +230,9 @@ def _success(result: Schema) -> dict[str, Any]:
 def _operation(name: str, signature: Signature, arguments: Schema, result: Schema) -> dict[str, Any]:
     notes = [signature.description]
     if signature.query:
-        notes.append("Only reads.")
+        notes.append("This operation is read-only.")
     if signature.role is not None:
-        notes.append(f"Takes the role {signature.role}.")
+        notes.append(f"Requires the role {signature.role}.")
     if signature.refusals:
         notes.append(f"The service may refuse with: {', '.join(signature.refusals)}.")
     operation: dict[str, Any] = {
@@ -227,14 +243,14 @@ def _operation(name: str, signature: Signature, arguments: Schema, result: Schem
         | _failed(_FAILURES),
     }
     if signature.query:
-        operation["parameters"] = _in_query({"offset": ({"type": "boolean"}, "Ask for the header Bft-Offset.")})
+        operation["parameters"] = _in_query({"offset": ({"type": "boolean"}, "Include the Bft-Offset header.")})
     return operation
 
 
 def _operation_with_receipt(name: str, signature: Signature, arguments: Schema, result: Schema) -> dict[str, Any]:
     return {
         "operationId": f"{name}-with-receipt",
-        "description": f"As {name}, with a receipt for `bft receipt verify`.",
+        "description": f"Call {name} and also return a receipt for `bft receipt verify`.",
         "requestBody": {"required": bool(signature.arguments["required"]), "content": {_JSON: {"schema": arguments}}},
         "responses": {"200": _success(result)} | _failed(_FAILURES),
     }
@@ -244,20 +260,23 @@ def _receipt() -> dict[str, Any]:
     file = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
     return {
         "operationId": "get-receipt-afterwards",  # no operation's name has a hyphen
-        "description": "The receipt of an earlier call or of an event, for `bft receipt verify`.",
+        "description": "Fetch the receipt for an earlier call or an event, for use with `bft receipt verify`.",
         "parameters": _in_query(_RECEIPT_PARAMETERS),
-        "responses": {"200": {"description": "The receipt's file.", "content": file}} | _failed(_RECEIPT_FAILURES),
+        "responses": {"200": {"description": "The receipt file.", "content": file}} | _failed(_RECEIPT_FAILURES),
     }
 
 
 def _subscription(event: Schema) -> dict[str, Any]:
     stream = {
-        "description": "Server-sent events, with this as `data`.",
+        "description": "A stream of server-sent events, whose `data` has this schema.",
         "content": {"text/event-stream": {"schema": event}},
     }
     return {
         "operationId": "subscribe-to-events",
-        "description": "The service's events, once and in order. To resume, send the last `id` as Last-Event-ID.",
+        "description": (
+            "Stream the service's events, each exactly once and in order. To resume, send the last `id` as "
+            "Last-Event-ID."
+        ),
         "parameters": _in_query(_SUBSCRIPTION_PARAMETERS),
         "responses": {"200": stream} | _failed(_SUBSCRIPTION_FAILURES),
     }

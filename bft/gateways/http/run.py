@@ -1,4 +1,4 @@
-"""Runs a gateway until a signal arrives."""
+"""Runs an HTTP gateway until it receives a signal."""
 
 import logging
 import secrets
@@ -26,7 +26,7 @@ from bft.gateways.process import GRACE_S, begin
 SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
 
 _log: Final = logging.getLogger(__name__)
-# A request that is not HTTP is the caller's fault, and the caller gets the reason.
+# A malformed request is the caller's fault and is reported to the caller, so we do not log it.
 _log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 
@@ -42,9 +42,10 @@ async def run(
     provider: Provider | None = None,
     origins: Sequence[str] = (),
 ) -> None:
-    """Serve HTTP at `address` until SIGINT or SIGTERM; `ready` is called when callers may connect.
+    """Serve HTTP at `address` until SIGINT or SIGTERM is received.
 
-    Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
+    `ready` is called once callers can connect.  Raises BftError if the cluster does not respond, and EnvironmentFailure
+    if the address cannot be bound.
     """
     async with connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client:
         stop = begin(client, credentials)
@@ -67,10 +68,12 @@ async def listening(
     provider: Provider | None = None,
     origins: Sequence[str] = (),
 ) -> AsyncIterator[None]:
-    """Serve HTTP until the block ends.  Raises as `GatewayListener.listen` does.
+    """Serve HTTP for the duration of the block.
 
-    `secret` is for the tickets of receipts; without it they hold only as long as the block lasts.  With `provider` each
-    caller needs a token, and pages of the `origins` may call; it then also raises as `TokenVerifier.start` does.
+    `secret` is used to sign the tickets for receipts.  Without it, tickets are valid only until the block ends.  If
+    `provider` is specified, every caller needs a token, and web pages from `origins` may call the gateway.
+
+    Raises the same errors as `GatewayListener.listen` and, with a provider, `TokenVerifier.start`.
     """
     users = None if provider is None else TokenVerifier(provider)
     if users is not None:

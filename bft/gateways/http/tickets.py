@@ -1,7 +1,8 @@
-"""Keeps the receipts of a gateway's callers apart, although the cluster knows all callers by the gateway's one name.
+"""Keeps the receipts of a gateway's callers separate, even though the cluster sees them all under the gateway's name.
 
-The response to a call has a *ticket*: a MAC of the sequence number, the operation and the result.  Only a ticket gets
-the receipt afterwards.  The gateway remembers nothing, so a ticket holds at every gateway with the same key.
+The response to a call includes a *ticket*: a MAC of the sequence number, the operation and the result.  The ticket is
+required to fetch the receipt later.  The gateway stores nothing, so a ticket is valid at every gateway that has the
+same key.
 """
 
 import hmac
@@ -23,22 +24,27 @@ _TICKET_BYTES: Final = 16
 
 
 def no_such_call() -> HttpFailure:
-    """The same for a wrong ticket as for a batch without a call of the gateway."""
-    return HttpFailure(HTTPStatus.FORBIDDEN, DENIED, "no call has this ticket: use the path in its header Bft-Receipt")
+    """Return the error for an invalid ticket.  It is the same as for a batch that has no call from this gateway."""
+    text = "no call matches this ticket: use the path from the call's Bft-Receipt header"
+    return HttpFailure(HTTPStatus.FORBIDDEN, DENIED, text)
 
 
 class Tickets:
-    """Under one secret."""
+    """Issues and verifies tickets with a key that is derived from `secret`."""
 
     def __init__(self, secret: bytes) -> None:
         self._key = tagged(b"bft-ticket-v1", secret)
 
     def path(self, seq: int, operation: bytes, value: bytes) -> str:
-        """Where the caller gets the receipt of a call that returned `value`."""
+        """Return the path at which the caller can fetch the receipt for a call that returned `value`."""
         return f"/receipt?seq={seq}&ticket={self._ticket(seq, operation, encode_ok(value))}"
 
     def choose(self, receipts: Iterable[Receipt], ticket: str, limits: Limits) -> Receipt:
-        """The receipt for a ticket, unless it shows other operations, which may be other callers'.  Raises Failure."""
+        """Return the receipt that matches a ticket.
+
+        Raises HttpFailure if none matches, or if the receipt would reveal other operations, which may belong to other
+        callers.
+        """
         is_shared = False
         for payload, of_request in groupby(receipts, key=lambda receipt: receipt.request):
             operations = statement_in(MessageType.REQUEST, payload, limits, Request).operations
@@ -51,8 +57,8 @@ class Tickets:
         if not is_shared:
             raise no_such_call()
         text = (
-            "the call went out with other calls, which its receipt shows: the gateway's operator can get it with "
-            "`bft receipt get --seq`; a call with ?receipt=file goes alone"
+            "the call was sent together with other calls, which its receipt would reveal: ask the gateway's operator "
+            "to run `bft receipt get --seq`, or use ?receipt=file in future to send a call on its own"
         )
         raise HttpFailure(HTTPStatus.CONFLICT, "shared_request", text)
 

@@ -1,8 +1,12 @@
-"""Takes a caller's name from a token of an OpenID Connect provider.  PyJWT verifies the token.
+"""Authenticates callers with tokens from an OpenID Connect provider.  PyJWT verifies the tokens.
 
-What an attacker could send: a token without a signature, or signed with the public key as an HMAC secret; a token of
-another issuer, or for another application; an expired one; a key of its own in the header; an unknown key id with every
-request, so that the gateway floods the provider; a name that is not a string, or that breaks out of the call's JSON.
+This module defends against:
+
+- a token that is unsigned, or signed with the public key as an HMAC secret;
+- a token from another issuer, for another application, or that has expired;
+- an attacker's own key in the token's header;
+- an unknown key ID in every request, intended to make the gateway flood the provider;
+- a name that is not a string, or that breaks out of the call's JSON.
 """
 
 import asyncio
@@ -23,11 +27,11 @@ from bft.gateways.http.failures import HttpFailure, unavailable
 from bft.service.users import USER
 
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
-_LEEWAY_S: Final = 30  # between the provider's clock and ours
+_LEEWAY_S: Final = 30  # the allowed skew between the provider's clock and ours
 _FETCH_S: Final = 10.0
 _FETCH_GAP_S: Final = 10.0
-_REFRESH_S: Final = 300.0  # so a key that the provider has withdrawn is soon refused
-_KEYS_LIFE_S: Final = 3600.0  # while the provider does not answer
+_REFRESH_S: Final = 300.0  # so that a key that the provider has withdrawn is soon rejected
+_KEYS_LIFE_S: Final = 3600.0  # how long cached keys remain valid while the provider is unreachable
 _DOCUMENT_BYTES_MAX: Final = 1 << 20
 _log: Final = logging.getLogger(__name__)
 
@@ -38,23 +42,23 @@ class Provider:
 
     issuer: str
     audience: str
-    claim: str = "sub"  # that has the user's name
+    claim: str = "sub"  # the claim that contains the user's name
 
 
 class Login(NamedTuple):
-    """What a valid token says."""
+    """The user and the expiry time from a valid token."""
 
     user: str
     expires: float  # in seconds since 1970
 
 
 def unauthenticated(reason: str) -> HttpFailure:
-    """The caller has to log in, or to log in again."""
+    """Return the error that tells a caller to log in, or to log in again."""
     return HttpFailure(HTTPStatus.UNAUTHORIZED, "unauthenticated", reason)
 
 
 class TokenVerifier:
-    """Keeps the provider's public keys, and follows their rotation."""
+    """Verifies tokens with the provider's public keys, which it caches and refreshes as they are rotated."""
 
     def __init__(self, provider: Provider) -> None:
         self.provider: Final = provider
@@ -65,27 +69,33 @@ class TokenVerifier:
         self._fetching: asyncio.Future[None] | None = None
 
     async def start(self) -> None:
-        """Fetch the keys.  Raises ConfigurationError, or EnvironmentFailure if the provider does not answer."""
+        """Fetch the provider's keys.
+
+        Raises ConfigurationError if the provider is misconfigured, and EnvironmentFailure if the fetch fails.
+        """
         self._tried_at = time.monotonic()
         try:
             async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_FETCH_S)) as session:
                 discovered = await _document(session, self.discovery_url)
                 if discovered.get("issuer") != self.provider.issuer:
                     raise ConfigurationError(
-                        f"the provider calls itself {discovered.get('issuer')!r}: give exactly that as --oidc-issuer"
+                        f"the provider reports its issuer as {discovered.get('issuer')!r}: pass exactly that value to "
+                        "--oidc-issuer"
                     )
                 keys = (await _document(session, str(discovered.get("jwks_uri"))))["keys"]
                 self._keys = [key for key in keys if isinstance(key, dict) and key.get("use", "sig") == "sig"]
         except (aiohttp.ClientError, KeyError, RecursionError, TimeoutError, TypeError, ValueError) as error:
             reason = str(error) or type(error).__name__
-            raise EnvironmentFailure(f"cannot fetch the keys of {self.provider.issuer}: {reason}") from error
+            raise EnvironmentFailure(f"could not fetch the keys of {self.provider.issuer}: {reason}") from error
         self._fetched_at = time.monotonic()
 
     async def login_of(self, authorization: str) -> Login:
-        """Verify the value of a header `Authorization`.  Raises HttpFailure."""
+        """Verify the value of an `Authorization` header and return the login.  Raises HttpFailure."""
         scheme, _, token = authorization.partition(" ")
         if scheme.lower() != "bearer" or not token.isascii():
-            raise unauthenticated(f"send a token of {self.provider.issuer}, as `Authorization: Bearer TOKEN`")
+            raise unauthenticated(
+                f"authentication required: send a token from {self.provider.issuer} as `Authorization: Bearer TOKEN`"
+            )
         try:
             claims = await self._claims_of(token.strip())
         except (jwt.PyJWTError, OverflowError, RecursionError, TypeError, ValueError) as error:
@@ -93,7 +103,10 @@ class TokenVerifier:
         claim = self.provider.claim
         user = claims.get(claim)
         if not (isinstance(user, str) and USER.fullmatch(user)):
-            raise unauthenticated(f"the token needs a claim {claim} of visible ASCII, without a quote or a backslash")
+            raise unauthenticated(
+                f"the token must have a claim {claim} of 1 to 255 visible ASCII characters, without double quotes or "
+                "backslashes"
+            )
         if claim == "email" and claims.get("email_verified") is not True:
             raise unauthenticated("the provider has not verified the token's email address")
         return Login(user, int(claims["exp"]) + _LEEWAY_S)
@@ -110,10 +123,10 @@ class TokenVerifier:
         if must_wait and self._fetching is not None:
             await asyncio.shield(self._fetching)
         if time.monotonic() > self._fetched_at + _KEYS_LIFE_S:
-            raise unavailable(f"the gateway cannot fetch the keys of {self.provider.issuer}")
+            raise unavailable(f"the gateway could not fetch the keys of {self.provider.issuer}")
         key = self._key_for(header)
         if key is None:
-            raise jwt.InvalidKeyError("the provider has no such key")
+            raise jwt.InvalidKeyError("the provider has no key that matches the token's header")
         return jwt.decode(
             token,
             jwt.PyJWK(key, algorithm),
@@ -132,7 +145,7 @@ class TokenVerifier:
         return None
 
     def _begin_refresh(self) -> None:
-        """All requests share one fetch, which outlives the request that started it."""
+        """Start refreshing the keys.  All requests share one fetch, which outlives the request that started it."""
         is_fetching = self._fetching is not None and not self._fetching.done()
         if not is_fetching and time.monotonic() >= self._tried_at + _FETCH_GAP_S:
             self._fetching = asyncio.ensure_future(self._fetch_again())
@@ -141,20 +154,20 @@ class TokenVerifier:
         try:
             await self.start()
         except (ConfigurationError, EnvironmentFailure) as error:
-            _log.warning("the gateway keeps the keys that it has: %s", error)
+            _log.warning("could not refresh the provider's keys, so the gateway keeps the previous ones: %s", error)
 
 
 async def _document(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
     if not _is_protected(url):
-        raise ConfigurationError(f"the provider's keys must come over TLS: expected an https URL, got {url}")
+        raise ConfigurationError(f"the provider's keys must be fetched over TLS: expected an https URL, got {url}")
     async with session.get(url, allow_redirects=False) as response:
         if response.status != HTTPStatus.OK:
-            raise ValueError(f"{url} answers with the status {response.status}")
+            raise ValueError(f"{url} returned status {response.status}")
         body = b""
         async for chunk in response.content.iter_any():
             body += chunk
             if len(body) > _DOCUMENT_BYTES_MAX:
-                raise ValueError(f"{url} is too large")
+                raise ValueError(f"the response from {url} is too large")
     return dict(json.loads(body))
 
 

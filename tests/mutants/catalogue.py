@@ -2758,7 +2758,7 @@ MUTANTS = (
     Mutant(
         "typed: the description is written for each query",
         "bft/service/typed.py",
-        "    @cache  # any client may ask, and pays only for the bytes\n",
+        "    @cache  # any client may request this, and is charged only for the size of the answer\n",
         "",
     ),
     Mutant(

@@ -125,7 +125,7 @@ SENTENCES: Final = {
     RefusalKind.SETTINGS_MALFORMED: "settings must be written as key=number, sorted by key and without duplicates",
     RefusalKind.SETTINGS_EMPTY: "the command must specify at least one setting",
     RefusalKind.SETTING_UNKNOWN: "{key} cannot be changed: expected {choices}",
-    RefusalKind.SETTING_RANGE: "{key} must be between {floor} and {ceiling}",
+    RefusalKind.SETTING_RANGE: "{key} must be from {floor} to {ceiling}",
     # --- the policy
     RefusalKind.POLICY_CHANGED: "the policy has changed in the meantime: review it and propose again",
     RefusalKind.POLICY_CHANGE_MALFORMED: "the policy change is malformed",
@@ -150,7 +150,7 @@ SENTENCES: Final = {
     RefusalKind.MEMBER_MISSING: "{member} is not a member",
     RefusalKind.MEMBER_TWICE: "two members have the same name",
     RefusalKind.CLUSTER_SIZE: "a cluster must have at most {members_max} members and 1 to {replicas_max} replicas",
-    RefusalKind.THRESHOLD_RANGE: "the threshold must be between 1 and the number of members ({members})",
+    RefusalKind.THRESHOLD_RANGE: "the threshold must be from 1 to the number of members ({members})",
     RefusalKind.REPLICA_WITHOUT_MEMBER: "replica {replica} does not belong to a member",
     RefusalKind.FIRST_PRIMARY: "replica {replica} cannot be the first primary of the next epoch",
     RefusalKind.TOO_FEW_STAY: (

@@ -64,7 +64,7 @@ class HostileMember:
             async with bft.connect(self.own, identity=identity) as client:
                 hidden = client.txn(compare=[bft.Compare.value(key, "==", b"guess")], then=[])
                 for call in (client.put(key, b"1"), client.delete(key), client.get(key), client.range(b""), hidden):
-                    with pytest.raises(bft.ApplicationError, match="no right"):
+                    with pytest.raises(bft.ApplicationError, match="not allowed to"):
                         await call
 
         for identity in ("default", "admin"):
@@ -133,7 +133,7 @@ class HostileMember:
                 for proposal in proposals[: len(changes) + 1]:
                     assert list((await own.approve(proposal)).approvals) == [self.own.name]
                     for held in (self.scratch / "false-card", *self.retired):
-                        with pytest.raises(bft.ApplicationError, match="did not sign"):
+                        with pytest.raises(bft.ApplicationError, match="not signed with"):
                             await own.admin.approve(proposal, open_key(held / ADMINISTRATOR_KEY))
                 theirs = await victim.propose(CommandKind.MEMBERS, MemberChange(3, 0, self.own.name).encode())
                 assert not (await own.admin.reject(theirs, own.key)).outcome

@@ -157,10 +157,10 @@ def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(
     source = code.directory / "shop.py"
     approved = source.read_text()
     source.write_text(approved.replace("version = 1", "version = 2").replace("sold", "sales"))
-    assert "the table sold is gone" in upgrade(shop, ExitCode.SERVICE)
+    assert "the table sold was removed" in upgrade(shop, ExitCode.SERVICE)
     kill(shop, 3)
     told = shop.bft("cluster", "up", shop.directory, "--replica", "3", code=ExitCode.SERVICE)
-    assert re.search("refusing to start.* the table sold is gone: keep the table", told)
+    assert re.search("refusing to start.* the table sold was removed: keep the table", told)
     source.write_text(approved)
     shop.up()
     kill(shop, 1)

@@ -91,7 +91,7 @@ def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeyp
         ("--endpoint http://a:1 --cacert ca.crt", "begins with https://", ExitCode.USAGE),
         ("--endpoint http://a:1 --holder north/clients/a", "(see bft etcd import --help)", ExitCode.USAGE),
         ("--endpoint https://a:1 --cacert missing.crt", "missing.crt: No such file", ExitCode.CONFIGURATION),
-        ("--endpoint https://a:1 --cert a.crt --key a.key", "give --cert and --key", ExitCode.CONFIGURATION),
+        ("--endpoint https://a:1 --cert a.crt --key a.key", "to --cert and its key to --key", ExitCode.CONFIGURATION),
     ],
 )
 def test_an_import_that_cannot_work_is_refused(tmp_path: Path, capsys, options: str, advice: str, code: int) -> None:

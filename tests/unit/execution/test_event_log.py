@@ -134,7 +134,7 @@ def test_a_tenant_that_holds_too_much_is_refused_for_a_while_and_pushes_out_noth
     harness = ServiceHarness(Emitter(TWO_EVENTS))
     harness.call(b"emit a=1", client="south/bob")
     harness.call(b"emit a=2 a=3", client="north/alice")
-    with pytest.raises(ApplicationError, match=r"north/ may hold 1100 bytes.*\ncode: events_full"):
+    with pytest.raises(ApplicationError, match=r"north/ has reached its limit of 1100 bytes.*\ncode: events_full"):
         harness.call(b"emit a", client="north/another")
     harness.call(b"emit a=4", client="south/bob")
     assert data(harness) == [b"1", b"2", b"3", b"4"]
@@ -178,7 +178,9 @@ def test_a_timer_emits_when_it_is_due_on_the_account_of_the_tenant_that_it_names
 def test_by_default_no_client_may_subscribe_once_access_control_is_enabled():
     harness = ServiceHarness(Emitter())
     harness.grant("alice", "root")
-    with pytest.raises(ApplicationError, match=r"the service does not let alice subscribe.*\ncode: permission_denied"):
+    with pytest.raises(
+        ApplicationError, match=r"the service does not allow alice to subscribe.*\ncode: permission_denied"
+    ):
         harness.subscribe()
 
 

@@ -155,7 +155,7 @@ def test_a_result_round_trips():
 
 @pytest.mark.parametrize("encoded", [b"", b"\x02", b"\x01", b"\x01\x00", b"\x01\x92\xa1a", b"\x01\x93\xa1a\xa1b\xa1c"])
 def test_bytes_that_are_no_result_do_not_decode(encoded):
-    with pytest.raises(ValueError, match=r"^not an encoded"):
+    with pytest.raises(ValueError, match=r"not a valid encoded"):
         decode_result(encoded)
 
 

@@ -10,7 +10,7 @@ from bft.service.results import NotOk
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
-NO_SPACE = NotOk("no_space", "the store is full: delete something, or raise its limit in the policy")
+NO_SPACE = NotOk("no_space", "the store is full: delete some data, or raise its limit in the policy")
 
 
 @pytest.fixture

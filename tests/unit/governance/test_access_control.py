@@ -224,7 +224,7 @@ def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:
         (encode_range(b"a", b"pay0"), "read the keys from 'a' to 'pay0'"),
         (encode_range(b"", b"a"), "read the keys from '' to 'a'"),
     ):
-        assert cluster.call("nobody", operation) == NotOk("permission_denied", f"nobody has no right to {missing}")
+        assert cluster.call("nobody", operation) == NotOk("permission_denied", f"nobody is not allowed to {missing}")
     (long,) = [cluster.call("nobody", encode_get(b"\0" * 2048))]
     assert isinstance(long, NotOk)
     assert long.message.endswith("...")

@@ -72,7 +72,7 @@ def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_r
     for lease, ttl in ((1, 100), (2, 100), (3, 5)):
         client.grant(lease, ttl)
     refused = client.call(kv.encode_lease_grant(4, 5))
-    assert refused == NotOk("too_many_leases", "ada has 3 leases, and may have 3: revoke some")
+    assert refused == NotOk("too_many_leases", "ada has 3 leases, and the limit is 3: revoke some")
     assert client.code(kv.encode_lease_status(4)) == "no_lease"
     client.value(kv.encode_lease_keep_alive(1))
     client.revoke(2)

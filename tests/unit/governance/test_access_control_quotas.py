@@ -31,11 +31,11 @@ def test_what_goes_past_a_quota_is_refused_with_usage_and_limit_and_leaves_nothi
         client.put(b"north/%d" % number, bytes(10))
     before = client.range().items
     assert client.call(kv.encode_put(b"north/4", b"")) == NotOk(
-        "quota_exceeded", "the quota of 'north/' is 3 keys, and this would make it 4"
+        "quota_exceeded", "the quota of 'north/' is 3 keys, but this write would bring it to 4"
     )
     size = 4 * (KEY_COSTS + 17)
     assert client.call(kv.encode_put(b"north/1", bytes(KEY_COSTS + 17 + 12))) == NotOk(
-        "quota_exceeded", f"the quota of 'north/' is {size} bytes, and this would make it {size + 2}"
+        "quota_exceeded", f"the quota of 'north/' is {size} bytes, but this write would bring it to {size + 2}"
     )
     assert client.code(kv.encode_txn([], [kv.Put(b"south", b""), kv.Put(b"north/4", b"")])) == "quota_exceeded"
     assert client.range().items == before

@@ -104,7 +104,7 @@ def test_the_replicas_refuse_a_card_with_an_impossible_date(made_ns):
 @pytest.mark.parametrize("place", [1, 2, 3])
 @pytest.mark.parametrize("address", ["bft..west.example:1", "a" * 64 + ":1", "[::..]:1", "a:0"])
 def test_the_replicas_refuse_a_card_with_an_address_that_nobody_can_dial(place, address):
-    assert "an address on the card" in verdict(Cluster(), with_field(place, address, of_replica=True))
+    assert "address on the card" in verdict(Cluster(), with_field(place, address, of_replica=True))
 
 
 def test_a_replica_that_stays_carries_no_arbitrary_bytes_as_its_proof():

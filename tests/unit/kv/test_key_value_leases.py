@@ -141,7 +141,7 @@ def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_on
     assert revoked.more
     assert 100 < revoked.deleted < count
     assert kv.decode_status(client.answer(kv.encode_status())).keys == count + 1 - revoked.deleted
-    assert client.query(kv.encode_lease_status(7)) == NotOk("no_lease", "there is no lease 7, or it is over")
+    assert client.query(kv.encode_lease_status(7)) == NotOk("no_lease", "lease 7 does not exist or has expired")
     if is_repeated:
         assert not client.revoke(7).more
     else:
@@ -166,7 +166,7 @@ def test_numbers_and_times_that_make_no_sense_are_refused(client):
     assert client.code(kv.encode_leases(kv.LEASE_MAX + 1)) == "bad_operation"
     with pytest.raises(ValueError, match="lease"):
         kv.encode_put(b"k", b"v", lease=kv.LEASE_MAX + 1)
-    with pytest.raises(ValueError, match="a ttl, or a lease"):
+    with pytest.raises(ValueError, match="not both"):
         kv.encode_put(b"k", b"v", 5, 7)
     with pytest.raises(ValueError, match="ttl"):
         kv.encode_lease_grant(8, TTL_NS_MAX)

@@ -33,7 +33,7 @@ def history_bytes(client: Client) -> int:
 
 def test_a_member_with_many_names_has_the_leases_of_one_tenant_and_takes_none_from_another_member(client):
     results = [client.batch([kv.encode_lease_grant(1 + at, 60)], name)[0][0] for at, name in enumerate(NORTH)]
-    assert set(results[3:]) == {NotOk("too_many_leases", "north/ has 3 leases, and may have 3: revoke some")}
+    assert set(results[3:]) == {NotOk("too_many_leases", "north/ has 3 leases, and the limit is 3: revoke some")}
     assert client.state.reads.nearly_full == [("north/", "leases", 3, 3)]
     client.grant(100, 60)
 

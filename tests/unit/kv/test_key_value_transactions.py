@@ -163,7 +163,7 @@ def test_a_transaction_that_is_too_long_is_refused(client):
         ([], [], [*most, Delete(b"k")]),
         (too_many, [], []),
     ):
-        with pytest.raises(ValueError, match="at most 128 compares and 256 operations a branch"):
+        with pytest.raises(ValueError, match="at most 128 compares and 256 operations"):
             kv.encode_txn(compares, then, otherwise)
 
 

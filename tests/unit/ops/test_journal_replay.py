@@ -156,7 +156,7 @@ def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_pa
     assert "equal: " in bft("journal", "replay", archive)
     said = bft("journal", "replay", archive, "--service", old, code=10)
     assert f"the batches after {upgraded} need version 2.2, this machine knows 2.1" in said
-    assert "put its directory on PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
+    assert "add its directory to PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
 
 
 def test_a_difference_names_other_code_as_its_first_possible_cause(patched: Patch, tmp_path):

@@ -89,13 +89,13 @@ def test_the_service_itself_cannot_store_a_value_before_its_version():
 @pytest.mark.parametrize(
     ("fields", "told"),
     [
-        ("cents: int = 0; note: str = ''", "the field balance of rows.row is gone: never remove or rename"),
+        ("cents: int = 0; note: str = ''", "the field balance of rows.row was removed: never remove or rename"),
         ("balance: int = 0; note: str = ''; more: int = 0", r"the field more of rows.row is new: .*since\(2\)"),
-        ("note: str = ''; balance: int = 0", "another order: keep the order balance, note"),
+        ("note: str = ''; balance: int = 0", "reordered: keep the order balance, note"),
         ("balance: int = 1; note: str = ''", r"the default of rows.row\.balance changes from 0 to 1"),
         ("balance: int; note: str = ''", "changes from 0 to none"),
         ("balance: int = 0; note: bytes = b''", r"rows\.row\.note changes from str to bytes"),
-        ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "check a narrower one in the operation"),
+        ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "to narrow one, check it in the operation"),
     ],
 )
 def test_a_change_of_a_record_is_refused_with_the_field_and_the_way_to_write_it(fields, told):
@@ -111,14 +111,14 @@ TIMER = "@timer\ndef close(self, ctx: Context, at: int) -> None: ..."
 @pytest.mark.parametrize(
     ("old", "new", "told"),
     [
-        ("", OPEN, "the operation open is new: give it `since=2`"),
-        (OPEN, "", "the operation open is gone: .*`retired=2`"),
+        ("", OPEN, "the operation open is new: declare it with `since=2`"),
+        (OPEN, "", "the operation open was removed: .*`retired=2`"),
         (OPEN, OPEN.replace("@operation", "@operation(role='clerk')"), "the role that open requires changes"),
-        ("a = Table[str, int]()", "b = Table[str, int]()", "the table a is gone"),
+        ("a = Table[str, int]()", "b = Table[str, int]()", "the table a was removed"),
         ("a = Table[str, int]()", "a = Table[int, int]()", "the key of the table a changes"),
         ("a = Topic[int]()", "a = Topic[str]()", "a.event changes from int to str"),
-        (TIMER, "", "the timer close is gone"),
-        (TIMER, TIMER.replace("at:", "when:"), "the field at of close is gone"),
+        (TIMER, "", "the timer close was removed"),
+        (TIMER, TIMER.replace("at:", "when:"), "the field at of close was removed"),
     ],
 )
 def test_a_change_of_the_class_is_refused(old, new, told):
@@ -136,7 +136,7 @@ def test_the_release_in_force_may_be_a_zip_file(tmp_path: Path):
     source = b"from bft.service import *\nclass Shop(Service):\n    gone = Table[str, int]()\n"
     module = release()
     (tmp_path / "old.zip").write_bytes(Release.of_files(module.__name__, {b"": source}).as_zip())
-    with pytest.raises(DeclarationsDiffer, match="the table gone is gone"):
+    with pytest.raises(DeclarationsDiffer, match="the table gone was removed"):
         check_declarations(module.Shop, tmp_path / "old.zip")
     with pytest.raises(ValueError, match="contains no release"):
         check_declarations(module.Shop, tmp_path)
@@ -146,8 +146,8 @@ def test_the_release_in_force_may_be_a_zip_file(tmp_path: Path):
     ("declared", "told"),
     [
         ("Annotated[Literal['a'], since(2, 'x')]", "is not a value or a member"),
-        ("Annotated[Literal['a'], since(2, 'a')]", "none in some version"),
-        ("Annotated[int, Meta(le=3), since(2, before=Meta(le=9))]", "only become wider"),
+        ("Annotated[Literal['a'], since(2, 'a')]", "at least one value"),
+        ("Annotated[int, Meta(le=3), since(2, before=Meta(le=9))]", "only be widened"),
         ("Annotated[int, since(2, before=Meta(max_length=9))]", "do not apply"),
         ("Annotated[Literal['a', 'b'], since(3, 'b')]", "set `version = 3`"),
     ],

@@ -263,7 +263,7 @@ def test_a_migration_cannot_change_a_value_in_an_earlier_index():
     store.harness.version = 2
     with pytest.raises(ApplicationError) as failed:
         store.shop.row(1)
-    assert "changes a value in the index earlier" in str(failed.value.__cause__)
+    assert "must not change a value in the index earlier" in str(failed.value.__cause__)
 
 
 def test_a_new_unique_index_keeps_and_reports_old_duplicates_and_admits_no_new_one():
@@ -305,8 +305,8 @@ def test_timers_and_a_migration_both_advance():
 @pytest.mark.parametrize(
     ("old", "new", "advice"),
     [
-        ("", "extra = items.index(lambda row: row.tons)", "the index extra of items is new: give it `since=2`"),
-        ("extra = items.index(lambda row: row.tons)", "", "the index extra is gone"),
+        ("", "extra = items.index(lambda row: row.tons)", "the index extra of items is new: declare it with `since=2`"),
+        ("extra = items.index(lambda row: row.tons)", "", "the index extra was removed"),
         ("extra = items.index(lambda row: 1)", "extra = items.index(lambda row: 1, unique=True)", "extra changes"),
     ],
 )

@@ -62,5 +62,5 @@ def test_the_type_of_a_seal_cannot_change_with_a_version():
     class Bid(Record):
         note: Annotated[str, since(2)] = ""
 
-    with pytest.raises(TypeError, match="declare another Seal"):
+    with pytest.raises(TypeError, match="declare a new Seal"):
         Seal("bid", Bid)

@@ -67,11 +67,11 @@ async def waiting(self: Any, ctx: Context) -> None: ...
 @pytest.mark.parametrize(
     ("method", "reason"),
     [
-        (without_context, "takes `self`, then `ctx`"),
-        (with_number_first, "takes `self`, then `ctx`"),
-        (without_type, "a type for each argument"),
-        (without_result, "the type of its result"),
-        (with_any_number, "a name and a type"),
+        (without_context, "`self` and then `ctx`"),
+        (with_number_first, "`self` and then `ctx`"),
+        (without_type, "annotation for each argument"),
+        (without_result, "for its result"),
+        (with_any_number, r"\*args"),
         (with_float, r"\.amount is a float"),
         (with_unknown_type, "define the type before"),
         (waiting, "a plain method"),
@@ -85,16 +85,16 @@ def test_a_wrong_method_is_refused_when_the_class_is_defined(method, reason):
 @pytest.mark.parametrize(
     ("members", "reason"),
     [
-        ({"apply": operation(plain)}, "uses this name itself"),
-        ({"call": operation(plain)}, "uses this name itself"),
+        ({"apply": operation(plain)}, "Service reserves"),
+        ({"call": operation(plain)}, "Service reserves"),
         ({"zählen": operation(plain)}, "A-Z a-z"),
-        ({"read": query(plain)}, "its `ctx` is a ReadContext"),  # type: ignore[arg-type]
+        ({"read": query(plain)}, "must be a ReadContext"),  # type: ignore[arg-type]
         ({"pay": operation(since=2)(plain)}, "set `version = 2`"),
         ({"on_due": plain}, "@timer instead"),
-        ({"rows": Table()}, "needs the types"),
-        ({"rows": Table[bytes, int]()}, "is a str, an int"),
-        ({"rows": Table[tuple[str, ...], int]()}, "a fixed number"),
-        ({"news": Topic()}, "needs the type"),
+        ({"rows": Table()}, "must specify the types"),
+        ({"rows": Table[bytes, int]()}, "must be a str, an int"),
+        ({"rows": Table[tuple[str, ...], int]()}, "fixed-length"),
+        ({"news": Topic()}, "must specify the type"),
         (dict.fromkeys(["a", "b"], Table[str, int]()), "the same object as a"),
     ],
 )

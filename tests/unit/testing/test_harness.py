@@ -100,5 +100,5 @@ def test_a_name_that_no_client_can_call_is_answered_with_the_names_that_it_can()
         @timer
         def close(self, ctx: Context) -> None: ...
 
-    with pytest.raises(AttributeError, match=r"no operation or topic 'close' for clients; it has bid$"):
+    with pytest.raises(AttributeError, match=r"no operation or topic 'close' for clients: expected one of bid$"):
         _ = ServiceHarness(Auction()).service(Auction).close

@@ -23,7 +23,7 @@ from tests.unit.gateways.etcd.test_etcd_multiplexer import credentials_for, writ
 async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeypatch):
     with socket.socket() as kept:  # bound to no address, which stands for all addresses
         monkeypatch.setattr(listener, "_activated_socket", lambda: kept)
-        with pytest.raises(ConfigurationError, match="other machines may reach"):
+        with pytest.raises(ConfigurationError, match="reachable from other machines"):
             async with served():
                 pass
 

@@ -139,7 +139,7 @@ def test_after_a_compaction_of_etcd_the_store_refuses_clients_until_another_impo
     move.interfere = lambda _, asked: refusal(400, 11, "compacted") if asked.get("limit", 0) > 2 else None
     with pytest.raises(BftError, match=r"etcd has compacted .* run the import again"):
         move.run()
-    with pytest.raises(ApplicationError, match="being imported"):
+    with pytest.raises(ApplicationError, match="import is in progress"):
         move.stored()
     move.entries, move.interfere = {b"other": kv.Entry(b"", 2, 2, 1)}, lambda *_: None
     move.run()
@@ -148,14 +148,14 @@ def test_after_a_compaction_of_etcd_the_store_refuses_clients_until_another_impo
 
 @pytest.mark.parametrize(("key", "value"), [(kv.KEY_BYTES_MAX + 1, 0), (5, kv.VALUE_BYTES_MAX + 1)])
 def test_a_key_that_the_store_cannot_take_is_named(key: int, value: int):
-    with pytest.raises(BftError, match=r"key 'kkkkk.* has more than .* delete it in etcd"):
+    with pytest.raises(BftError, match=r"key 'kkkkk.* exceeds the store's limit .* delete it in etcd"):
         Move({b"k" * key: kv.Entry(b"v" * value, 2, 2, 1)}).run()
 
 
 def test_a_store_that_was_written_stays_as_it_is():
     move = Move(entries(3))
     move.store.call(kv.encode_put(b"mine", b""))
-    with pytest.raises(ApplicationError, match="found a new cluster"):
+    with pytest.raises(ApplicationError, match="create a new cluster"):
         move.run()
     assert list(move.stored()) == [b"mine"]
 
@@ -185,9 +185,9 @@ def test_a_token_that_expires_is_replaced():
     [
         (404, "404 page not found", "enable-grpc-gateway", ExitCode.ENVIRONMENT),
         (200, "<html>", "enable-grpc-gateway", ExitCode.ENVIRONMENT),
-        (400, '{"code": 3, "message": "user name is empty"}', "give --user", ExitCode.ENVIRONMENT),
+        (400, '{"code": 3, "message": "user name is empty"}', "pass --user", ExitCode.ENVIRONMENT),
         (503, '{"code": 14, "message": "no leader"}', '"no leader": check etcd', ExitCode.ENVIRONMENT),
-        (400, "CommonName of client", "no common name", ExitCode.CONFIGURATION),
+        (400, "CommonName of client", "without a common name", ExitCode.CONFIGURATION),
     ],
 )
 def test_a_refusal_of_etcd_comes_with_advice_and_leaves_the_store_open(status: int, body: str, advice: str, code: int):

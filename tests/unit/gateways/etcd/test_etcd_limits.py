@@ -108,7 +108,7 @@ async def test_a_client_with_all_its_connections_keeps_no_other_client_out(tmp_p
         connecting(address) as connect,
     ):
         assert [await is_served(each) for each in (alice, alice, alice, bob)] == [True, True, False, True]
-    assert "'alice', which holds 2 connections" in caplog.text
+    assert "'alice', which is at its limit of 2 connections" in caplog.text
 
 
 async def test_a_call_beyond_the_limit_is_refused_until_another_ends(monkeypatch):
@@ -158,7 +158,7 @@ async def test_unread_answers_keep_further_large_answers_out_but_no_small_one(mo
         await deaf.settle()
         assert 16_000_000 < accounts[0].bytes < 17_000_000
         code, text = await status_of(channel.unary_unary("/test.Test/Large")(b""))
-        assert (code, "unread answers" in text) == (grpc.StatusCode.UNAVAILABLE, True)
+        assert (code, "unread responses" in text) == (grpc.StatusCode.UNAVAILABLE, True)
         await channel.unary_unary(STATUS)(b"")
 
 
@@ -287,7 +287,7 @@ async def test_a_refusal_in_json_arrives_although_the_client_holds_too_much(monk
             deaf.post("/test.Test/Large", NOTHING)
         await deaf.settle()
         async with aiohttp.request("POST", f"http://{address}/v3/kv/put", data=bytes(900_000)) as response:
-            assert (response.status, "unread answers" in await response.text()) == (503, True)
+            assert (response.status, "unread responses" in await response.text()) == (503, True)
 
 
 async def test_answers_to_pings_that_were_never_sent_change_nothing():

@@ -194,13 +194,13 @@ async def test_a_bad_request_gets_the_reason_and_reaches_no_replica(gateway):
         ("GET /", b"", {}, 404, "POST /call"),
         ("GET /call", b"", {}, 405, "POST"),
         ("POST /subscribe", b"", {}, 405, "GET"),
-        ("POST /call?reciept=file", b"", {}, 400, "but receipt"),
+        ("POST /call?reciept=file", b"", {}, 400, "only accepts receipt"),
         ("POST /call?receipt", b"", {}, 400, "receipt=file"),
-        ("POST /call?receipt=file&receipt=json", b"", {}, 400, "twice"),
+        ("POST /call?receipt=file&receipt=json", b"", {}, 400, "repeated"),
         ("POST /call", bytes(BYTES_MAX + 1), {}, 413, str(BYTES_MAX)),
-        ("POST /call", b"x", {"Content-Encoding": "gzip"}, 400, "without Content-Encoding"),
+        ("POST /call", b"x", {"Content-Encoding": "gzip"}, 400, "Content-Encoding"),
         (f"GET /subscribe?prefix={'x' * 257}", b"", {}, 400, "256 bytes"),
-        *[(f"GET /subscribe?offset={n}", b"", {}, 400, "whole number") for n in ("", 0, -1, "²", 1 << 64, "9" * 5000)],
+        *[(f"GET /subscribe?offset={n}", b"", {}, 400, "an integer") for n in ("", 0, -1, "²", 1 << 64, "9" * 5000)],
         ("GET /subscribe", b"", {"Last-Event-ID": "x"}, 400, "Last-Event-ID"),
     ]:
         told, document = await gateway.ask(line, body, headers)
@@ -286,7 +286,7 @@ async def test_with_tls_only_an_admitted_client_is_served_and_is_not_offered_htt
 async def test_a_key_that_promises_a_safe_repetition_is_refused(gateway, line, header):
     status, error = await gateway.ask(line, b"pay", {header: "1"})
     assert (status, error["executed"], gateway.client.operations) == (400, "no", [])
-    assert "put the key into the operation" in error["message"]
+    assert "include the key in the operation" in error["message"]
 
 
 async def test_haproxy_checks_with_options(gateway):
@@ -415,7 +415,7 @@ async def test_at_the_end_a_subscription_is_told_and_a_call_is_finished(idle):
         both = asyncio.gather(subscribe(), idle.ask("POST /call", b"x"))
         await until(lambda: idle.client.busy == 2)
     told, answer = await both
-    assert b"the gateway stops" in told
+    assert b"shutting down" in told
     assert answer == (200, b"x")
 
 

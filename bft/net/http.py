@@ -123,7 +123,7 @@ class HttpServer:
             if made.cancelled():
                 return
             if bug := made.exception():
-                _log.error("no answer for %s", path, exc_info=bug)
+                _log.error("could not answer %s", path, exc_info=bug)
 
         made: asyncio.Future[Document] = asyncio.get_running_loop().create_future()
         try:

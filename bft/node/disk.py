@@ -99,7 +99,10 @@ class DataDisk:
                 if store is not None:
                     await store.commit()
             except DiskFull as error:
-                _log.warning("no snapshot saved, and the WAL grows: delete data, or free disk space", error=str(error))
+                _log.warning(
+                    "could not save a snapshot, so the WAL keeps growing: delete data or free disk space",
+                    error=str(error),
+                )
                 saves.on_disk_full()
                 continue
             if store is not None and seq is not None:

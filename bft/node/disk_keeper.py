@@ -62,11 +62,11 @@ class DiskKeeper:
                     is_asked or time.monotonic() > unasked_from_s
                 ):
                     await store.defragment()
-                    _log.info("the state's file is defragmented", bytes=store.blocks.sizes.files)
+                    _log.info("defragmented the state's file", bytes=store.blocks.sizes.files)
             except NotDefragmented as error:
                 failure = str(error)
                 unasked_from_s = time.monotonic() + _UNASKED_RETRY_S
-                _log.warning("the state's file is not defragmented", reason=failure)
+                _log.warning("could not defragment the state's file", reason=failure)
             except DiskFull:
                 failure = "there is not enough disk space for the state; free some space or enlarge the disk"
                 await asyncio.sleep(_RETRY_S)

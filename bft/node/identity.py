@@ -46,7 +46,7 @@ class OwnIdentity:
             (config.certificate, config.key),
             self._load_again,
             self._in_use,
-            lambda reason: _log.warning("the replica keeps its certificate", reason=reason),
+            lambda reason: _log.warning("could not use the new certificate, keeping the current one", reason=reason),
         )
 
     def enter_epoch(self, config: ReplicaConfig) -> None:
@@ -65,7 +65,7 @@ class OwnIdentity:
             )
         if reason := _issuer_doubt(self._in_use, config.cluster):  # not fatal, because a later epoch may have the CA
             _log.warning(
-                "the peers of this epoch refuse the replica's certificate: copy the one from `bft member rotate ca`",
+                "this epoch's peers reject the replica's certificate: install the one from `bft member rotate ca`",
                 reason=reason,
                 epoch=config.cluster.epoch,
             )
@@ -95,7 +95,7 @@ class OwnIdentity:
         if found.certificate == self._in_use.certificate:
             self._in_use = found
         elif not _issuer_doubt(found, self._config.cluster):
-            _log.info("took a new certificate", serial=f"{found.certificate.serial:x}")
+            _log.info("loaded a new certificate", serial=f"{found.certificate.serial:x}")
             self._in_use = found
         return found
 

@@ -32,7 +32,7 @@ def recover(
         return True
     is_first_start = not (recovered.amnesiac or recovered.record_count)
     if genesis_root is not None and not is_first_start and not config.genesis.exists():
-        _log.warning("the first state is missing, so the replica fetches a later one", file=str(config.genesis))
+        _log.warning("the initial state is missing, so the replica will fetch a later one", file=str(config.genesis))
         rounds.recover(recovered.records, GENESIS, is_lost=True)
         return True
     if genesis_root is not None:

@@ -73,9 +73,9 @@ class ReleaseKeeper:
             self._could_execute = in_force.may_execute
             releases = {"installed": in_force.own.code, "in_force": in_force.approved_code}
             if in_force.may_execute:
-                _log.info("the installed release is approved: the replica executes", **releases)
+                _log.info("the installed release is approved: executing requests", **releases)
             else:
-                _log.error("the installed release is not approved: the replica executes nothing", **releases)
+                _log.error("the installed release is not approved: not executing requests", **releases)
 
     def _update_note(self) -> None:
         in_force = self._state.in_force
@@ -95,7 +95,7 @@ class ReleaseKeeper:
             try:
                 note.write(self._data)
             except OSError as error:
-                _log.warning("the approved releases are not noted, so the next start may wait", error=str(error))
+                _log.warning("could not save the approved releases, so the next start may be delayed", error=str(error))
         if in_force.own.overridden_since is not None and not note.override:
             in_force.use_release(in_force.own._replace(overridden_since=None))
 

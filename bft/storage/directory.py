@@ -223,9 +223,7 @@ class DataDirectory:
         disk_space = DiskSpace(path)
         give_way(path, lambda: _has_room_to_start(disk_space))
         if disk_space.free_bytes < _NEXT_SEGMENTS_BYTES and disk_space.use_reserve():
-            _log.warning(
-                "the disk is full: the replica uses its reserve; delete data from the store, or enlarge the disk"
-            )
+            _log.warning("the disk is full and the reserve is in use: delete data from the store, or enlarge the disk")
         sync = durability is Durability.FSYNC
         wal, found = FileWal.open(path, identity, retained, sync=sync)
         begins_after = limits.parameters.begins.seq
@@ -236,7 +234,7 @@ class DataDirectory:
         _end_first_start(marker, volume)
         damage = salvage_if_reported(path)
         if damage is not None:
-            _log.warning("the state's sound blocks were copied to a new file", damage=damage)
+            _log.warning("copied the state's intact blocks to a new file", damage=damage)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
         try:
             disk_space.keep_reserve()

@@ -233,7 +233,5 @@ class JournalWriter(JournalDirectory):
 
     def _note(self, error: OSError) -> None:
         if not self.failure:
-            _log.warning(
-                "a part of the journal is not kept; the replica goes on, and fetches it later", error=str(error)
-            )
+            _log.warning("could not write part of the journal; continuing, and will fetch it later", error=str(error))
         self.failure = error.strerror or str(error)

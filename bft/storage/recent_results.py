@@ -199,7 +199,7 @@ class RecentResults:
             files.write_at(self._open[1], _HEAD.pack(len(payload), crc32(payload)) + payload, end)
         except OSError as error:
             if not self._has_failed:
-                _log.warning("results are not recorded, so the next start cannot compare them", error=str(error))
+                _log.warning("could not record results, so the next start cannot compare them", error=str(error))
             self._has_failed = True
             return None
         self._ends[first] = end + _HEAD.size + len(payload)

@@ -241,7 +241,7 @@ class SegmentPool:
                 name(self._directory, SEGMENT, number).with_suffix(_TEMPORARY).unlink(missing_ok=True)
                 if DiskSpace(self._directory).use_reserve():
                     return self._prepare(number)
-                _log.warning("no disk space for the next WAL segment: the replica stops when this one is full")
+                _log.warning("no disk space for the next WAL segment: the replica will stop when this one is full")
             raise
 
     def _recycle(self, superseded: Sequence[Path]) -> None:

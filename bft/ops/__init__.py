@@ -1,5 +1,6 @@
-"""Operations on a cluster, as a library: create, start, observe, diagnose, back up and reconfigure.
+"""A library for operating a cluster: creating, starting, observing, diagnosing, backing up and reconfiguring it.
 
-The `bft` command is built on it, and a script can call it too (docs/operating/operate.md, From a script). Nothing here
-prints or ends the process: progress goes to a `report` callback, and a failure is a `BftError` or an `OSError`.
+The `bft` command is built on this package, and scripts can use it too (docs/operating/operate.md, From a script).
+Nothing here prints or exits the process.  Progress is passed to a `report` callback, and failures raise `BftError` or
+`OSError`.
 """

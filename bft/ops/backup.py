@@ -1,4 +1,4 @@
-"""Makes a backup from a cluster or from a replica's directory, verifies backups, and restores them as a new cluster."""
+"""Creates backups from a cluster or a replica's directory, verifies them, and restores them as a new cluster."""
 
 import asyncio
 import tempfile
@@ -60,16 +60,16 @@ _CLOCKS_APART_NS: Final = 3600 * 10**9
 
 
 class SavedBackup(NamedTuple):
-    """The content of a new backup."""
+    """A summary of a newly written backup."""
 
     cluster: str
-    seq: int  #: of the checkpoint; 0: the beginning of the cluster
-    root: bytes  #: empty without a state
-    size: int  #: of the file, in bytes
-    batches: int = 0  #: after the checkpoint
+    seq: int  #: the checkpoint's sequence number, or 0 for the beginning of the cluster
+    root: bytes  #: the state root, or empty if the backup contains no state
+    size: int  #: the file size in bytes
+    batches: int = 0  #: the number of batches after the checkpoint
 
 
-# --- making a backup
+# --- creating a backup
 
 
 def take_backup(
@@ -81,15 +81,17 @@ def take_backup(
     progress: TransferProgress = ignore,
     report: Report = ignore,
 ) -> SavedBackup:
-    """Write the state at the latest stable checkpoint to a new file; with `fresh`, at the next.  Raises BftError.
+    """Write the state at the latest stable checkpoint, or with `fresh` at the next checkpoint, to a new file.
 
-    A member whom the policy does not let read all keys gets them from its own replica's disk, which has them anyway.
+    If the policy does not allow the member to read all keys, the backup is taken from the disk of the member's own
+    replica, which contains them anyway.  Raises BftError.
     """
     epochs = local_epochs(directory)
     who = load_identity(identity_directory(directory, identity))
     if who.subject.role is not Role.ADMIN:
         raise ConfigurationError(
-            f"{identity} is a client: a backup takes an admin certificate, as made by `bft ca issue DIR NAME --admin`"
+            f"a backup requires an admin certificate, but {identity} is not an administrator; create one with "
+            "`bft ca issue DIR NAME --admin`"
         )
     _require_new(out)
     try:
@@ -105,18 +107,17 @@ def take_backup(
     except (NoQuorum, Timeout, NotAuthorised) as error:
         own = [path for key, path in replicas_by_key(directory).items() if key in epochs.current.replica_keys]
         if own and isinstance(error, NoRight):
-            report(f"{error}; so this backup is from {min(own)}, and as recent as that replica is")
+            report(f"{error}; backing up from {min(own)} instead, so the backup is only as recent as that replica")
             return back_up_replica(min(own), out)
         replica = quote(str(min(directory.glob("replica-*"), default=directory / "replica-N")))
-        error.args = (
-            f"{error}; a replica's operator needs no right and no quorum for `bft backup {replica} --out FILE`",
-        )
+        advice = f"a replica's operator can run `bft backup {replica} --out FILE` without permission or a quorum"
+        error.args = (f"{error}; {advice}",)
         raise
 
 
 def _require_new(out: Path) -> None:
     if out.exists():
-        raise EnvironmentFailure(f"{out} exists and is never overwritten: name another file")
+        raise EnvironmentFailure(f"{out} already exists and will not be overwritten; specify another file")
 
 
 def _copy_state(
@@ -127,7 +128,7 @@ def _copy_state(
         reader = StateReader(config, identity, files.open_certificate, progress, blocks)
         body, state = asyncio.run(reader.read(at_least=at_least))
         certificate = files.open_certificate(body, config)
-        if not certificate.checkpoints:  # the epoch began with this state, which the epoch before has certified
+        if not certificate.checkpoints:  # the epoch began with this state, which the previous epoch certified
             config = epochs.configs[-2]
             certificate = certificate_in(epochs.proofs[-1], config)
             body = encode_body(StableCheckpoint(certificate))[1]
@@ -136,22 +137,23 @@ def _copy_state(
 
 
 def back_up_replica(directory: Path, out: Path) -> SavedBackup:
-    """Write a replica's saved state and later batches to a new file.  The replica may be running; it notices nothing.
+    """Write a replica's saved state and later batches to a new file.  The replica may be running, and is not affected.
 
-    Raises BftError.  After DataDirectoryError the file has the part of the data that is sound, if any is.
+    Raises BftError.  If the error is a DataDirectoryError, the file contains the undamaged part of the data, if any.
     """
     config = load_replica(directory)
     identity = Identity(config.cluster.cluster, config.first_id)
     place = out.absolute().parent
     _require_new(out)
     with scratch_directory(place) as scratch, scratch_blocks(place) as blocks:
-        # In this order, because the WAL drops only what a saved state has, and names only epochs that are on file.
+        # The order matters: the WAL drops only what a saved state contains, and refers only to epochs on file.
         wal = copy_wal(config.data, identity, scratch / "wal") if config.data.exists() else (0, [])
         truncated, entries = wal or (0, [])
-        damaged = ["WAL"] * (wal is None)
+        damaged = ["WAL"] if wal is None else []
         try:
             certificate, state = _saved_state(config, identity, blocks)
-            damaged += ["state"] * (certificate.seq < truncated)
+            if certificate.seq < truncated:
+                damaged.append("state")
         except ForeignDataError:
             raise
         except DataDirectoryError:
@@ -162,8 +164,8 @@ def back_up_replica(directory: Path, out: Path) -> SavedBackup:
         count = sum(1 for _ in later_batches(entries, epochs.configs, certificate.seq))
         trouble = f"{config.data} has a damaged {' and '.join(damaged)}"
         if state is None and not count:
-            trouble = trouble if damaged else f"{config.data} has no state and no batch"
-            raise DataDirectoryError(f"{trouble}: make the backup from another replica")
+            trouble = trouble if damaged else f"{config.data} contains no state and no batches"
+            raise DataDirectoryError(f"{trouble}; take the backup from another replica")
         provenance = epochs.provenance(epochs.config_at(certificate.seq).epoch)
         size = files.write(
             out,
@@ -174,14 +176,16 @@ def back_up_replica(directory: Path, out: Path) -> SavedBackup:
             epochs.proofs[len(provenance.proofs) :],
         )
     if damaged:
-        raise DataDirectoryError(f"{trouble}, and {out} has only the rest: restore it with another replica's backup")
+        raise DataDirectoryError(
+            f"{trouble}, so {out} contains only the undamaged part; restore it together with another replica's backup"
+        )
     return SavedBackup(identity.cluster, certificate.seq, b"" if state is None else state.root, size, count)
 
 
 def _saved_state(
     config: ReplicaConfig, identity: Identity, blocks: Blocks
 ) -> tuple[CheckpointCertificate, Snapshot | None]:
-    """The state that the replica would start with; None: the empty state, or one without a certificate."""
+    """Return the certificate and state that the replica would start with.  An empty or uncertified state is None."""
     found = copy_state(config.data, blocks)
     if found is None:
         if config.cluster.genesis_root is None or config.joins:
@@ -191,11 +195,14 @@ def _saved_state(
             if state.root == config.cluster.genesis_root:
                 return GENESIS, state
         raise DataDirectoryError(f"{config.genesis} is damaged")
-    (head, state), path, epochs = found, config.data / STATE, known_epochs(config)
-    signing = epochs.config_at(seq := seq_in(head, path))
+    head, state = found
+    path = config.data / STATE
+    epochs = known_epochs(config)
+    seq = seq_in(head, path)
+    signing = epochs.config_at(seq)
     following = epochs.config_at(seq + 1)
     certificate = decode_head(head, path, identity, Limits.of(following.parameters)).certificate
-    if not certificate.checkpoints:  # the epoch began with this state, which the epoch before has certified
+    if not certificate.checkpoints:  # the epoch began with this state, which the previous epoch certified
         certificate = certificate_in(epochs.provenance(following.epoch).proofs[-1], signing)
     return certificate, state
 
@@ -214,10 +221,10 @@ def open_backups(
     near: Path | None = None,
     progress: Callable[[int, int], None] = ignore,
 ) -> Iterator[BackedUpState]:
-    """Verify backups of one cluster, and execute their batches and those of `archive` up to `until`.  Raises BftError.
+    """Verify backups of one cluster, and execute their batches and those of `archive` up to `until`.
 
     The state is kept in temporary files in the nearest existing directory above `near`, by default in TMPDIR.
-    `progress` gets the batches done and wanted.
+    `progress` is called with the number of batches executed so far and the total.  Raises BftError.
     """
     backups = []
     for path in paths:
@@ -234,7 +241,7 @@ def open_backups(
 
 
 def _temporary_directory(inputs: Sequence[Path | None]) -> Path:
-    """TMPDIR, or the directory of the first input on a machine that has none, such as a read-only container."""
+    """Return TMPDIR or, if there is none (as in a read-only container), the directory of the first input."""
     try:
         return Path(tempfile.gettempdir())
     except FileNotFoundError:
@@ -242,41 +249,51 @@ def _temporary_directory(inputs: Sequence[Path | None]) -> Path:
 
 
 def _last_before(time: datetime, archive: Archive | None) -> Seq:
-    """The archive has to reach beyond the time, or members with longer and shorter archives would differ."""
+    """Return the last batch before `time`.
+
+    The archive must extend beyond that time, because otherwise members with archives of different lengths would get
+    different results.
+    """
     if archive is None:
-        raise InvalidArgument("--until takes a time only with --archive: give a batch's number")
+        raise InvalidArgument("--until accepts a time only together with --archive; pass a batch number instead")
     last = last_before(archive, time)
     if last is None:
-        raise MissingBatches(f"the archive ends before the time of --until: sync it, or give --until {archive.size}")
+        raise MissingBatches(
+            f"the archive ends before the time given with --until; sync the archive, or pass --until {archive.size}"
+        )
     return last
 
 
 def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
-    """Create the cluster of a single member that begins with the state of `open_backups`.  Raises BftError."""
+    """Create a single-member cluster whose initial state is the result of `open_backups`.  Raises BftError."""
     return founding.create_cluster(directory, plan, _beginning_with(old, terms, Inputs(time.time_ns())))
 
 
 def restore_together(
     old: BackedUpState, directory: Path, cards: Sequence[Card], terms: Terms, revocations: Sequence[Path] = ()
 ) -> ClusterConfig:
-    """As `founding.found`, for a cluster that begins with the state of `open_backups`.  Raises BftError.
+    """Found a cluster of several members whose initial state is the result of `open_backups`.
 
-    Every member has to compute the same first state.  So the time of the restore is the time of the newest card, and
-    all members give the same `revocations`: the lists of those CAs that have revoked certificates since the backup.
+    Every member has to compute the same initial state.  The time of the restore is therefore taken from the newest
+    card, and all members must pass the same `revocations`: the lists of the CAs that have revoked certificates since
+    the backup.  See `founding.found` for the other arguments.  Raises BftError.
     """
     used = {key for config in old.epochs.configs for key in config.replica_keys}
     retired = old.epochs.current.retired_keys | old.old.retired_keys
     for card in cards:
         if any(replica.public_key in used for replica in card.replicas):
-            advice = "`bft member init NEW --keep OLD` makes a card with new replicas"
-            raise ConfigurationError(f"the card of {card.member.name} is for the old cluster: {advice}")
+            advice = "create a card with new replicas using `bft member init NEW --keep OLD`"
+            raise ConfigurationError(f"the card of {card.member.name} is for the old cluster; {advice}")
         if not retired.isdisjoint(card.keys):
             raise ConfigurationError(
-                f"the card of {card.member.name} has a key that the old cluster has retired, and that may have been "
-                "stolen: make the card with --keep and the member's latest directory, or without --keep"
+                f"the card of {card.member.name} contains a key that the old cluster has retired and that may have "
+                "been stolen; create the card with --keep and the member's latest directory, or without --keep"
             )
         if card.made_ns > time.time_ns() + _CLOCKS_APART_NS:
-            raise ConfigurationError(f"the card of {card.member.name} is dated in the future: whose clock is wrong?")
+            raise ConfigurationError(
+                f"the card of {card.member.name} is dated in the future; check the clock of this machine and of the "
+                "one that created the card"
+            )
     founders = replace(old.config, members=tuple([card.member for card in cards]))
     member_keys = CertifiedMemberKeys(founders)
     given = [_signed_list(path, cards, member_keys, old.config.parameters.request_bytes_max) for path in revocations]
@@ -294,41 +311,44 @@ def _signed_list(
 ) -> tuple[str, bytes, RevokedCertificates]:
     encoded = read_file(path)
     if len(encoded) > bytes_max:
-        raise ConfigurationError(f"{path}: no cluster takes a list of more than {bytes_max} bytes: leave it out")
+        raise ConfigurationError(
+            f"{path}: a revocation list must be at most {bytes_max} bytes, got {len(encoded)}; omit this file"
+        )
     for card in cards:
         listed = member_keys.revoked(encoded, card.member.name)
         if listed is not None:
             return card.member.name, encoded, listed
-    raise ConfigurationError(f"{path}: no CA on the cards signed this list of revoked certificates: leave it out")
+    raise ConfigurationError(f"{path}: this revocation list is not signed by any CA on the cards; omit this file")
 
 
 def _require_own_revocations(directory: Path, lists: Revocations, given: Sequence[bytes]) -> None:
-    """Raises ConfigurationError if the new cluster would admit a certificate that this member's CA has revoked."""
+    """Raise ConfigurationError if the new cluster would accept a certificate that this member's CA has revoked."""
     ca = directory / CA_DIRECTORY
     if not ca.is_dir():
         return
     with unusable_is_misconfigured():
-        own = read_revocations(ca, authority := read_public(ca))
+        authority = read_public(ca)
+        own = read_revocations(ca, authority)
     if own is None or all(lists.is_revoked(authority.public_raw, serial) for serial in own.serials):
         return
     file = directory / f"{authority.member}{REVOCATIONS_SUFFIX}"
-    if own.der in given:  # so the list does not continue the backup's list, and only the CA's key can join the two
+    if own.der in given:  # the list does not extend the backup's list, and merging the two requires the CA's key
         raise ConfigurationError(
-            f"{file} and the backup each revoke certificates that the other does not, so {ca} is an old copy: make a "
-            "card with the CA's latest directory, or without --keep"
+            f"{file} and the backup each revoke certificates that the other does not, so {ca} is an old copy; create "
+            "a card with the CA's latest directory, or without --keep"
         )
     raise ConfigurationError(
-        f"{authority.member} has revoked certificates that the backup admits: send {file} to the other members, and "
-        "let all put it beside the card"
+        f"{authority.member} has revoked certificates that are still valid in the backup; send {file} to the other "
+        "members, who must all put it next to the card"
     )
 
 
 def _require_later_revocations(
     old: BackedUpState, directory: Path, lists: Revocations, founders: ClusterConfig
 ) -> None:
-    """Raises ConfigurationError if the new cluster would admit a certificate that was revoked after its state.
+    """Raise ConfigurationError if the new cluster would accept a certificate that was revoked after the restored state.
 
-    The list is not simply taken, because another member may have a shorter archive, and would get another state.
+    The list is not applied automatically, because a member with a shorter archive would then compute a different state.
     """
     member_keys = CertifiedMemberKeys(founders)
     newest = None
@@ -339,15 +359,16 @@ def _require_later_revocations(
                 newest = member.name, encoded, listed.number
     if newest is not None:
         name, encoded, number = newest
-        save_whole(file := directory.absolute().parent / f"{name}-{number}{REVOCATIONS_SUFFIX}", encoded)
+        file = directory.absolute().parent / f"{name}-{number}{REVOCATIONS_SUFFIX}"
+        save_whole(file, encoded)
         raise ConfigurationError(
-            f"{name} revoked certificates after batch {old.seq}, which the new cluster would admit: the list is now in "
-            f"{file}; send it to the other members, and let all name it with the cards"
+            f"{name} revoked certificates after batch {old.seq}, which the new cluster would accept; the revocation "
+            f"list was saved to {file}; send it to the other members, who must all pass it along with the cards"
         )
 
 
 def _later_lists(old: BackedUpState) -> Iterator[bytes]:
-    """All that may be lists of revoked certificates, in the parts of the backups and the archive that are left out."""
+    """Yield every possible revocation list in the parts of the backups and the archive that are not restored."""
     for backup in old.backups:
         if backup.root is not None and backup.certificate.seq > old.seq:
             yield from [encoded for _, encoded in lists_in(backup.load(old.snapshot.blocks))]
@@ -368,7 +389,7 @@ def _lists_in(batch: Batch) -> list[bytes]:
 
 
 def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
-    """The terms with the backups' state, and with the old cluster's service and settings."""
+    """Return the terms, extended with the backups' state and the old cluster's service and settings."""
     config = old.config
     state = first_state(old.old, inputs)
     genesis = Genesis(state.root, state.export(), config.service_options, config.parameters)
@@ -376,11 +397,13 @@ def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
 
 
 async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
-    """As `advance_to_checkpoint`, for an administrator that may take a backup."""
+    """Check that the administrator may take a backup, and then advance the cluster to its next checkpoint."""
     async with connect(cluster, identity=identity) as client:
         admin = Admin(client)
         name = client.status().client
         grants = (await admin.policy()).of(name)
         if grants is not None and not grants.may("read", b"", None):
-            raise NotAuthorised(f"a backup takes the right to read all keys, as of the role root: {name} lacks it")
+            raise NotAuthorised(
+                f"a backup requires the right to read all keys, which {name} does not have; the role root grants it"
+            )
         return await advance_to_checkpoint(admin, client.cluster)

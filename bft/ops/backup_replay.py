@@ -1,21 +1,22 @@
-"""The latest state that some backups prove: the highest checkpoint, and the later batches executed on it.
+"""Computes the latest state that a set of backups proves, by executing later batches on the highest checkpoint.
 
 For each sequence number the batch is chosen as in a view change (OSDI'99 §4.4): the committed batch, or otherwise the
-one prepared in the highest view.  Prepared batches count because early replies acknowledge them.  Every candidate has a
-verified certificate, so the maker of a backup can leave batches out, but cannot invent one.
+one prepared in the highest view.  Prepared batches are included because early replies acknowledge them.  Every
+candidate has a verified certificate, so the creator of a backup can omit batches but cannot invent one.
 
-A later view may have replaced a batch that was only prepared.  The maker could keep that batch, and leave out the one
-that replaced it.  So nothing of a higher view, and nothing that has committed, is executed on top of a prepared batch:
-its clients may have been told results that followed from another one.  Prepared batches of one view do follow each
-other, because after a power cut that is all that the replicas' disks have of the last acknowledged writes.
+A later view may have replaced a batch that was only prepared, and the backup's creator could keep the old batch while
+omitting its replacement.  For this reason, a batch that has committed or belongs to a higher view is never executed on
+top of a prepared batch: its clients may have received results that depend on the replacement.  Prepared batches from
+the same view are executed in sequence, because after a power cut they are all that the replicas' disks contain of the
+last acknowledged writes.
 
-Deviation (§4.4): the replay ends at a gap, which a view change fills with the null batch.  A view change hears a
-quorum, and so knows that nothing committed there.  Here a batch may have, and the later batches would get results that
-they never had.  If nothing committed at the gap, then no later batch was acknowledged either.
+Deviation (§4.4): the replay ends at a gap, whereas a view change fills it with the null batch.  A view change hears
+from a quorum and therefore knows that nothing committed there.  Here a batch may have committed, and the later batches
+would then produce results that they never had.  If nothing committed at the gap, no later batch was acknowledged.
 
-An archive adds the batches that it has, and each of them has to give the results that the archive records.
+An archive contributes its batches too, and each of them must reproduce the results recorded in the archive.
 
-The result depends on the set of backups alone, and not on their order.
+The result depends only on the set of backups, not on their order.
 """
 
 import math
@@ -38,26 +39,26 @@ from bft.state.snapshot import Snapshot
 from bft.storage.archive import Archive
 from bft.storage.backup import Backup, StoredBatch
 
-_TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen: leave out the backup that you distrust"
+_TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen; omit the backup that you distrust"
 
 
 @dataclass(frozen=True, slots=True)
 class BackedUpState:
-    """The state after the last batch that backups prove."""
+    """The state after the last batch that a set of backups proves."""
 
-    snapshot: Snapshot  #: readable within `open_backups`
-    seq: Seq  #: of that batch
-    config: ClusterConfig  #: of that batch's epoch
-    epochs: Epochs  #: all that the verifier knew or the backups prove
-    checkpoint: Seq  #: on which the later batches were executed; 0: the beginning of the cluster
-    signers: tuple[ReplicaId, ...]  #: of the checkpoint
-    retired: tuple[ReplicaId, ...]  #: signers of the checkpoint or of an executed batch whose keys have left since
-    prepared: int  #: how many of the executed batches are not known to have committed
-    archived: int  #: how many of them came from an archive
-    left_out: int  #: batches behind a gap, or after `until`
+    snapshot: Snapshot  #: readable only inside the `open_backups` block
+    seq: Seq  #: the sequence number of the last batch
+    config: ClusterConfig  #: the configuration of that batch's epoch
+    epochs: Epochs  #: all epochs that the verifier knew or that the backups prove
+    checkpoint: Seq  #: the checkpoint on which the later batches were executed, or 0 for the beginning of the cluster
+    signers: tuple[ReplicaId, ...]  #: the replicas that signed the checkpoint
+    retired: tuple[ReplicaId, ...]  #: signers of the checkpoint or of an executed batch whose keys were retired later
+    prepared: int  #: the number of executed batches that are not known to have committed
+    archived: int  #: the number of executed batches that came from an archive
+    left_out: int  #: the number of batches that were skipped because they follow a gap or `until`
     #: The release in force, if batches without recorded results were executed with code that was not approved.
     missed_release: str = ""
-    #: The last batch is only prepared, and later ones were left out because a later view may have replaced it.
+    #: True if the last batch is only prepared, and later ones were skipped because a later view may have replaced it.
     ends_in_doubt: bool = False
     backups: Sequence[Backup] = ()
     archive: Archive | None = None
@@ -68,7 +69,7 @@ class BackedUpState:
 
     @property
     def time_ns(self) -> int:
-        """When the primary proposed the last batch, since 1970."""
+        """The time at which the primary proposed the last batch, in nanoseconds since 1970."""
         return self.old.time_ns
 
 
@@ -82,7 +83,10 @@ def replay(
     trust_prepared: bool = False,
     progress: Callable[[int, int], None] = ignore,
 ) -> BackedUpState:
-    """Merge verified backups and an archive in `blocks`, and execute no batch after `until`.  Raises BftError."""
+    """Merge verified backups and an archive into a state in `blocks`, stopping after batch `until`.
+
+    Raises BftError.
+    """
     base = _highest_checkpoint(backups, epochs, until)
     checkpoint = 0 if base is None else base.certificate.seq
     chosen = choose_batches((each for backup in backups for each in backup.batches), epochs, after=checkpoint)
@@ -90,12 +94,14 @@ def replay(
     last = checkpoint
     while (following := _run_from(last + 1, kept, chosen)) and (until is None or last < until):
         last = following.stop - 1 if until is None else min(until, following.stop - 1)
-    if archive is not None and last < (wanted := archive.size if until is None else until):
-        remedy = f"add a later backup, or give --until {last}" if last else "or add a backup"
-        raise MissingBatches(
-            f"neither the archive nor a backup has batch {last + 1}, so they do not reach batch {wanted}: sync the "
-            f"archive, {remedy}"
-        )
+    if archive is not None:
+        wanted = archive.size if until is None else until
+        if last < wanted:
+            remedy = f"add a later backup, or pass --until {last}" if last else "or add a backup"
+            raise MissingBatches(
+                f"cannot reach batch {wanted}: neither the archive nor a backup contains batch {last + 1}; sync the "
+                f"archive, {remedy}"
+            )
     doubted = None if trust_prepared else _first_in_doubt(range(checkpoint + 1, last + 1), kept, chosen)
     last = doubted or last
     snapshot = None if base is None else base.load(blocks)
@@ -122,7 +128,9 @@ def replay(
         seq = run.seq
         is_over = run.is_at_end_of_epoch
     if snapshot is None:
-        raise VerificationFailed("no backup has a state, or the cluster's first batch: add another replica's backup")
+        raise VerificationFailed(
+            "none of the backups contains a state or the cluster's first batch; add another replica's backup"
+        )
     stored = [each for each in chosen.values() if each.seq <= seq and not any(each.seq in part for part in kept)]
     signers = () if base is None else tuple([vote.message.replica for vote in base.certificate.checkpoints])
     retired = {each for batch in stored for each in epochs.retired(batch.config, batch.signers)}
@@ -150,7 +158,7 @@ def replay(
 
 
 def _highest_checkpoint(backups: Sequence[Backup], epochs: Epochs, until: Seq | None) -> Backup | None:
-    """None: the empty state that a new cluster begins with."""
+    """Return the backup with the highest usable checkpoint, or None to start from a new cluster's empty state."""
     with_state = [backup for backup in backups if backup.root is not None]
     by_seq: dict[Seq, Backup] = {}
     for backup in with_state:
@@ -162,14 +170,19 @@ def _highest_checkpoint(backups: Sequence[Backup], epochs: Epochs, until: Seq | 
     if usable := [seq for seq in by_seq if until is None or seq <= until]:
         return by_seq[max(usable)]
     if by_seq:
-        raise ConfigurationError(f"--until {until}: the earliest state in the backups is checkpoint {min(by_seq)}")
+        raise ConfigurationError(
+            f"cannot stop at --until {until}: the earliest state in the backups is checkpoint {min(by_seq)}"
+        )
     if epochs.configs[0].genesis_root is not None:
-        raise VerificationFailed("no backup has a state: add another replica's backup")
+        raise VerificationFailed("none of the backups contains a state; add another replica's backup")
     return None
 
 
 def choose_batches(batches: Iterable[StoredBatch], epochs: Epochs, *, after: Seq) -> dict[Seq, StoredBatch]:
-    """Without the batches that were in flight when their epoch ended, because the next epoch has those numbers."""
+    """Choose the batch to execute for each sequence number after `after`.
+
+    Batches that were in flight when their epoch ended are skipped, because the next epoch reuses their numbers.
+    """
     chosen: dict[Seq, StoredBatch] = {}
     for batch in sorted(batches, key=lambda batch: (batch.is_committed, batch.view), reverse=True):
         if batch.seq <= after or batch.config.epoch != epochs.config_at(batch.seq).epoch:
@@ -181,9 +194,9 @@ def choose_batches(batches: Iterable[StoredBatch], epochs: Epochs, *, after: Seq
 
 
 def _first_in_doubt(wanted: range, kept: Sequence[range], chosen: Mapping[Seq, StoredBatch]) -> Seq | None:
-    """The first prepared batch under one that has committed or is of a higher view.
+    """Return the first prepared batch that is followed by a committed batch or by one from a higher view.
 
-    The archive's root decides about all batches up to the last one that it has.
+    Batches up to the archive's last one are not in doubt, because the archive's root determines them.
     """
     archived = max([min(part.stop, wanted.stop) for part in kept if part.start < wanted.stop], default=0)
     doubted = None
@@ -197,23 +210,24 @@ def _first_in_doubt(wanted: range, kept: Sequence[range], chosen: Mapping[Seq, S
 
 
 def _require_archived_root(run: Reexecution, archive: Archive, batch: StoredBatch) -> None:
-    """Before the archive's batches go on after a gap that backups have filled."""
+    """Check that the batches that filled a gap in the archive lead to the journal root from which it continues."""
     if any(batch.seq + 1 in part for part in archive.ranges) and archive.root_at(batch.seq) != run.journal_root:
         raise VerificationFailed(
-            f"the batches up to {batch.seq} from {batch.path} do not give the journal that the archive continues: "
-            "install the service's code that the replicas ran, or take another replica's backup"
+            f"the batches up to {batch.seq} from {batch.path} do not produce the journal that the archive continues; "
+            "install the service code that the replicas ran, or use another replica's backup"
         )
 
 
 def _run_from(seq: Seq, kept: Sequence[range], chosen: Mapping[Seq, StoredBatch]) -> range:
-    """The batches from `seq` on that one source has; empty at a gap."""
-    return range(seq, next((part.stop for part in kept if seq in part), seq + (seq in chosen)))
+    """Return the consecutive batches starting at `seq` that a single source provides.  The range is empty at a gap."""
+    stop_without_archive = seq + 1 if seq in chosen else seq
+    return range(seq, next((part.stop for part in kept if seq in part), stop_without_archive))
 
 
 def _batches(
     wanted: range, archive: Archive | None, chosen: Mapping[Seq, StoredBatch]
 ) -> Iterator[JournalBatch | StoredBatch]:
-    """The archive's batch if it has one, because that batch was executed."""
+    """Yield the wanted batches, preferring the archive's because they are known to have been executed."""
     seq = wanted.start
     while seq in wanted:
         if archive is None or not any(seq in part for part in archive.ranges):
@@ -230,12 +244,14 @@ def _batches(
 
 
 def _execute(run: Reexecution, batch: JournalBatch | StoredBatch) -> bool:
-    """False if the batch was in flight when its epoch ended."""
+    """Execute a batch.  Return False instead if it was still in flight when its epoch ended."""
     if isinstance(batch, JournalBatch):
         try:
             execute_checked(run, batch)
         except JournalDiffers as error:
-            error.args = (f"{error}: `bft journal replay` says how; --until {error.seq - 1} ends before that",)
+            error.args = (
+                f"{error}; run `bft journal replay` for details, or pass --until {error.seq - 1} to stop before it",
+            )
             raise
         return True
     if not run.can_go_on:
@@ -243,7 +259,7 @@ def _execute(run: Reexecution, batch: JournalBatch | StoredBatch) -> bool:
     run.execute(load_signed(batch))
     if run.misses_certified_state:
         raise VerificationFailed(
-            f"the batches up to {run.seq} do not lead to the state that the replicas certified there: install the "
-            f"service's code that the replicas ran, add another backup, or give --until {run.first}"
+            f"the batches up to {run.seq} do not lead to the state that the replicas certified; install the "
+            f"service code that the replicas ran, add another backup, or pass --until {run.first}"
         )
     return True

@@ -27,76 +27,87 @@ from bft_crypto.names import is_name, prefix_of
 from bft_crypto.revocation import RevocationList, verify_revocations
 
 _Key = TypeVar("_Key")
-SOON_NS: Final = 30 * 86_400 * 10**9  # so long before an expiry the warnings begin
+SOON_NS: Final = 30 * 86_400 * 10**9  # warnings begin this long before a certificate expires
 _SERIAL_BITS: Final = 159  # RFC 5280 §4.1.2.2
-_NOT_REVOKED: Final = "a replica's key is pinned: `bft cluster reconfigure --replace` puts a new one in its place"
+_NOT_REVOKED: Final = (
+    "a replica's key is pinned and cannot be revoked; replace the replica with `bft cluster reconfigure --replace`"
+)
 
 
 class CertificateRegistry:
     """A CA in a member's directory, and everything that it has signed."""
 
     def __init__(self, directory: Path, place: str = CA_DIRECTORY) -> None:
-        """Raises InvalidKey, InvalidCertificate or EnvironmentFailure."""
+        """Load the CA from `directory / place`.  Raises InvalidKey, InvalidCertificate or EnvironmentFailure."""
         self._directory = directory
         self._place = directory / place
         try:
             self.authority = CertificateAuthority.load(self._place)
         except FileNotFoundError as error:
-            raise EnvironmentFailure(f"{error.filename}: no such file; do this where the CA's key is kept") from error
+            raise EnvironmentFailure(
+                f"{error.filename}: no such file; run this command on the machine that has the CA's key"
+            ) from error
 
     @classmethod
     @contextmanager
     def open(cls, directory: Path) -> Iterator[Self]:
-        """Raises ConfigurationError for keys and certificates that cannot be used, also from within the block."""
+        """Open the registry.  Unusable keys and certificates raise ConfigurationError, even inside the block."""
         with unusable_is_misconfigured():
             yield cls(directory)
 
     def short_name(self, name: str) -> str:
-        """The name without the member's prefix, which people may give or leave out.  Raises InvalidArgument."""
+        """Remove the optional member prefix from a client's name.  Raises InvalidArgument if the name is invalid."""
         member = self.authority.member
         short = name.removeprefix(prefix_of(member))
         if "/" in short:
-            raise InvalidArgument(f"{name}: the CA of {member} certifies only the names of {member}")
+            raise InvalidArgument(f"cannot certify {name}: the CA of {member} only certifies names of {member}")
         try:
             return Subject.of(member, Role.CLIENT, short).short_name
         except InvalidCertificate as error:
             raise InvalidArgument(str(error)) from error
 
     def certify(self, name: str, role: Role, public_key: Path, *, days: int) -> Path:
-        """Write DIR/NAME.crt for a key that stays with the owner. Raises ConfigurationError or EnvironmentFailure."""
+        """Issue a certificate for a public key whose private key stays with its owner, and write it to DIR/NAME.crt.
+
+        Raises ConfigurationError or EnvironmentFailure.
+        """
         public = read_public_key(public_key, PublicKey.from_pem)
         path = self._directory / f"{name}.crt"
         replace(path, self.authority.issue_client(name, public, role, days=days), mode=0o644)
         return path
 
     def renew(self, name: str, *, days: int | None) -> tuple[Path, str]:
-        """Renew the certificate of a client; returns the file and the expiry.
+        """Renew a client's certificate, and return the path of the new file and its expiry date.
 
-        The new certificate replaces the old file.  If that file went to another machine, the new one is DIR/NAME.crt.
+        The new certificate replaces the old file.  If that file was moved to another machine, the new certificate is
+        written to DIR/NAME.crt.
         """
         path = self._directory / CLIENTS / name / CERTIFICATE_FILE
         old = _read(path) if path.exists() else max(self._of(name), key=lambda each: each.not_before, default=None)
         if old is None and name.startswith("replica-"):
-            raise InvalidArgument(f"{name}: a replica's certificate never expires, and so is not renewed")
+            raise InvalidArgument(f"cannot renew {name}: a replica's certificate never expires")
         if old is None:
             raise unknown_client(name)
         verify_issued(old.der, [self.authority.public])  # only a key that the CA certified before is certified again
         if old.serial in _serials(self.authority.revocations):
-            raise ConfigurationError(f"{name} is revoked: `bft ca issue DIR {name}` makes a new key and certificate")
-        self.authority.keep(old.pem, old.serial)  # the CA may lack a copy of the old certificate
+            raise ConfigurationError(
+                f"{name} is revoked and cannot be renewed; create a new key and certificate with "
+                f"`bft ca issue DIR {name}`"
+            )
+        self.authority.keep(old.pem, old.serial)  # the CA may not have a copy of the old certificate
         path = path if path.exists() else self._directory / f"{name}.crt"
         replace(path, self.issue_again(old, days=days or LEAF_DAYS), mode=0o644)
         return path, _date(_read(path).not_after)
 
     def issue_again(self, old: Certificate, *, days: int) -> bytes:
-        """A new certificate for the same name, role and key."""
+        """Issue a new certificate with the same name, role and key as `old`."""
         subject = old.subject_identity
         if subject.role is Role.REPLICA:
             return self.authority.issue_replica(old.public_key)
         return self.authority.issue_client(subject.short_name, old.public_key, subject.role, days=days)
 
     def certificates(self) -> Iterator[tuple[Path, Certificate]]:
-        """Every certificate of this CA, once: the holder's file if it is here, otherwise the CA's copy."""
+        """Yield each certificate of this CA once, from the holder's file if present and otherwise the CA's copy."""
         seen: set[int] = set()
         for path, certificate in (*held_certificates(self._directory), *read_issued(self._place)):
             with suppress(InvalidCertificate):
@@ -109,7 +120,7 @@ class CertificateRegistry:
         return [each for each, subject in found if subject.short_name == name and subject.role is not Role.REPLICA]
 
     def find(self, names: Iterable[str], serials: Iterable[str]) -> dict[int, Subject | None]:
-        """The holders by serial number, of all certificates that were ever issued to `names`, and of the `serials`."""
+        """Map serial numbers to holders, for the given `serials` and all certificates ever issued to `names`."""
         on_file = {each.serial: each.subject_identity for _, each in self.certificates()}
         found = {each.serial: each.subject_identity for name in names for each in self._of(self.short_name(name))}
         asked = {serial: on_file.get(serial) for serial in map(_serial, serials)}
@@ -118,7 +129,7 @@ class CertificateRegistry:
         return {**found, **asked}
 
     def revoke(self, serials: Iterable[int], *, besides: bytes = b"") -> RevocationList:
-        """Sign a revocation list that adds `serials`, and the entries of the list `besides`."""
+        """Sign a revocation list that adds `serials` and the entries of the list `besides`."""
         held = verify_revocations(besides, self.authority.public) if besides else None
         try:
             return self.authority.revoke(serials, besides=held)
@@ -127,34 +138,38 @@ class CertificateRegistry:
 
 
 def read_public_key(path: Path, read: Callable[[bytes], _Key]) -> _Key:
-    """The key in the file of --public-key.  Raises ConfigurationError or EnvironmentFailure."""
+    """Read the key from the file given with --public-key.  Raises ConfigurationError or EnvironmentFailure."""
     try:
         return read(read_file(path))
     except InvalidKey as error:
-        raise ConfigurationError(f"{path}: {error}: `openssl pkey -in client.key -pubout` prints one") from error
+        raise ConfigurationError(
+            f"{path}: {error}; you can print a public key with `openssl pkey -in client.key -pubout`"
+        ) from error
 
 
 def unknown_client(name: str) -> InvalidArgument | EnvironmentFailure:
-    """The error for a name to which no CA here issued a certificate."""
+    """Return the error for a name to which no local CA has issued a certificate."""
     if name.startswith("replica-"):
         return InvalidArgument(f"{name}: {_NOT_REVOKED}")
-    return EnvironmentFailure(f"{name}: no client of this CA; `bft ca show` lists them")
+    return EnvironmentFailure(f"{name} is not a client of this CA; list the clients with `bft ca show`")
 
 
 def add_identity(directory: Path, authority: CertificateAuthority, name: str, role: Role, *, days: int) -> Path:
-    """Make a client's key and certificate in `directory`; `name` is without the member's prefix.
+    """Create a client's key and certificate in `directory`.  `name` must not include the member's prefix.
 
     Raises EnvironmentFailure if the directory exists, unless the certificate there is revoked and therefore useless.
     """
     if not is_name(name):
-        raise ConfigurationError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
+        raise ConfigurationError(f'invalid name "{name}": expected 1 to 64 characters from A-Z a-z 0-9 . _ -')
     if directory.exists():
         if not (directory / CERTIFICATE_FILE).exists():  # an earlier command may have been interrupted
-            raise EnvironmentFailure(f"{directory} exists without client.crt: name another, or remove it")
+            raise EnvironmentFailure(
+                f"{directory} already exists but contains no client.crt; choose another name, or remove the directory"
+            )
         if _read(directory / CERTIFICATE_FILE).serial not in _serials(authority.revocations):
             raise EnvironmentFailure(
-                f"{directory} exists and is never overwritten: `bft ca renew DIR {name}` gives its key a new "
-                f"certificate, `bft ca revoke DIR {name}` revokes the certificate"
+                f"{directory} already exists and will not be overwritten; renew its certificate with "
+                f"`bft ca renew DIR {name}`, or revoke it with `bft ca revoke DIR {name}`"
             )
     key = PrivateKey.generate()
     certificate = authority.issue_client(name, key.public, role, days=days)  # first, because a passphrase may be wrong
@@ -166,7 +181,10 @@ def add_identity(directory: Path, authority: CertificateAuthority, name: str, ro
 
 
 def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
-    """The members' CAs, then every certificate in the directory: the holder's file, or otherwise the CA's copy."""
+    """Yield a row for each member's CA, followed by a row for each certificate in the directory.
+
+    A row refers to the holder's file if it is present, and otherwise to the CA's copy.
+    """
     places = [place for place in (directory / CA_DIRECTORY, directory / OLD_CA_DIRECTORY) if place.is_dir()]
     with unusable_is_misconfigured():
         for authority in cluster.authorities:
@@ -200,9 +218,10 @@ def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
                 "file": str(path),
             }
         for path, other in [each for place in places for each in read_gateway_certificates(place)]:
+            kind = "gateway" if other.hosts else "caller"
             yield {
-                "identity": f"{'gateway' if other.hosts else 'caller'} {other.label}",
-                "public_key": sha256(other.raw_key).hex(),  # all keys of a curve begin alike
+                "identity": f"{kind} {other.label}",
+                "public_key": sha256(other.raw_key).hex(),  # all keys of a curve share a prefix
                 "serial": f"{other.serial:x}",
                 "not_after": _date(other.not_after),
                 "status": _time_left(other.not_after),
@@ -212,7 +231,7 @@ def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
 
 
 def held_certificates(directory: Path) -> Iterator[tuple[Path, Certificate]]:
-    """The certificates of the replicas and clients whose files are in the directory."""
+    """Yield the certificates of the replicas and clients whose files are in the directory."""
     for pattern in (f"replica-*/{REPLICA_CERTIFICATE}", f"{CLIENTS}/*/{CERTIFICATE_FILE}"):
         yield from ((path, _read(path)) for path in sorted(directory.glob(pattern)))
 
@@ -225,13 +244,13 @@ def _read(path: Path) -> Certificate:
 
 
 def _serial(text: str) -> int:
-    """Parse a serial number, also in the form that `openssl` prints."""
+    """Parse a hexadecimal serial number.  The colon-separated form that `openssl` prints is also accepted."""
     try:
         serial = int(text.replace(":", ""), 16)
     except ValueError:
         serial = 0
     if not 0 < serial < 1 << _SERIAL_BITS:
-        raise InvalidArgument(f"--serial {text}: no serial number, which is hexadecimal")
+        raise InvalidArgument(f"invalid value '{text}' for --serial: expected a hexadecimal serial number")
     return serial
 
 
@@ -251,7 +270,11 @@ def _status(certificate: Certificate, cluster: ClusterConfig) -> str:
 
 def _time_left(not_after: int) -> str:
     left_ns = not_after - time.time_ns()
-    return "expired" if left_ns < 0 else "expires soon" if left_ns < SOON_NS else "valid"
+    if left_ns < 0:
+        return "expired"
+    if left_ns < SOON_NS:
+        return "expires soon"
+    return "valid"
 
 
 def _date(moment_ns: int) -> str:
@@ -260,7 +283,7 @@ def _date(moment_ns: int) -> str:
 
 @contextmanager
 def unusable_is_misconfigured() -> Iterator[None]:
-    """Report keys and certificates that cannot be used as wrong settings."""
+    """Convert errors about unusable keys and certificates into ConfigurationError."""
     try:
         yield
     except (InvalidKey, InvalidCertificate) as error:

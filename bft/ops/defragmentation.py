@@ -1,4 +1,4 @@
-"""Makes one member's replicas return the gaps in their state's files to the file system."""
+"""Asks one member's replicas to return the unused space in their state files to the file system."""
 
 import asyncio
 import json
@@ -20,8 +20,8 @@ from bft.ops.status.replica_status import read_status
 from bft_crypto.certificates import Role
 
 _POLL_S: Final = 0.2
-_NO_GAIN: Final = "has next to nothing to give back (deleted data counts once it has left the history)"
-_SAVE_S: Final = 10.0  # a replica that is behind for longer frees what it can
+_NO_GAIN: Final = "has almost no space to free (deleted data is kept until it leaves the history)"
+_SAVE_S: Final = 10.0  # a replica that lags for longer than this frees what it can
 
 
 def defragment(
@@ -34,13 +34,15 @@ def defragment(
 ) -> None:
     """Defragment each replica of the administrator's member in turn, or `only` that replica.
 
-    Stops at the first replica that fails, or that takes longer than `timeout_s`, and names the others.
-    Raises BftError.
+    Stops at the first replica that fails or takes longer than `timeout_s`, and raises a BftError that lists the
+    remaining replicas.
     """
     who = load_identity(identity_directory(cluster.directory, identity))
     config = cluster.config
     if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
+        raise ConfigurationError(
+            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
+        )
     own = [entry.id for entry in config.replicas if entry.member == who.subject.member]
     if only is not None and only not in own:
         raise InvalidArgument(f"replica {only} is not among your member's replicas: {_listed(own)}")
@@ -48,16 +50,20 @@ def defragment(
     left = own if only is None else [only]
     while left:
         replica = left.pop(0)
-        rest = f"; nothing is lost{f'; not asked yet (see --replica): {_listed(left)}' if left else ''}"
+        rest = "; no data was lost"
+        if left:
+            rest += f"; remaining replicas (see --replica): {_listed(left)}"
         try:
             before, after = asyncio.run(asyncio.wait_for(_defragment(config, replica, who, seq), timeout_s))
         except TimeoutError as error:
-            raise EnvironmentFailure(f"replica {replica} did not finish in time, and goes on{rest}") from error
+            raise EnvironmentFailure(
+                f"replica {replica} did not finish in time and is still defragmenting{rest}"
+            ) from error
         except (BadResponse, InvalidMessage, OSError, ValueError, RecursionError) as error:
             reason = explain(error) if isinstance(error, OSError) else plain(str(error))
-            raise EnvironmentFailure(f"replica {replica} is not defragmented: {reason}{rest}") from error
-        gain = f"gave back {(before - after) / 2**20:.1f} MiB" if after < before else _NO_GAIN
-        report(f"replica {replica} {gain}: its state takes {after / 2**20:.1f} MiB")
+            raise EnvironmentFailure(f"could not defragment replica {replica}: {reason}{rest}") from error
+        gain = f"freed {(before - after) / 2**20:.1f} MiB" if after < before else _NO_GAIN
+        report(f"replica {replica} {gain}; its state occupies {after / 2**20:.1f} MiB")
 
 
 def _listed(replicas: list[int]) -> str:
@@ -65,23 +71,23 @@ def _listed(replicas: list[int]) -> str:
 
 
 async def _reach_checkpoint(cluster: ClusterDirectory, identity: str) -> int:
-    """The blocks of deleted data stay until the next checkpoint, which an idle cluster would never take."""
+    """Force a checkpoint.  Deleted data occupies its blocks until the next one, which an idle cluster never takes."""
     async with connect(cluster.directory, identity=identity) as client:
         return await advance_to_checkpoint(Admin(client), client.cluster)
 
 
 async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdentity, seq: int) -> tuple[int, int]:
-    """The bytes of the replica's file before and after."""
+    """Defragment one replica, and return the size of its file in bytes before and after."""
     async with connected(config, replica, identity) as connection:
 
         async def ask(question: Inspect | Defragment) -> dict[str, Any]:
             kind, body = await connection.ask(question)
             if kind != MessageType.INSPECTION:
-                raise BadResponse("answered something else")
+                raise BadResponse("the replica sent an unexpected response")
             document = json.loads(decode_body(kind, body, Limits.of(config.parameters)).unverified.status)
             status = read_status(document, n=len(config.replicas))
             if status["defragmentation"] is None or "file_bytes" not in (status["disk"] or {}):
-                raise BadResponse("does not tell the size of its file")
+                raise BadResponse("the replica did not report the size of its file")
             return status
 
         until = time.monotonic() + _SAVE_S

@@ -1,6 +1,6 @@
-"""Admin commands and proposals in plain words, for the audit trail and for the members that approve.
+"""Describes admin commands and proposals in plain words, for the audit trail and for approving members.
 
-Nothing is shortened or left out, because an approval signs all of it.
+Nothing is abbreviated or omitted, because an approval signs the whole command.
 """
 
 from datetime import UTC, datetime
@@ -27,13 +27,13 @@ from bft.proofs.changes import MemberChange
 from bft.service.declarations import Declarations
 from bft.service.results import NotOk, decode_result
 
-ID_BYTES: Final = 20  # so that no member can make two proposals with the same id
+ID_BYTES: Final = 20  # long enough that no member can create two proposals with the same id
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
 _INDENT: Final = " " * 13
 
 
 def describe_command(kind: CommandKind, command: bytes) -> list[str]:
-    """The lines that say what a command does.  The cluster has checked the command's form."""
+    """Return lines that describe what a command does.  The cluster must already have validated its format."""
     match kind:
         case CommandKind.POLICY:
             lines = describe_policy_change(PolicyChange.decode(command))
@@ -44,11 +44,11 @@ def describe_command(kind: CommandKind, command: bytes) -> list[str]:
         case CommandKind.UPGRADE:
             versions, code = UpgradeCommand.decode(command)
             with_code = f", with the code {code}" if code else ""
-            lines = [f"execute by version {versions} from now on{with_code}"]
+            lines = [f"use execution version {versions} from now on{with_code}"]
         case CommandKind.RELEASE:
             release = ReleaseCommand.decode(command)
             lines = [
-                f"approve the release {release.code}; once a quorum runs it, execute by version {release.versions}"
+                f"approve the release {release.code}; once a quorum runs it, use execution version {release.versions}"
             ]
         case CommandKind.RESTORE:
             old = Restore(*unpack(command))
@@ -65,7 +65,7 @@ def describe_command(kind: CommandKind, command: bytes) -> list[str]:
 
 
 def describe_policy_change(change: PolicyChange) -> list[str]:
-    """A heading, and a line for each rule that goes or comes."""
+    """Return a heading, followed by a line for each rule that is removed or added."""
     lines = [f"- {_about_rule(rule)}" for rule in change.removed] + [f"+ {_about_rule(rule)}" for rule in change.added]
     return [f"change revision {change.revision} of the policy:", *sorted(lines, key=lambda line: line[2:])]
 
@@ -87,20 +87,23 @@ def _about_rule(rule: Rule) -> str:
         case ("quota", prefix, size, keys):
             limits = ([] if size is None else [size_text(size)]) + ([] if keys is None else [f"{keys} keys"])
             return f'quota of "{key_text(prefix)}*": {", ".join(limits)}'
-    invariant(rule == ("access-control",), "every rule has words of its own")
+    invariant(rule == ("access-control",), "every kind of rule has a description")
     return "access control (without it every client may do everything)"
 
 
 def _about_members(change: MemberChange) -> list[str]:
-    parts = [f"take the card of {change.card.member.name}"] if change.card else []
-    parts += [f"{change.leaves} leaves"] if change.leaves else []
+    parts = []
+    if change.card:
+        parts.append(f"accept the card of {change.card.member.name}")
+    if change.leaves:
+        parts.append(f"{change.leaves} leaves")
     heading = ", ".join([*parts, f"the threshold is {change.threshold}"])
     return [heading, *(describe_card(change.card) if change.card else ()), f"replica {change.view} leads first"]
 
 
 def describe_card(card: Card) -> list[str]:
-    """Everything on a card but the signatures, which the fingerprint covers."""
-    lines = [f"card {card.fingerprint}", f"made {moment(card.made_ns)}"]
+    """Describe everything on a card except the signatures, which the fingerprint covers."""
+    lines = [f"card {card.fingerprint}", f"created {moment(card.made_ns)}"]
     lines.append(f"administrator's key {card.member.administrator.hex()}")
     lines += [f"CA's key {authority.public_raw.hex()}" for authority in card.member.authorities]
     for replica in card.replicas:
@@ -112,7 +115,10 @@ def describe_card(card: Card) -> list[str]:
 
 
 def effects(change: MemberChange, now: ClusterConfig) -> list[str]:
-    """How the next epoch differs from `now`, so that no key hides in a long list.  Raises InvalidMessage."""
+    """List how the next epoch differs from `now`, so that a changed key cannot hide in a long card.
+
+    Raises InvalidMessage if the change does not apply to `now`.
+    """
     after = change.apply(now)
     found = [f"{member.name} leaves" for member in now.members if after.member(member.name) is None]
     for member in after.members:
@@ -123,7 +129,7 @@ def effects(change: MemberChange, now: ClusterConfig) -> list[str]:
         if member.administrator != before.administrator:
             found.append(f"ANOTHER KEY VOTES for {member.name}: ask {member.name} for the card's fingerprint")
         found += [f"{member.name} gets a new CA" for each in member.authorities if each not in before.authorities]
-        found += [f"{member.name} gives up a CA" for each in before.authorities if each not in member.authorities]
+        found += [f"{member.name} retires a CA" for each in before.authorities if each not in member.authorities]
     gone = [entry for entry in now.replicas if entry.public_key not in after.replica_keys]
     found += [f"replica {entry.id} of {entry.member} at {entry.peer} is removed" for entry in gone]
     for entry, number in zip(after.replicas, after.parameters.begins.previous, strict=True):
@@ -134,21 +140,21 @@ def effects(change: MemberChange, now: ClusterConfig) -> list[str]:
         elif entry != now.replicas[number]:
             found.append(f"replica {number} of {entry.member} moves to {entry.peer}")
     if after.threshold != now.threshold:
-        found.append(f"it takes {after.threshold} members to decide, and not {now.threshold}")
+        found.append(f"decisions require {after.threshold} members instead of {now.threshold}")
     if after.threshold == len(after.members) > 1:
-        found.append("all members have to approve, so one lost key ends all changes")
+        found.append("all members have to approve, so a single lost key would block all further changes")
     found += [f"RISK: {risk}" for risk in risks(after)]
     found += [f"RISK: two replicas have the address {address}" for address in shared_addresses(after.replicas)]
     return [plain(line) for line in sorted(found, key=lambda line: not line.startswith(("ANOTHER KEY", "RISK")))]
 
 
 def identifier(proposal: PendingCommand) -> str:
-    """The beginning of the digest, which names a proposal on the command line."""
+    """Return the prefix of the proposal's digest, which identifies it on the command line."""
     return proposal.digest[:ID_BYTES].hex()
 
 
 def state(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str:
-    """The proposal's outcome, or the approvals that are still missing."""
+    """Describe the proposal's outcome, or the approvals that are still missing."""
     if proposal.outcome:
         outcome = decode_result(proposal.outcome)
         return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, NotOk) else "applied"
@@ -166,20 +172,20 @@ def _about_roll_call(call: RollCall, change: MemberChange, cluster: ClusterConfi
         missing = []
     names = ", ".join([f"replica {entry.id} of {entry.member} at {entry.peer}" for entry in missing])
     return plain(
-        f"is approved, and waits for {call.quorum - len(call.ready)} of: {names}; it takes effect by itself once they "
-        "run there, with a certificate that counts afterwards"
+        f"is approved and is waiting for {call.quorum - len(call.ready)} of: {names}; it takes effect automatically "
+        "once they are running there with certificates that are valid after the change"
     )
 
 
 def reason_of(proposal: PendingCommand) -> str:
-    """The proposer's own words, which nobody has checked: show them in quotes."""
+    """Return the reason that the proposer gave.  Nobody has verified it, so display it in quotes."""
     return proposal.reason.decode(errors="replace")
 
 
 def effects_of(
     proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy, declared: Declarations | None = None
 ) -> list[str]:
-    """What an open proposal would do to the present epoch, and to the policy and the declarations in force."""
+    """Describe what an open proposal would do to the current epoch, and to the policy and declarations in force."""
     members = [member.name for member in cluster.members]
     if not proposal.is_open(time_ns):
         return []
@@ -209,21 +215,27 @@ def effects_of(
 def summary(
     proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy, declared: Declarations | None = None
 ) -> str:
-    """Several lines with everything that an approval is for.  The effects come last, next to the question.
+    """Return a multi-line description of everything that an approval would sign.
 
-    `declared` are the declarations in force, with which those of a proposed release are compared.
+    The effects come last, so that they appear next to the confirmation prompt.  `declared` contains the declarations in
+    force, with which those of a proposed release are compared.
     """
     what = describe_command(proposal.kind, proposal.command)
-    what += describe_command(CommandKind.POLICY, proposal.policy) if proposal.policy else []
+    if proposal.policy:
+        what += describe_command(CommandKind.POLICY, proposal.policy)
     lines = [f"proposal {identifier(proposal)} of {', '.join([proposal.proposer, *proposal.seconders])}"]
-    lines += [f"  reason:    {reason_of(proposal)!r}"] if proposal.reason else []
+    if proposal.reason:
+        lines.append(f"  reason:    {reason_of(proposal)!r}")
     lines.append("  what:      " + f"\n{_INDENT}  ".join(what))
-    if proposal.kind is CommandKind.UPGRADE and (code := UpgradeCommand.decode(proposal.command).code):
-        lines.append(f"  code:      {_about_code(code, cluster.service)}")
+    if proposal.kind is CommandKind.UPGRADE:
+        code = UpgradeCommand.decode(proposal.command).code
+        if code:
+            lines.append(f"  code:      {_about_code(code, cluster.service)}")
     if proposal.kind is CommandKind.RELEASE:
         lines.append(f"  code:      {_about_code(ReleaseCommand.decode(proposal.command).code, cluster.service)}")
     lines.append(f"  approved:  {', '.join(proposal.approvals)}")
-    lines += [f"  against:   {', '.join(proposal.against)}"] if proposal.against else []
+    if proposal.against:
+        lines.append(f"  against:   {', '.join(proposal.against)}")
     lines.append(f"  state:     {state(proposal, time_ns, cluster)}")
     if found := effects_of(proposal, time_ns, cluster, policy, declared):
         lines.append("  effects:   " + f"\n{_INDENT}".join(found))
@@ -231,7 +243,7 @@ def summary(
 
 
 def _about_code(code: str, service: str) -> str:
-    """Whether the approver has the very code that the proposal names."""
+    """Describe whether the code on the approver's machine is exactly the code in the proposal."""
     here = installed_release(service)
     if here is None:
         return f"NOT CHECKED: {service} is not on this machine's PYTHONPATH"
@@ -243,5 +255,5 @@ def _about_code(code: str, service: str) -> str:
 
 
 def moment(time_ns: int) -> str:
-    """A time of the cluster's clock, for people."""
+    """Format a time of the cluster's clock for display."""
     return f"{datetime.fromtimestamp(time_ns // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"

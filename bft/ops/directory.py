@@ -1,14 +1,14 @@
-"""A member's directory: where each file is, and which replicas are on this machine.
+"""The layout of a member's directory, and which of its replicas are on this machine.
 
-The files are::
+The directory contains::
 
-    DIR/cluster.toml              public; the same bytes everywhere
+    DIR/cluster.toml              public; identical on every machine
     DIR/cluster.epochs            public; the epoch-change proofs that this machine has seen
-    DIR/NAME.card, ca.crt         public; the card that the member began with, and the member's CA for etcd's clients
+    DIR/NAME.card, ca.crt         public; the member's initial card, and its CA certificate for etcd clients
     DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
     DIR/kubernetes.toml           exists if the replicas run in pods, or the cluster was restored
-    DIR/ca/                       the member's CA with its key; stays on this machine
-    DIR/clients/NAME/             client.crt, client.key of one client
+    DIR/ca/                       the member's CA and its key; stays on this machine
+    DIR/clients/NAME/             client.crt and client.key of one client
     DIR/replica-N/                everything that one replica needs, and nothing more
 """
 
@@ -35,21 +35,21 @@ REPLICA_CERTIFICATE: Final = "replica.crt"
 
 
 def replica_directory(cluster: Path, replica: int | str) -> Path:
-    """Where the files of a new replica go."""
+    """Return the path of the directory for a new replica."""
     return cluster / f"replica-{replica}"
 
 
 def replicas_by_key(directory: Path) -> dict[bytes, Path]:
-    """The directory of each replica here, whether or not it is part of the cluster."""
+    """Map the public key of each replica in `directory` to its path, whether or not it is part of the cluster."""
     found: dict[bytes, Path] = {}
     for path in sorted(directory.glob(f"replica-*/{REPLICA_CERTIFICATE}")):
-        with suppress(InvalidCertificate, OSError):  # the replica says what is wrong, when it starts
+        with suppress(InvalidCertificate, OSError):  # the replica reports the problem when it starts
             found.setdefault(Certificate.from_pem(path.read_bytes()).public_key.raw, path.parent)
     return found
 
 
 def local_epochs(directory: Path) -> Epochs:
-    """The epochs as far as the directory or a replica in it knows them.  Raises BftError."""
+    """Return the epochs known to the directory or to any replica in it.  Raises BftError."""
     epochs = load_epochs(directory)
     store = store_beside(directory)
     for path in directory.glob(f"replica-*/data/{KNOWN_EPOCHS}"):
@@ -64,18 +64,22 @@ def local_epochs(directory: Path) -> Epochs:
 
 @dataclass(frozen=True, slots=True)
 class ClusterDirectory:
-    """A member's directory, with the cluster's configuration."""
+    """A member's directory, together with the cluster's configuration."""
 
     directory: Path
-    config: ClusterConfig  #: of the current epoch, as far as the local files show
-    administrator: Path | None = None  #: the identity that asks remote replicas; None: the first administrator's here
+    config: ClusterConfig  #: the configuration of the current epoch, according to the local files
+    #: The identity used to query remote replicas.  None selects the first administrator in the directory.
+    administrator: Path | None = None
 
     @classmethod
     def open(cls, directory: Path) -> "ClusterDirectory":
-        """Read the files; `bft.ops.status.observation.open_present` also asks the replicas.  Raises BftError."""
+        """Open a member's directory, using only the local files.  Raises BftError.
+
+        To also ask the replicas for the current membership, use `bft.ops.status.observation.open_present`.
+        """
         if not directory.is_dir():
-            trouble = "is no directory" if directory.exists() else "no such directory"
-            raise EnvironmentFailure(f"{directory}: {trouble}; `bft cluster init` makes a cluster's")
+            trouble = "not a directory" if directory.exists() else "no such directory"
+            raise EnvironmentFailure(f"{directory}: {trouble}; create a cluster directory with `bft cluster init`")
         return cls(directory, local_epochs(directory).current)
 
     @property
@@ -85,18 +89,21 @@ class ClusterDirectory:
 
     @property
     def local(self) -> list[int]:
-        """The replicas that run on this machine, if at all."""
+        """The replicas that belong on this machine, whether or not they are running."""
         if self.is_in_pods:
             return []
         return [number for number, path in enumerate(self._paths()) if path.is_dir()]
 
     @property
     def outsiders(self) -> list[Path]:
-        """The directories of replicas that wait to be added, or were removed."""
+        """The directories of replicas that are waiting to be added or have been removed."""
         return [path for key, path in replicas_by_key(self.directory).items() if key not in self.config.replica_keys]
 
     def replica(self, replica: int) -> Path:
-        """Where the files of a replica are, or would be.  A directory keeps its name when the number changes."""
+        """Return the path where a replica's files are, or would be.
+
+        A directory keeps its name when the replica's number changes.
+        """
         paths = self._paths()
         return paths[replica] if replica < len(paths) else replica_directory(self.directory, replica)
 
@@ -110,25 +117,28 @@ class ClusterDirectory:
         return paths
 
     def select(self, replica: int | None) -> list[int]:
-        """The local replicas that a command is about: `replica`, or all. Raises EnvironmentFailure."""
+        """Return the local replicas that a command applies to: `replica`, or all.  Raises EnvironmentFailure."""
         if self.is_in_pods:
             raise EnvironmentFailure(
-                f"the replicas of {self.directory} run on Kubernetes, and this command is for processes on this "
-                "machine: use kubectl, as in `kubectl get pods` and `kubectl logs POD`"
+                f"the replicas of {self.directory} run on Kubernetes, but this command only manages local processes; "
+                "use kubectl instead, for example `kubectl get pods` or `kubectl logs POD`"
             )
         local = self.local
         if replica is None:
             if not local:
                 raise EnvironmentFailure(
-                    f"{self.directory}: no replica's files are here; `bft replica run` starts one where they are"
+                    f"{self.directory} contains no replica's files; use `bft replica run` to start a replica on the "
+                    "machine that has its files"
                 )
             return local
         if replica not in local:
-            raise EnvironmentFailure(f"{self.replica(replica)}: no such directory: replica {replica} is not here")
+            raise EnvironmentFailure(
+                f"{self.replica(replica)}: no such directory; replica {replica} is not on this machine"
+            )
         return [replica]
 
     def admin_address(self, replica: int) -> Address:
-        """The address of a replica's admin port: the listen address of a local replica, otherwise as advertised."""
+        """Return a replica's admin address: its listen address if it is local, and otherwise the advertised one."""
         if replica in self.local:
             try:
                 return load_replica(self.replica(replica), {}).listen_admin

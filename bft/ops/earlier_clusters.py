@@ -1,7 +1,8 @@
-"""Replays through restores: derives a restored cluster's first state from the journal of the cluster before it.
+"""Replays across restores, deriving a restored cluster's initial state from the journal of the previous cluster.
 
-No later batch has the root of an old cluster's last state, so its replicas could have changed that state together.  The
-first state of the new cluster supplies only the inputs of the restore; all the rest is computed again, and compared.
+No later batch contains the root of an old cluster's last state, so its replicas could have colluded to change that
+state.  Only the inputs of the restore are therefore taken from the new cluster's initial state.  Everything else is
+recomputed and compared.
 """
 
 import tempfile
@@ -40,17 +41,20 @@ def replay_earlier(
 ) -> list[Replayed]:
     """Replay the clusters from which the cluster of `archive` was restored, and check each restore.
 
-    `earlier` has their archives, oldest first.  An archive may be followed by backups that have the batches between its
-    end and the restore.  `genesis` has the first states of the restored clusters, in the same order.  The oldest
-    cluster begins with `backup`, if that is given.  Raises JournalDiffers, or another BftError.
+    `earlier` lists their archives, oldest first.  An archive may be followed by backups that contain the batches
+    between its end and the restore.  `genesis` lists the initial states of the restored clusters, in the same order.
+    The oldest cluster starts from `backup`, if one is given.  Raises JournalDiffers or another BftError.
 
-    An earlier archive is verified with its own cluster.toml, whose fingerprint the next cluster's first state names.
-    That file has to name the service of `archive`, because otherwise it could choose the code that is executed here.
+    An earlier archive is verified with its own cluster.toml, whose fingerprint is recorded in the next cluster's
+    initial state.  That file must specify the same service as `archive`, because otherwise it could choose the code
+    that is executed here.
     """
     clusters = _clusters(archive, earlier, genesis, has_backup=backup is not None)
     for each in clusters:
         if each.archive.epochs.current.service != archive.epochs.current.service:
-            raise VerificationFailed(f"{each.archive.path} is of another service, and a restore keeps the service")
+            raise VerificationFailed(
+                f"{each.archive.path} belongs to a different service, but a restore never changes the service"
+            )
     results = []
     for old, new in pairwise(clusters):
         with (
@@ -66,11 +70,11 @@ def replay_earlier(
             _advance(replay, old, source.seq)
             state = replay.run.finish()
             if state is None:
-                raise replay.differs_from(f"the first state in {new.genesis}", None)
+                raise replay.differs_from(f"the initial state in {new.genesis}", None)
             derived = first_state(OldState(state, source.seq, replay.run.epochs), inputs)
             key = first_difference(derived, claimed)
             if key is not None:
-                raise replay.differs_from(f"the first state in {new.genesis}", key)
+                raise replay.differs_from(f"the initial state in {new.genesis}", key)
             results.append(replay.result())
     return results
 
@@ -85,14 +89,16 @@ def _clusters(
         elif clusters:
             clusters[-1].backups.append(path)
         else:
-            raise InvalidArgument(f"--earlier {path} is a file: name the cluster's archive first, and then its backups")
+            raise InvalidArgument(
+                f"--earlier {path} is a file; specify the cluster's archive first, followed by its backups"
+            )
     clusters.append(_Cluster(archive, [], None))
     is_restored = clusters[0].archive.epochs.configs[0].genesis_root is not None
     needed = len(clusters) if is_restored and not has_backup else len(clusters) - 1
     if len(genesis) != needed:
         raise InvalidArgument(
-            f"expected --genesis {needed} times, for each restored cluster and oldest first, but got {len(genesis)}: "
-            "each replica's directory has its cluster's file `genesis`"
+            f"expected --genesis {needed} times (once for each restored cluster, oldest first), got {len(genesis)}; "
+            "you can find a cluster's `genesis` file in any of its replicas' directories"
         )
     files = [*[None] * (len(clusters) - needed), *genesis]
     return [cluster._replace(genesis=file) for cluster, file in zip(clusters, files, strict=True)]
@@ -103,16 +109,19 @@ def _require_source(old: Archive, new: Archive, source: Restore) -> None:
     if fingerprint != source.fingerprint:
         raise InvalidArgument(
             f"the cluster of {new.path} was restored from the one with the fingerprint {source.fingerprint[:100]!r}, "
-            f"and {old.path} has {fingerprint}: name that cluster's archive with --earlier, oldest first"
+            f"but {old.path} has {fingerprint}; pass that cluster's archive with --earlier, oldest first"
         )
 
 
 def _advance(replay: Replay, cluster: _Cluster, last: Seq) -> None:
-    """Through the archive, and then through the backups."""
+    """Execute the batches up to `last`, first from the archive and then from the backups."""
     run = replay.run
     archive = cluster.archive
     if last < run.first:
-        raise InvalidArgument(f"--backup has checkpoint {run.first}, and the restore took the state after batch {last}")
+        raise InvalidArgument(
+            f"--backup is too recent: it contains checkpoint {run.first}, but the restore used the state after batch "
+            f"{last}"
+        )
     archived = max(run.first, min(last, archive.size))
     replay.require_batches(archived)
     stored = [batch for path in cluster.backups for batch in backups.verify(path, archive.epochs).batches]
@@ -120,8 +129,8 @@ def _advance(replay: Replay, cluster: _Cluster, last: Seq) -> None:
     missing = next((seq for seq in range(archived + 1, last + 1) if seq not in chosen), None)
     if missing is not None:
         raise MissingBatches(
-            f"the restore took the state after batch {last}, and {archive.path} lacks batch {missing}: sync it with "
-            "--from an old replica's directory, and name the backups that were restored with --earlier after it"
+            f"the restore used the state after batch {last}, but {archive.path} is missing batch {missing}; sync it "
+            "with --from and an old replica's directory, and list the restored backups after it with --earlier"
         )
     replay.advance(archived, last)
     for seq in range(archived + 1, last + 1):

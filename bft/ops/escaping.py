@@ -1,15 +1,15 @@
-"""Makes text from a possibly hostile replica or administrator safe to show."""
+"""Makes text from a possibly hostile replica or administrator safe to display."""
 
 import base64
 
 
 def plain(text: str) -> str:
-    """Text as part of a line. Unprintable characters are escaped, so that it cannot control the terminal."""
+    """Escape unprintable characters, so that the text stays on one line and cannot control the terminal."""
     return "".join([c if c.isprintable() else c.encode("unicode_escape").decode() for c in text])
 
 
 def field(name: str, value: bytes) -> dict[str, str]:
-    """Bytes in JSON: as text if valid UTF-8, otherwise in base64."""
+    """Return a JSON field for bytes: a string if they are valid UTF-8, and otherwise base64 under `NAME_base64`."""
     try:
         return {name: value.decode()}
     except UnicodeDecodeError:

@@ -31,10 +31,10 @@ class VerifiedEvidence(NamedTuple):
     evidence: Evidence
     provenance: Provenance
     held_by: list[int]
-    recorded_at: int | None = None  #: the batch that put the replica's guilt on record
+    recorded_at: int | None = None  #: the batch in which the cluster recorded the conviction
 
     def save(self, directory: Path) -> Path:
-        """Write the evidence to a file in `directory`, and return the file."""
+        """Write the evidence to a file in `directory` and return its path."""
         directory.mkdir(parents=True, exist_ok=True)
         file = directory / f"replica-{self.evidence.accused}.evidence"
         EvidenceFile.of(self.provenance, self.evidence).save(file)
@@ -42,21 +42,23 @@ class VerifiedEvidence(NamedTuple):
 
 
 def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[VerifiedEvidence]:
-    """The proofs that the running replicas hold; accusations that prove nothing go to `report`.  Raises NoQuorum."""
+    """Collect the proofs that the running replicas hold.
+
+    Invalid accusations are passed to `report`.  Raises NoQuorum if no replica answers.
+    """
     observations = observe(cluster)
     check_certificate(cluster, observations)
     if not any(o.reachable for o in observations):
         raise NoQuorum(
-            f"no replica of {cluster.config.cluster} answers ({observations[0].trouble}): if the replicas are "
-            "down, start them with "
-            f"`bft cluster up {quote(str(cluster.directory))}`"
+            f"no replica of {cluster.config.cluster} answers ({observations[0].trouble}); if the replicas are "
+            f"down, start them with `bft cluster up {quote(str(cluster.directory))}`"
         )
     proofs: dict[int, VerifiedEvidence] = {}
     provenance = load_epochs(cluster.directory).provenance(cluster.config.epoch)
     recorded = _recorded(observations, weak=Quorums.of(len(cluster.config.replicas)).weak)
     for observation in observations:
         if observation.invalid_evidence:
-            report(f"replica {observation.id} shows evidence that proves nothing: {observation.invalid_evidence}")
+            report(f"replica {observation.id} presented invalid evidence: {observation.invalid_evidence}")
         for evidence in observation.proofs:
             found = VerifiedEvidence(evidence, provenance, [], recorded.get(evidence.accused))
             proofs.setdefault(evidence.accused, found).held_by.append(observation.id)
@@ -64,12 +66,12 @@ def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Verif
 
 
 def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
-    """The contradictions in the WALs in the replicas' directories; no file is changed."""
+    """Search the WALs in the replicas' directories for conflicting statements, without modifying any file."""
     loaded = [load_replica(directory, replica_environment()) for directory in directories]
     configs = [in_present_epoch(config) for config in loaded]
     cluster = configs[0].cluster
     if any(config.cluster.domain != cluster.domain for config in configs):
-        raise ConfigurationError("these replicas belong to different clusters: audit one cluster at a time")
+        raise ConfigurationError("these replicas belong to different clusters; pass replicas of one cluster at a time")
     limits = Limits.of(cluster.parameters)
     authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits)
     logs = [
@@ -82,24 +84,26 @@ def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
 
 
 def verify_file(file: Path, epochs: Epochs) -> ProvenFault:
-    """What the evidence in a file proves. Raises VerificationFailed."""
+    """Verify the evidence in a file and return the fault that it proves.  Raises VerificationFailed."""
     try:
         return EvidenceFile.load(file).verify(epochs)
     except OtherFormat:
         raise
     except VerificationFailed as error:
-        raise VerificationFailed(f"{file} proves nothing: {error}") from error
+        raise VerificationFailed(f"{file} is not valid evidence: {error}") from error
 
 
 def describe(proof: Evidence) -> dict[str, Any]:
-    """The two statements as JSON."""
+    """Describe the two conflicting statements as a JSON-compatible document."""
     first = proof.first.message
     second = proof.second.message
 
     def claim(statement: Any, digest: bytes) -> str:
         if isinstance(statement, ViewChange):
             return digest.hex()
-        return (statement.root if isinstance(statement, Checkpoint) else statement.digest).hex()
+        if isinstance(statement, Checkpoint):
+            return statement.root.hex()
+        return statement.digest.hex()
 
     return {
         "accused": proof.accused,
@@ -112,6 +116,6 @@ def describe(proof: Evidence) -> dict[str, Any]:
 
 
 def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, int]:
-    """The batch that recorded each conviction, where f+1 replicas agree."""
+    """Return the batch that recorded each conviction, for those on which f+1 replicas agree."""
     told = Counter(pair for o in observations for pair in (o.get("convictions") or {}).items())
     return {accused: seq for (accused, seq), replicas in told.items() if replicas >= weak}

@@ -1,6 +1,6 @@
-"""Makes cluster.toml from the members' cards, and completes a member's replicas with that file.
+"""Generates cluster.toml from the members' cards and installs it in a member's replica directories.
 
-The same cards and terms give the same bytes on every machine, so the members only have to compare the fingerprint.
+The same cards and terms produce the same bytes on every machine, so the members only have to compare the fingerprint.
 """
 
 import re
@@ -42,60 +42,63 @@ from bft_crypto.ca import read_public
 from bft_crypto.digests import tagged
 from bft_crypto.names import OWNER, is_name, prefix_of
 
-_NAME_MAX: Final = 30  # with the digest, the cluster's id is a label of Kubernetes
+_NAME_MAX: Final = 30  # together with the digest, the cluster's id has to fit in a Kubernetes label
 _DIGEST_BYTES: Final = 16  # a founder that could repeat an earlier cluster's id could replay that cluster's approvals
-# Of each member by default.  The store's limit also counts records that no quota counts: a second record for each key
-# that expires, and 25 MB of leases.  So a member can take a little over twice its quota, and the share leaves room.
+# The default quota of each member.  The store's limit also covers data that no quota does: a second entry for each key
+# that expires, and 25 MB of leases.  A member can therefore use a little over twice its quota, which the share allows.
 _QUOTA_BYTES: Final = 200 << 20
 SHARE_BYTES: Final = 512 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Genesis:
-    """The state that a restored cluster begins with, and the settings that the service needs."""
+    """The initial state of a restored cluster, and the settings that its service requires."""
 
     root: bytes
-    blocks: Iterable[bytes]  # of `Snapshot.export`; read once
+    blocks: Iterable[bytes]  # from `Snapshot.export`; read only once
     options: Mapping[str, Option]
-    parameters: Parameters  # of the old cluster; n does not count
+    parameters: Parameters  # from the old cluster; n is ignored
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Terms:
-    """Everything that the founders agree on, beside their cards."""
+    """Everything that the founders agree on, apart from their cards."""
 
-    name: str | None = None  #: None: the directory's for one member, "consortium" for several
+    name: str | None = None  #: defaults to the directory's name for one member, and to "consortium" for several
     service: str = KEY_VALUE  #: "package.module:Class", with "@DIGEST" if the release is not installed here
-    threshold: int | None = None  #: None: more than half of the members
-    policy: Policy | None = None  #: None: see `default_policy`
-    protocol: Mapping[str, Option] = field(default_factory=dict)  #: first values of `[protocol]`
+    threshold: int | None = None  #: defaults to more than half of the members
+    policy: Policy | None = None  #: defaults to `default_policy`
+    protocol: Mapping[str, Option] = field(default_factory=dict)  #: the initial values of `[protocol]`
     service_options: Mapping[str, Option] = field(default_factory=dict)
-    versions: Versions | None = (
-        None  #: of execution; None: bft's newest, and the service's first (`create_cluster`: newest)
-    )
-    genesis: Genesis | None = None  #: has a policy, settings and versions of its own
+    #: The versions of execution.  Defaults to bft's newest version and the service's first (in `create_cluster`, the
+    #: service's newest).
+    versions: Versions | None = None
+    genesis: Genesis | None = None  #: a restored state, which brings its own policy, settings and versions
     anyway: bool = False  #: found the cluster despite `risks`
 
 
 def create_cluster(directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
-    """Create the directory of a cluster with one member.  Raises BftError, and then makes nothing."""
+    """Create the directory of a single-member cluster.  On failure, raise BftError and leave nothing behind."""
     name = terms.name or re.sub(r"[^A-Za-z0-9._-]", "", directory.resolve().name).strip(".")[:_NAME_MAX] or "cluster"
     terms = replace(terms, name=name, versions=terms.versions or newest_versions(terms.service))
     return create_atomically(directory, lambda made: _found(made, [write_member(made, plan)], terms))
 
 
 def found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig:
-    """Write cluster.toml into a member's directory, or into a new directory for an outsider.  Raises BftError.
+    """Write cluster.toml into a member's directory, or into a new directory for a non-member.
 
-    It may be repeated with other cards or terms until one of the member's replicas has started or left the directory.
+    The call may be repeated with different cards or terms until one of the member's replicas has started or has been
+    moved out of the directory.  Raises BftError.
     """
     own = own_card(directory)
     if own is not None and own not in cards:
         raise ConfigurationError(
-            f"the card of {own.member.name} in {directory} is not among the cards: name it, and no altered copy"
+            f"your own card is missing from the cards or was modified; pass {directory / f'{own.member.name}{SUFFIX}'}"
         )
     if any(card.member.name == OWNER for card in cards):
-        raise ConfigurationError(f"{OWNER} is the member of `bft cluster init`: founders need other names")
+        raise ConfigurationError(
+            f"the member name {OWNER} is reserved for `bft cluster init`; founders must use other names"
+        )
     if own is None:
         return create_atomically(directory, lambda made: _found(made, cards, terms))
     _require_unused(directory, own)
@@ -109,8 +112,10 @@ def _found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfi
     config = configuration(cards, terms)
     if terms.genesis is None:
         check_service_options(config.service, config.service_options)
-    if not terms.anyway and (dangers := risks(config)):
-        raise ConfigurationError(f"{'; '.join(dangers)}. If all members accept that, give --anyway")
+    if not terms.anyway:
+        dangers = risks(config)
+        if dangers:
+            raise ConfigurationError(f"{'; '.join(dangers)}. If all members accept this, pass --anyway")
     text = config.dump().encode()
     local = {config.replica_keys.index(key): path for key, path in replicas_by_key(directory).items()}
     first = None
@@ -120,7 +125,8 @@ def _found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfi
         if first is not None:
             shutil.copy(first, path / "genesis")
         elif terms.genesis is not None:
-            write_genesis(first := path / "genesis", terms.genesis.blocks)
+            first = path / "genesis"
+            write_genesis(first, terms.genesis.blocks)
     _name_by_number(directory, local)
     if release is not None:
         keep(directory, release)
@@ -129,14 +135,17 @@ def _found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfi
 
 
 def _first_release(terms: Terms) -> Release | None:
-    """The installed release, if the founding has to name one and the terms do not.  Raises ConfigurationError."""
+    """Return the installed release if the cluster requires one and the terms specify none.
+
+    Raises ConfigurationError if that release is missing or unusable.
+    """
     rules = RULES.get(NEWEST if terms.versions is None else terms.versions.bft, RULES[NEWEST])
     if terms.genesis is not None or terms.service == KEY_VALUE or "@" in terms.service or not rules.binds_release:
         return None
     if installed_release(terms.service) is None:
         raise ConfigurationError(
-            f"{terms.service} is not installed, and the founding names its release: put it on PYTHONPATH, or add the "
-            f"digest that `bft release` prints, as in --service {terms.service}@DIGEST"
+            f"{terms.service} is not installed, but founding a cluster requires its release; put it on PYTHONPATH, or "
+            f"add the digest that `bft release` prints, as in --service {terms.service}@DIGEST"
         )
     try:
         with loaded(terms.service) as code:
@@ -148,18 +157,19 @@ def _first_release(terms: Terms) -> Release | None:
 
 
 def join(directory: Path, source: Path) -> ClusterConfig:
-    """Give a new member the files of a running cluster; `source` is its cluster.toml, or the directory of that file.
+    """Copy the files of a running cluster into a new member's directory.
 
-    The member's replicas then wait until the members add them.  Raises BftError.
+    `source` is the cluster's cluster.toml or the directory that contains it.  The member's replicas then wait until the
+    existing members add them.  Raises BftError.
     """
     card = own_card(directory)
     epochs = load_epochs(source)
     if card is None:
-        raise EnvironmentFailure(f"{directory} has no card: `bft member init` makes a member's directory")
+        raise EnvironmentFailure(f"{directory} contains no card; create a member's directory with `bft member init`")
     _require_unused(directory, card)
     if any(replica.public_key in config.replica_keys for config in epochs.configs for replica in card.replicas):
         raise ConfigurationError(
-            f"the cluster has this card of {card.member.name} already: a founder gives `bft cluster found`"
+            f"this card of {card.member.name} is already part of the cluster; founders use `bft cluster found`"
         )
     try:
         MemberChange(1, card=card).validate_keys(epochs.current)
@@ -178,7 +188,10 @@ def join(directory: Path, source: Path) -> ClusterConfig:
 
 
 def settle(replica_dir: Path, number: int, cluster_text: bytes, *, joining: CardReplica | None = None) -> None:
-    """Give a new replica its number and cluster.toml.  A `joining` replica does not find its addresses in that file."""
+    """Write a new replica's number and cluster.toml into its directory.
+
+    A `joining` replica is not listed in cluster.toml, so its addresses are written to its replica.toml.
+    """
     settings = {
         key: value for key, value in read_toml(replica_dir / "replica.toml").items() if key not in ("id", "joins")
     }
@@ -190,7 +203,7 @@ def settle(replica_dir: Path, number: int, cluster_text: bytes, *, joining: Card
 
 
 def own_card(directory: Path) -> Card | None:
-    """The card that `bft member init` made in the directory; None in any other directory.  Raises BftError."""
+    """Return the card that `bft member init` created in the directory, or None if there is none.  Raises BftError."""
     if not (directory / CA_DIRECTORY).is_dir():
         return None
     with unusable_is_misconfigured():
@@ -199,7 +212,10 @@ def own_card(directory: Path) -> Card | None:
 
 
 def joining_card(directory: Path, epochs: Epochs) -> Card | None:
-    """The directory's card, if the members have yet to admit it, perhaps under an old name.  Raises BftError."""
+    """Return the directory's card if it has not been admitted yet, and None otherwise.
+
+    The card may use the name of an earlier member.  Raises BftError.
+    """
     card = own_card(directory)
     known = {key for config in epochs.configs for key in config.replica_keys}
     if card is None or not card.replicas or any(replica.public_key in known for replica in card.replicas):
@@ -208,17 +224,17 @@ def joining_card(directory: Path, epochs: Epochs) -> Card | None:
 
 
 def _require_unused(directory: Path, card: Card) -> None:
-    """A replica that ran must never begin again with its key, because it could contradict its earlier votes."""
+    """Check that none of the card's replicas has run.  A replica that started over could contradict its old votes."""
     paths = [replicas_by_key(directory).get(replica.public_key) for replica in card.replicas]
     if not all(path and (path / FIRST_START).exists() and not any(path.glob("data/base-*")) for path in paths):
         raise EnvironmentFailure(
-            f"a replica of {directory} has run, or is no longer there, and so belongs to its cluster for good: "
-            "`bft member init` makes a directory for another cluster"
+            f"a replica in {directory} has already run or was moved away, so it permanently belongs to its cluster; "
+            "create a directory for another cluster with `bft member init`"
         )
 
 
 def _name_by_number(directory: Path, replicas: Mapping[int, Path]) -> None:
-    """Rename in two steps, because a replica may get the number that another had."""
+    """Rename the replicas' directories after their numbers, in two steps because one may take another's number."""
     between = {number: path.rename(path.with_name(f"{path.name}-as-{number}")) for number, path in replicas.items()}
     for number, path in between.items():
         path.rename(replica_directory(directory, number))
@@ -229,7 +245,10 @@ def _name_by_number(directory: Path, replicas: Mapping[int, Path]) -> None:
 
 
 def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
-    """Depends on the cards, in any order, and the terms, not on the installed code.  Raises ConfigurationError."""
+    """Build the cluster's configuration from the cards and the terms.
+
+    The result depends neither on the order of the cards nor on the installed code.  Raises ConfigurationError.
+    """
     cards = sorted(set(cards), key=lambda card: card.member.name)
     genesis = terms.genesis
     name = terms.name or "consortium"
@@ -238,12 +257,14 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
     replicas = tuple([replica.entry(number, member) for number, (member, replica) in enumerate(offers)])
     threshold = terms.threshold or len(members) // 2 + 1
     if not is_name(name) or len(name) > _NAME_MAX:
-        raise ConfigurationError(f'"{name}" can be no cluster\'s name: use 1 to {_NAME_MAX} of A-Z a-z 0-9 . _ -')
+        raise ConfigurationError(
+            f'invalid cluster name "{name}": expected 1 to {_NAME_MAX} characters from A-Z a-z 0-9 . _ -'
+        )
     if unproven := [member for member, replica in offers if not replica.is_held_by(member)]:
-        raise ConfigurationError(f"the card of {unproven[0]} does not prove that somebody holds its replica's key")
+        raise ConfigurationError(f"the card of {unproven[0]} does not prove possession of its replica's key")
     service, at, release = terms.service.partition("@")
     if at and not is_code_digest(release):
-        raise ConfigurationError(f"{terms.service}: expected the 40 digits of a release's digest after the @")
+        raise ConfigurationError(f"invalid service {terms.service}: expected a release digest of 40 digits after the @")
     try:
         parts_of(service)
         validate_members(members, replicas, threshold)
@@ -266,13 +287,17 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
         policy=Policy() if genesis else policy,
         genesis_root=genesis.root if genesis else None,
     )
-    # Replicas that were founded with different files then refuse each other, and sign in different domains.
+    # This makes replicas that were founded with different files refuse each other and sign in different domains.
     digest = tagged(b"bft-cluster-v1", config.dump().encode())
     return replace(config, cluster=f"{name}-{digest[:_DIGEST_BYTES].hex()}")
 
 
 def default_policy(members: Sequence[str]) -> Policy:
-    """No rules for one member.  With several, each gets the keys below its name and cannot fill the store."""
+    """Return the default policy for a new cluster.
+
+    A single member needs no rules.  With several members, each gets the keys under its own name, and a quota that
+    prevents it from filling the store.
+    """
     if len(members) == 1:
         return Policy()
     rules: list[Rule] = [("access-control",), ("store-limit", len(members) * SHARE_BYTES)]
@@ -280,7 +305,7 @@ def default_policy(members: Sequence[str]) -> Policy:
 
 
 def default_rights(member: str) -> list[Rule]:
-    """A member's rules in the default policy."""
+    """Return the rules that the default policy contains for one member."""
     prefix = f"{member}/".encode()
     return [
         ("role", f"of-{member}"),
@@ -291,15 +316,17 @@ def default_rights(member: str) -> list[Rule]:
 
 
 def risks(config: ClusterConfig) -> list[str]:
-    """What a single one of several members could do alone, in words."""
+    """Describe the harm that a single member could do on its own, in a cluster with several members."""
     if len(config.members) == 1:
         return []
     quorums = Quorums.of(len(config.replicas))
-    dangers = ["with a threshold of 1 each member alone can change the policy and the members"] * (
-        config.threshold == 1
-    )
+    dangers = []
+    if config.threshold == 1:
+        dangers.append("with a threshold of 1 each member alone can change the policy and the members")
     if config.member(OWNER) is not None:
-        dangers.append(f"each client of {OWNER} has a fair share and limits of its own, so {OWNER} can take any number")
+        dangers.append(
+            f"each client of {OWNER} has its own fair share and limits, so {OWNER} can claim any number of shares"
+        )
     if config.epoch == 0 and config.genesis_root is None and not config.policy.enabled:
         dangers.append("without access control every client of every member can change and delete everything")
     for member, count in Counter([entry.member for entry in config.replicas]).items():
@@ -307,26 +334,28 @@ def risks(config: ClusterConfig) -> list[str]:
             harm = "rewrite the state, " if count >= quorums.quorum else ""
             stops = " and stop the cluster" if quorums.n - count < quorums.quorum else ""
             dangers.append(
-                f"{member} runs {count} of {quorums.n} replicas, and the cluster tolerates {quorums.f} faulty: so "
+                f"{member} runs {count} of {quorums.n} replicas, but the cluster tolerates only {quorums.f} faulty, so "
                 f"{member} alone can {harm}give clients false answers, forge receipts{stops}"
             )
     return dangers
 
 
 def shared_addresses(replicas: Sequence[ReplicaEntry]) -> list[Address]:
-    """The addresses for peers or clients that occur more than once."""
+    """Return the peer and client addresses that are used more than once."""
     counts = Counter([each for entry in replicas for each in (entry.peer, entry.client)])
     return [address for address, count in counts.items() if count > 1]
 
 
 def require_distinct_addresses(replicas: Sequence[ReplicaEntry]) -> None:
-    """Raises ConfigurationError."""
+    """Raise ConfigurationError if two replicas share a peer or client address."""
     if shared := shared_addresses(replicas):
-        raise ConfigurationError(f"two replicas have the address {shared[0]}: one needs another --host or --base-port")
+        raise ConfigurationError(
+            f"two replicas have the address {shared[0]}; use a different --host or --base-port for one of them"
+        )
 
 
 def newest_versions(service: str) -> Versions:
-    """The versions of execution that this machine's code knows."""
+    """Return the newest versions of execution that the code on this machine supports."""
     try:
         with loaded(service.partition("@")[0]) as code:
             return Versions(NEWEST, code.cls.version)
@@ -335,10 +364,10 @@ def newest_versions(service: str) -> Versions:
 
 
 def next_step(directory: Path) -> str:
-    """The next thing to do with the files that were made."""
+    """Tell the operator what to do next with the newly created files."""
     hosts = {entry.peer.host for entry in load_cluster(directory).replicas}
     if all(host.split(".")[2:3] == ["svc"] for host in hosts):
-        return f"apply what `bft cluster kubernetes` prints, and then run: bft cluster begin {quote(str(directory))}"
+        return f"apply the output of `bft cluster kubernetes`, and then run: bft cluster begin {quote(str(directory))}"
     if len(hosts) > 1:
-        return "move each replica-N to its machine, and start it there: bft replica run replica-N"
+        return "move each replica-N to its machine and start it there: bft replica run replica-N"
     return f"start it with: bft cluster up {quote(str(directory))}"

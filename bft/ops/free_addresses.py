@@ -1,17 +1,19 @@
-"""Ports for clusters that live for minutes: demos, benchmarks and tests."""
+"""Finds free ports for short-lived clusters, such as those of demos, benchmarks and tests."""
 
 import errno
 import random
 import socket
 
-_LOWEST, _HIGHEST = 20_000, 32_000  # below the range from which systems draw the ports of outgoing connections
+_LOWEST = 20_000
+_HIGHEST = 32_000  # below the range that systems use for the ports of outgoing connections
 _ATTEMPTS = 200
 
 
 def free_base_port(replicas: int, *, apart: int = 100, kinds: int = 3, host: str = "127.0.0.1") -> int:
-    """A port for `bft cluster init --base-port` such that all ports of the cluster are free. Raises OSError.
+    """Find a value for `bft cluster init --base-port` for which all of the cluster's ports are free.
 
     The ports stay reserved for a minute, so that no other caller gets any of them while the cluster starts.
+    Raises OSError.
     """
     chooser = random.SystemRandom()
     for _ in range(_ATTEMPTS):
@@ -25,7 +27,7 @@ def free_base_port(replicas: int, *, apart: int = 100, kinds: int = 3, host: str
                 raise
             continue
         return base
-    raise OSError(errno.EADDRINUSE, f"found no {kinds * replicas} free ports in {_ATTEMPTS} attempts")
+    raise OSError(errno.EADDRINUSE, f"could not find {kinds * replicas} free ports in {_ATTEMPTS} attempts")
 
 
 def _reserve(host: str, port: int) -> None:

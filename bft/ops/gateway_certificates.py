@@ -1,4 +1,4 @@
-"""Takes a member's gateways and their callers through a rotation of the CA.  Nobody's key changes."""
+"""Reissues the certificates of a member's gateways and their callers during a CA rotation, keeping their keys."""
 
 import time
 from pathlib import Path
@@ -14,18 +14,18 @@ _DAY_NS: Final = 86_400 * 10**9
 
 
 def of_old_ca(directory: Path) -> list[GatewayCertificate]:
-    """The valid certificates from the CA that the member is about to give up."""
+    """Return the unexpired certificates issued by the CA that the member is about to retire."""
     found = read_gateway_certificates(directory / OLD_CA_DIRECTORY)
     return [each for _, each in found if each.not_after > time.time_ns()]
 
 
 def certify_again(directory: Path, authority: CertificateAuthority, renewed: Path) -> list[str]:
-    """Write the new CA's certificates below `renewed`; returns the steps for the operator, in their order."""
+    """Write the new CA's certificates under `renewed`, and return the steps that the operator must take, in order."""
     issued = {each.label: each for _, each in read_gateway_certificates(directory / CA_DIRECTORY)}
     callers = list[str]()
     gateways = list[str]()
     for old in of_old_ca(directory):
-        if old.label in issued:  # the command is given again, and the holder may have another key by now
+        if old.label in issued:  # the command is being repeated, and the holder may have a different key by now
             pem = pem_of(issued[old.label].der)
         else:
             days = max(1, -(-(old.not_after - time.time_ns()) // _DAY_NS))
@@ -34,17 +34,17 @@ def certify_again(directory: Path, authority: CertificateAuthority, renewed: Pat
         path.parent.mkdir(exist_ok=True)
         files.replace(path, pem, mode=0o644)
         if old.hosts:
-            gateways.append(f"after that, copy {path} to the gateway {old.name}, over the file of --certificate")
+            gateways.append(f"after that, copy {path} to the gateway {old.name}, replacing its --certificate file")
         else:
-            callers.append(f"copy {path} to the gateway's caller {old.name}, in place of its certificate")
+            callers.append(f"copy {path} to the gateway's caller {old.name}, replacing its certificate")
     if gateways:
         trusted = write_trusted(directory, renewed, OLD_CA_DIRECTORY, CA_DIRECTORY)
-        callers.append(f"copy {trusted} to every caller of a gateway, in place of the CA's file that it trusts")
+        callers.append(f"copy {trusted} to every caller of a gateway, replacing the CA file that it trusts")
     return callers + gateways
 
 
 def write_trusted(directory: Path, renewed: Path, *places: str) -> Path:
-    """Write the file with which callers verify the gateways of the CAs in these places."""
+    """Write the CA bundle with which callers verify gateways, combining the CAs in the given subdirectories."""
     pems = [(directory / place / GATEWAY_CA_FILE).read_bytes() for place in places]
     renewed.mkdir(exist_ok=True)
     files.replace(renewed / GATEWAY_CA_FILE, b"".join(pems), mode=0o644)

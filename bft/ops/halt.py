@@ -1,8 +1,8 @@
-"""Ends a halt: the cluster stands at the high watermark, because no quorum had the same state at any checkpoint.
+"""Resumes a cluster that has halted at the high watermark because no quorum agreed on the state at any checkpoint.
 
-No replica votes twice on a checkpoint, but every replica holds back its vote on the last one (`Checkpoints.release`).
-Once the corrected service gives a quorum the same state there, each member has its replicas cast that vote.  A vote is
-released only for a root that a quorum reports, so a correction that does not help spends nothing.
+No replica votes twice on a checkpoint, but every replica withholds its vote on the last one (`Checkpoints.release`).
+Once the corrected service produces the same state there on a quorum of replicas, each member tells its replicas to cast
+that vote.  A vote is released only for a root that a quorum reports, so an unsuccessful fix does not use it up.
 """
 
 import asyncio
@@ -33,7 +33,10 @@ _PATIENCE_S: Final = 2.0  # for a checkpoint that has just been taken to become 
 
 
 def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore) -> None:
-    """Restart the local replicas, whatever their replay gives, and wait until they answer.  Raises BftError."""
+    """Restart the local replicas, accepting any results of their replay, and wait until they answer.
+
+    Raises BftError.
+    """
     replicas = cluster.select(None)
     check_settings(cluster, replicas)
     unapproved = release_to_override(cluster, replicas, observe(cluster), is_allowed=True)
@@ -49,9 +52,7 @@ def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Re
             check_alive(cluster, replica, launch)
         time.sleep(_POLL_S)
     for replica in replicas:
-        report(
-            f"replica {replica} has executed the batches since its last checkpoint again, with the code installed now"
-        )
+        report(f"replica {replica} has re-executed the batches since its last checkpoint with the installed code")
 
 
 def resume(
@@ -62,11 +63,13 @@ def resume(
     timeout_s: float,
     report: Report = ignore,
 ) -> None:
-    """Return when the cluster has a stable checkpoint again.  Raises NotReady, or another BftError."""
+    """Resume a halted cluster and wait until it has a stable checkpoint again.  Raises NotReady or another BftError."""
     who = load_identity(identity_directory(cluster.directory, identity))
     parameters = cluster.config.parameters
     if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
+        raise ConfigurationError(
+            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
+        )
     quorums = Quorums.of(parameters.n)
     began = time.monotonic()
     told = ""
@@ -86,21 +89,24 @@ def resume(
             return
         if agreeing < quorums.quorum:
             waiting = (
-                f"{agreeing} of {quorums.n} replicas have the same state, and {quorums.quorum} are needed: install the "
-                "corrected service at all members, and restart with `bft cluster resume --accept-results`"
+                f"{agreeing} of {quorums.n} replicas have the same state, but {quorums.quorum} are required; every "
+                "member must install the corrected service and restart with `bft cluster resume --accept-results`"
             )
         elif time.monotonic() < began + _PATIENCE_S:
             waiting = told
         elif executed < stable + parameters.window:
-            waiting = f"checkpoint {stable + parameters.window} is not reached yet"
+            waiting = f"checkpoint {stable + parameters.window} has not been reached yet"
             asyncio.run(_order_batches(cluster, identity, stable + parameters.window - executed))
         else:
-            waiting = f"{quorums.quorum} replicas have to vote for checkpoint {executed}: each member runs this command"
+            waiting = (
+                f"{quorums.quorum} replicas have to vote for checkpoint {executed}; each member must run this command"
+            )
             asyncio.run(_release(cluster, who, root))
         if time.monotonic() > began + timeout_s:
             raise NotReady(f"the cluster has not resumed: {waiting}", log_tail=())
         if waiting != told:
-            report(f"waiting: {(told := waiting)}")
+            told = waiting
+            report(f"waiting: {waiting}")
         time.sleep(_POLL_S)
 
 
@@ -110,7 +116,10 @@ def _vouched(claims: list[int], quorums: Quorums) -> int:
 
 
 async def _order_batches(cluster: ClusterDirectory, identity: str, count: int) -> None:
-    """Bring the cluster to the watermark now, and not whenever its clients do.  Opening the session is a batch too."""
+    """Order `count` batches to bring the cluster to the watermark without waiting for its clients.
+
+    Opening the session accounts for one of them.
+    """
     with suppress(BftError):
         async with connect(cluster.directory, identity=identity, timeout=_STEP_S) as client:
             for _ in range(count - 1):

@@ -1,4 +1,4 @@
-"""The operations of a typed service, for callers that do not have its class: the command line and the HTTP gateway."""
+"""Describes a typed service to callers that do not have its class, such as the command line and the HTTP gateway."""
 
 import json
 from base64 import b64encode
@@ -19,18 +19,18 @@ from bft.service.typed import DESCRIBE
 
 
 class Signature(Struct):
-    """An operation; see `Service.describe`."""
+    """The signature of one operation.  See `Service.describe`."""
 
     query: bool
     role: str | None
     arguments: Schema
     result: Schema
     description: str = ""
-    refusals: list[str] = []  # the codes that the service's source names
+    refusals: list[str] = []  # the error codes that appear in the service's source
 
 
 class Interface(Struct):
-    """A typed service in the version that is in force.  A correct replica vouches for it."""
+    """The interface of a typed service in the version that is in force, as confirmed by a correct replica."""
 
     version: int
     operations: dict[str, Signature]
@@ -39,7 +39,7 @@ class Interface(Struct):
     topics: dict[str, Schema] = {}
 
     def signature(self, name: str) -> Signature:
-        """Raises ApplicationError."""
+        """Return the signature of an operation.  Raises ApplicationError if the service has no such operation."""
         if name not in self.operations:
             raise ApplicationError(
                 BAD_OPERATION, f"no operation {quoted_name(name)}; the service has {', '.join(self.operations)}"
@@ -47,22 +47,24 @@ class Interface(Struct):
         return self.operations[name]
 
     def encode(self, name: str, arguments: object) -> bytes:
-        """The call with arguments that are decoded JSON.  Raises ApplicationError."""
+        """Encode a call whose arguments are given as decoded JSON.  Raises ApplicationError."""
         return encode_call(name, arguments, self.signature(name).arguments)
 
     def encode_words(self, name: str, words: list[str]) -> bytes:
-        """The call with arguments as a shell gives them: `to=south amount=30`.  Raises ApplicationError."""
+        """Encode a call whose arguments are shell words, such as `to=south amount=30`.  Raises ApplicationError."""
         properties = self.signature(name).arguments["properties"]
         arguments: dict[str, Any] = {}
         for word in words:
             key, equals, text = word.partition("=")
             if not equals or key in arguments:
-                raise ApplicationError(BAD_ARGUMENT, f"write each argument once, as NAME=VALUE: {self.usage(name)}")
+                raise ApplicationError(
+                    BAD_ARGUMENT, f"each argument must be given once, as NAME=VALUE; usage: {self.usage(name)}"
+                )
             arguments[key] = _from_word(text, properties[key]) if key in properties else text
         return self.encode(name, arguments)
 
     def usage(self, name: str) -> str:
-        """An operation as it is typed into a shell."""
+        """Return a usage line that shows how to call the operation from a shell."""
         arguments = self.operations[name].arguments
         words = [
             f"{key}={_kind(schema)}" if key in arguments["required"] else f"[{key}={_kind(schema)}]"
@@ -72,24 +74,24 @@ class Interface(Struct):
 
 
 async def interface_of(client: Client) -> Interface | None:
-    """The interface of the cluster's service; None if the service is not typed.  Raises BftError."""
+    """Fetch the interface of the cluster's service, or return None if the service is not typed.  Raises BftError."""
     try:
         return msgspec.json.decode((await client.query(DESCRIBE)).value, type=Interface)
-    except (ApplicationError, msgspec.DecodeError):  # the query may have been ordered, and have reached such a service
+    except (ApplicationError, msgspec.DecodeError):  # the query may have been ordered and reached an untyped service
         return None
-    except Timeout as error:  # of this query, and not of the caller's operation
+    except Timeout as error:  # this query timed out, not the caller's operation
         raise Timeout("the cluster does not answer, so the operation was not sent", ambiguous=False) from error
 
 
 def parse_json(text: bytes) -> Any:
-    """JSON in any layout, from a caller.  Raises ValueError, also for a key that occurs twice."""
+    """Parse JSON from a caller, in any formatting.  Raises ValueError if it is invalid or contains a duplicate key."""
     if not is_shallow(text):
-        raise ValueError(f"its brackets do not pair up, or have more than {JSON_DEPTH_MAX} levels")
+        raise ValueError(f"the brackets are unbalanced or nested more than {JSON_DEPTH_MAX} levels deep")
     return json.loads(text.decode(), object_pairs_hook=_without_repeats, parse_float=_number)
 
 
 def _number(text: str) -> int | float:
-    """For JSON Schema 30.0 is an integer."""
+    """Parse a JSON number.  In JSON Schema, 30.0 is an integer."""
     whole, _, fraction = text.partition(".")
     return int(whole) if set(fraction) == {"0"} else float(text)
 
@@ -97,12 +99,12 @@ def _number(text: str) -> int | float:
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise ValueError("an object has a key twice")
+        raise ValueError("an object contains the same key twice")
     return found
 
 
 def _from_word(text: str, schema: Schema) -> Any:
-    """A word is JSON if that gives a declared type other than a string.  Otherwise it stands for itself."""
+    """Parse a word as JSON if that yields a declared type other than a string, and otherwise take it literally."""
     members = {each["type"]: each for each in alternatives(schema)}
     raw = text.encode(errors="surrogateescape")
     if members.keys() - {"string"}:
@@ -119,10 +121,11 @@ def _from_word(text: str, schema: Schema) -> Any:
 
 def _kind(schema: Schema) -> str:
     words = {"string": "TEXT", "integer": "NUMBER", "boolean": "true|false", "null": "null"}
-    kinds = [
-        each["format"].upper()
-        if is_scalar(each)
-        else "|".join(map(str, each.get("enum", ()))) or words.get(each["type"], "JSON")
-        for each in alternatives(schema)
-    ]
+    kinds = []
+    for each in alternatives(schema):
+        if is_scalar(each):
+            kinds.append(each["format"].upper())
+        else:
+            choices = "|".join(map(str, each.get("enum", ())))
+            kinds.append(choices or words.get(each["type"], "JSON"))
     return "|".join(dict.fromkeys(kinds))

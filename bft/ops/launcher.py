@@ -1,9 +1,9 @@
-"""Local replica processes: started detached, recognised again later, stopped.
+"""Starts local replicas as detached processes, finds them again later, and stops them.
 
-After a crash or a reboot another process may have the pid.  So the pid file also has the start time, and a process
-counts as the replica only if that time matches and a second condition holds: the command line names the replica's
-directory; or the command line is gone, because the process is exiting; or the process writes the replica's log file,
-because the directory was moved.  No other process is ever signalled.
+After a crash or a reboot, another process may have the same pid, so the pid file also records the start time.  A
+process is considered to be the replica only if that time matches and one of the following is true: its command line
+contains the replica's directory; its command line is empty because it is exiting; or it writes to the replica's log
+file, which covers a directory that was moved.  No other process is ever signalled.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from bft_crypto.passphrases import SECRET_VARIABLES
 PID_FILE: Final = "replica.pid"
 LOG_FILE: Final = "replica.log"
 REPLICA_MODULE: Final = "bft.node"
-# In a user's shell BFT_CLUSTER names the cluster for clients; a replica would mistake the variable for a setting.
+# In a user's shell, BFT_CLUSTER selects the cluster for clients; a replica would mistake the variable for a setting.
 # The passphrase or PIN of a member's keys must not outlive the command in a process that faces the network.
 _NOT_INHERITED: Final = SECRET_VARIABLES | {"BFT_CLUSTER"}
 # A child inherits the signals that `start` blocks.  It unblocks them itself, because `preexec_fn` is unsafe in threads.
@@ -59,11 +59,11 @@ def start(
     arguments: Sequence[str] = (),
     settings: Mapping[str, str] | None = None,
 ) -> Launch:
-    """Run the replica in `directory` as a detached process, unless it is running. Raises OSError.
+    """Run the replica in `directory` as a detached process, unless it is already running.
 
-    The process has its own session and no terminal, and appends all output to replica.log.  `module` gets the directory
-    and `arguments`, and the caller's environment with `settings` added.  The process imports nothing from the current
-    directory.
+    The process has its own session and no terminal, and appends all output to replica.log.  `module` is run with the
+    directory and `arguments`, in the caller's environment with `settings` added.  The process imports nothing from the
+    current directory.  Raises OSError.
     """
     directory = directory.resolve()
     log = directory / LOG_FILE
@@ -89,12 +89,12 @@ def start(
 
 
 def replica_environment() -> dict[str, str]:
-    """The environment that `start` gives to a replica."""
+    """Return the environment that `start` passes to a replica."""
     return {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
 
 
 def find(directory: Path) -> ReplicaProcess | None:
-    """The running process that `start` made for the directory, if any."""
+    """Return the running process that `start` launched for the directory, or None."""
     directory = directory.resolve()
     try:
         known = _parse((directory / PID_FILE).read_bytes())
@@ -104,9 +104,9 @@ def find(directory: Path) -> ReplicaProcess | None:
 
 
 def is_replica(process: ReplicaProcess, directory: Path) -> bool:
-    """Whether exactly this process lives and runs the replica of `directory` (an absolute path).
+    """Check whether this exact process is alive and runs the replica in `directory`, which must be an absolute path.
 
-    An exiting process has lost its command line and has no exit code yet, but it still counts.
+    An exiting process, which has lost its command line but has no exit code yet, is still considered alive.
     """
     stat = _stat(process.pid)
     if stat is None or not stat.alive or stat.started != process.started:
@@ -124,13 +124,13 @@ def is_replica(process: ReplicaProcess, directory: Path) -> bool:
 
 
 def is_stopped(process: ReplicaProcess) -> bool:
-    """Whether the process is stopped, by SIGSTOP or by a debugger."""
+    """Check whether the process has been suspended by SIGSTOP or by a debugger."""
     stat = _stat(process.pid)
     return stat is not None and stat.stopped
 
 
 def exit_code(process: ReplicaProcess) -> int | None:
-    """The exit code of a child of the calling process that has ended; otherwise None."""
+    """Return the exit code of a child process that has ended, or None if it is still running or is not our child."""
     try:
         pid, status = os.waitpid(process.pid, os.WNOHANG)
     except ChildProcessError:
@@ -139,11 +139,12 @@ def exit_code(process: ReplicaProcess) -> int | None:
 
 
 def stop(directories: Sequence[Path], *, grace_s: float = 10.0) -> dict[Path, bool]:
-    """Stop the replicas of the directories together: SIGTERM, after the grace period SIGKILL.
+    """Stop the replicas in the directories together, using SIGTERM and, after the grace period, SIGKILL.
 
     Returns, for each replica that was running, whether SIGKILL was needed.
     """
-    running = {directory: process for directory in directories if (process := find(directory)) is not None}
+    found = {directory: find(directory) for directory in directories}
+    running = {directory: process for directory, process in found.items() if process is not None}
     for directory, process in running.items():
         _signal(process, directory, signal.SIGTERM)
     killed = dict.fromkeys(running, False)
@@ -160,7 +161,7 @@ def stop(directories: Sequence[Path], *, grace_s: float = 10.0) -> dict[Path, bo
 
 
 def tail(log: Path, lines: int, *, since: int = 0) -> list[str]:
-    """The last lines of a log file that were written after byte `since`."""
+    """Return the last lines of a log file, ignoring everything before byte `since`."""
     try:
         with log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
@@ -199,7 +200,7 @@ class _Stat(NamedTuple):
 
 
 def _stat(pid: int) -> _Stat | None:
-    """State and start time of a process; proc(5)."""
+    """Read the state and start time of a process.  See proc(5)."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
@@ -229,7 +230,7 @@ def _parse(text: bytes) -> ReplicaProcess | None:
 
 @contextlib.contextmanager
 def _locked_pid_file(directory: Path) -> Iterator[int]:
-    """The pid file, held so that two launchers do not start one replica twice."""
+    """Open and lock the pid file, so that two launchers cannot start the same replica twice."""
     descriptor = os.open(directory / PID_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)

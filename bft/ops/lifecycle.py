@@ -1,4 +1,4 @@
-"""Starts the local replicas and waits until the cluster works; stops them; reads their logs."""
+"""Starts and stops the local replicas, waits until the cluster works, and reads the replicas' logs."""
 
 import json
 import time
@@ -29,7 +29,7 @@ _TAIL_LINES: Final = 12
 
 
 class ReplicaStopped(BftError):
-    """A replica exited while the cluster was starting; carries its exit code and last log lines."""
+    """A replica exited while the cluster was starting.  The exception carries its exit code and last log lines."""
 
     def __init__(self, text: str, *, code: int | None, log_tail: Sequence[str]) -> None:
         super().__init__(text)
@@ -41,7 +41,7 @@ class ReplicaStopped(BftError):
 
 
 class NotReady(BftError):
-    """The replicas run, but the cluster cannot execute requests in time."""
+    """The replicas are running, but the cluster did not become able to execute requests in time."""
 
     exit_code = ExitCode.UNAVAILABLE
 
@@ -59,10 +59,11 @@ def bring_up(
     report: Report = ignore,
     environment: Mapping[str, str] | None = None,
 ) -> Verdict | None:
-    """Start `replica`, or all local replicas, and wait until each answers. A running replica is left alone.
+    """Start `replica`, or all local replicas, and wait until each answers.  Running replicas are left alone.
 
-    If all replicas of the cluster are started, the cluster must also make progress. `environment` is added to
-    the replicas'. Raises ConfigurationError, EnvironmentFailure, Removed, ReplicaStopped, NotReady or ServiceError.
+    If this starts all replicas of the cluster, it also waits until the cluster makes progress.  `environment` is added
+    to the replicas' environment.  Raises ConfigurationError, EnvironmentFailure, Removed, ReplicaStopped, NotReady or
+    ServiceError.
     """
     refuse_if_in_pods(cluster.directory)
     if replica is None and not cluster.local and _start_joining(cluster, report):
@@ -71,8 +72,9 @@ def bring_up(
     check_settings(cluster, replicas)
     launches = {}
     for number in replicas:
-        launches[number] = launch = start(cluster, number, (behaviours or {}).get(number), environment)
-        state = "runs already" if launch.already_running else "started"
+        launch = start(cluster, number, (behaviours or {}).get(number), environment)
+        launches[number] = launch
+        state = "is already running" if launch.already_running else "started"
         report(f"replica {number} {state}, pid {launch.process.pid}")
     n = len(cluster.config.replicas)
     is_whole = len(replicas) == n  # otherwise the other replicas may be down
@@ -87,14 +89,15 @@ def bring_up(
         is_behind = not waiting and _check_release(cluster, observations)
         if not waiting and (verdict is None or verdict.progress):
             if is_behind:
-                report("a replica has missed the approval of its release, and learns of it from its peers")
+                report("a replica missed the approval of its release and will learn of it from its peers")
             return verdict
-        if waiting and (now := ClusterDirectory.open(cluster.directory)).config.epoch > cluster.config.epoch:
-            report(f"the members have changed meanwhile: this is epoch {now.config.epoch}")
+        now = ClusterDirectory.open(cluster.directory) if waiting else cluster
+        if now.config.epoch > cluster.config.epoch:
+            report(f"the membership has changed in the meantime; the cluster is now in epoch {now.config.epoch}")
             if not any(cluster.config.replica_keys[number] in now.config.replica_keys for number in replicas):
                 raise Removed(
-                    f"replica {replicas[0]} was replaced or removed while it was down: it ends by itself, and its "
-                    "files can be deleted"
+                    f"replica {replicas[0]} was replaced or removed while it was down; it will exit automatically, and "
+                    "its files can be deleted"
                 )
             same = None if replica is None else now.config.number_of(cluster.config.replica_keys[replica])
             return bring_up(now, same, timeout_s=deadline - time.monotonic(), report=report)
@@ -102,21 +105,24 @@ def bring_up(
             if not waiting and verdict is not None:
                 raise NotReady(
                     f"all replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
-                    f"`bft doctor {quote(str(cluster.directory))}` says more",
+                    f"run `bft doctor {quote(str(cluster.directory))}` for details",
                     log_tail=(),
                 )
             number, why = next(iter(waiting.items()))
             raise NotReady(
-                f"replica {number} is not ready after {timeout_s:g} s: {why}; its log is "
-                f"{cluster.replica(number) / launcher.LOG_FILE}, "
-                f"`bft doctor {quote(str(cluster.directory))}` says more",
+                f"replica {number} is not ready after {timeout_s:g} s: {why}; see its log in "
+                f"{cluster.replica(number) / launcher.LOG_FILE}, or "
+                f"run `bft doctor {quote(str(cluster.directory))}` for details",
                 log_tail=log_tail(cluster, number, launches[number]),
             )
         time.sleep(_POLL_S)
 
 
 def _check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
-    """Whether a started replica has yet to learn that its release is approved.  Raises ServiceError if it is not."""
+    """Check whether a started replica has yet to learn that its release is approved.
+
+    Raises ServiceError if the release is in fact not approved.
+    """
     idle = [o for o in started if is_idle_for_release(o)]
     if not idle:
         return False
@@ -130,7 +136,7 @@ def _check_release(cluster: ClusterDirectory, started: Sequence[Observation]) ->
 
 
 def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
-    """Start the replicas of a member that is not admitted yet, and wait until each listens.  Raises ReplicaStopped."""
+    """Start the replicas of a member that is not admitted yet, and wait until they listen.  Raises ReplicaStopped."""
     known = {key for config in load_epochs(cluster.directory).configs for key in config.replica_keys}
     configs = {
         path: load_replica(path, launcher.replica_environment())
@@ -143,7 +149,7 @@ def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
         while not _answers(configs[path].listen_admin, launch):
             check_running(path, launch)
             time.sleep(_POLL_S)
-        report(f"{path.name} runs, pid {launch.process.pid}, and takes part as soon as the members have added it")
+        report(f"{path.name} is running, pid {launch.process.pid}, and will take part once the members have added it")
     return joining
 
 
@@ -157,9 +163,9 @@ def _answers(address: Address, launch: launcher.Launch) -> bool:
 class Shutdown(NamedTuple):
     """The result of `shut_down`."""
 
-    stopped: dict[int, bool]  #: for each replica that ran: whether SIGKILL was needed
+    stopped: dict[int, bool]  #: for each replica that was running, whether SIGKILL was needed
     still_running: list[str]  #: a line for each replica that answers but was not started by `bring_up`
-    outsiders: list[str]  #: the stopped replicas that are no part of the cluster, by the names of their directories
+    outsiders: list[str]  #: the directory names of the stopped replicas that are not part of the cluster
 
 
 def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
@@ -177,7 +183,7 @@ def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s:
 def read_logs(
     cluster: ClusterDirectory, replica: int | None = None, *, lines: int, follow: bool = False
 ) -> Iterator[tuple[int, str]]:
-    """The last lines of each replica's log, with the replica's number; with `follow` also all later lines."""
+    """Yield the last lines of each replica's log with the replica's number.  With `follow`, keep yielding new lines."""
     paths = {number: cluster.replica(number) / launcher.LOG_FILE for number in cluster.select(replica)}
     ends = {}
     for number, path in paths.items():
@@ -196,27 +202,29 @@ def read_logs(
 
 
 def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
-    """Raise ConfigurationError if any of the replicas could not start, before anything is started or stopped."""
+    """Raise ConfigurationError if any of the replicas would fail to start.  Call this before stopping them."""
     own = first_values(load_cluster(cluster.directory))
     for replica in replicas:
         config = load_replica(cluster.replica(replica), launcher.replica_environment()).cluster
         if differences := differences_between(first_values(config), own, "in the first", "in the second"):
             raise ConfigurationError(
                 f"{cluster.replica(replica) / CLUSTER_FILE} and {cluster.directory / CLUSTER_FILE} differ: "
-                f"{differences}; put the same file everywhere, and change settings with `bft settings set`"
+                f"{differences}; use the same file everywhere, and change settings with `bft settings set`"
             )
 
 
 def start(
     cluster: ClusterDirectory, replica: int, behaviour: str | None = None, environment: Mapping[str, str] | None = None
 ) -> launcher.Launch:
-    """Start a replica, unless it is running. Raises EnvironmentFailure if `behaviour` is for a running replica."""
+    """Start a replica unless it is running.  Raises EnvironmentFailure if `behaviour` is given for a running one."""
     directory = cluster.replica(replica)
     if behaviour is None:
         return launcher.start(directory, settings=environment)
     if launcher.find(directory) is not None:
         stop = f"bft cluster down {quote(str(cluster.directory))} --replica {replica}"
-        raise EnvironmentFailure(f"replica {replica} runs already, without this behaviour: stop it first, `{stop}`")
+        raise EnvironmentFailure(
+            f"replica {replica} is already running without this behaviour; stop it first with `{stop}`"
+        )
     return launcher.start(directory, BYZANTINE_MODULE, ("--behaviour", behaviour), environment)
 
 
@@ -226,12 +234,12 @@ def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch
 
 
 def check_running(directory: Path, launch: launcher.Launch, name: str = "the new replica") -> None:
-    """As `check_alive`, also for a replica that has no number yet."""
+    """Raise ReplicaStopped if the process launched in `directory` has ended.  The replica need not have a number."""
     if launcher.is_replica(launch.process, directory.resolve()):
         return
     code = launcher.exit_code(launch.process)
     lines = launcher.tail(directory / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
-    message = last_message(lines) or "it left no message"
+    message = last_message(lines) or "it did not log a reason"
     others = [line for line in lines if line != f"error: {message}"]
     raise ReplicaStopped(f"{name} stopped: {message}", code=code, log_tail=others)
 
@@ -239,7 +247,7 @@ def check_running(directory: Path, launch: launcher.Launch, name: str = "the new
 def still_waiting(
     observations: Sequence[Observation], peers_needed: int, launches: Mapping[int, launcher.Launch]
 ) -> dict[int, str]:
-    """The replicas that are not ready, each with the reason."""
+    """Return the replicas that are not ready yet, each with the reason."""
     waiting = {}
     for o in observations:
         if not o.reachable:
@@ -258,22 +266,24 @@ def still_waiting(
 
 
 def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str]:
-    """The replicas that answer on this machine although the cluster's directory has no pid of a running process."""
+    """Report replicas that still answer on this machine although no pid file refers to a running process."""
+    if not replicas:
+        return []
     return [
-        f"replica {o.id} still answers at {o.asked}: process {o.get('pid')} was started in another way, or in a "
-        "directory that is gone; stop it as it was started, or with `kill`"
-        for o in (observe(cluster, replicas) if replicas else ())
+        f"replica {o.id} still answers at {o.asked}: process {o.get('pid')} was started in another way, or from a "
+        "directory that no longer exists; stop it the way it was started, or with `kill`"
+        for o in observe(cluster, replicas)
         if o.reachable and o.asked == cluster.admin_address(o.id)
     ]
 
 
 def log_tail(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> list[str]:
-    """The last lines that the launched process wrote."""
+    """Return the last lines that the launched process wrote to its log."""
     return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
 
 
 def last_message(lines: Sequence[str]) -> str:
-    """Why a replica stopped: the error line of the log, or otherwise the last line; "" if the log is empty."""
+    """Return the reason why a replica stopped: the error line of its log, or otherwise the last line, if any."""
     for line in reversed(lines):
         if line.startswith("error: "):
             return line.removeprefix("error: ")
@@ -290,14 +300,14 @@ def last_message(lines: Sequence[str]) -> str:
 
 
 def parse_behaviours(texts: Sequence[str], replicas: Sequence[int]) -> dict[int, str]:
-    """`0=equivocate_split@signal` as {0: "equivocate_split@signal"}.  Raises ConfigurationError."""
+    """Parse values like `0=equivocate_split@signal` into {0: "equivocate_split@signal"}.  Raises ConfigurationError."""
     behaviours = {}
     for text in texts:
         number, equals, behaviour = text.partition("=")
         if not equals or not number.isdecimal() or not behaviour:
-            raise ConfigurationError(f'"{text}" is no behaviour: write it as REPLICA=NAME')
+            raise ConfigurationError(f'invalid behaviour "{text}": expected REPLICA=NAME')
         if int(number) not in replicas:
-            raise ConfigurationError(f'"{text}": replica {number} is not among those that are started')
+            raise ConfigurationError(f'invalid behaviour "{text}": replica {number} is not among those being started')
         import_module(BYZANTINE_MODULE).parse_behaviour(behaviour)
         behaviours[int(number)] = behaviour
     return behaviours

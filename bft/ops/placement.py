@@ -1,7 +1,7 @@
-"""`kubernetes.toml` in a member's directory: whether the replicas run in pods, and in which namespace.
+"""Reads and writes `kubernetes.toml`, which records whether a member's replicas run in pods, and in which namespace.
 
-The directories of such replicas stay with the administrator, keys included.  The file keeps commands from mistaking
-them for replicas of this machine, and from starting a second process with the key of a pod.
+The directories of such replicas, including their keys, stay with the administrator.  The file prevents commands from
+mistaking them for local replicas and from starting a second process with a pod's key.
 """
 
 from dataclasses import asdict, dataclass
@@ -20,16 +20,16 @@ _HEADER: Final = "# Written by `bft cluster kubernetes` and `bft restore`: see d
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Placement:
-    """The content of the file; the defaults stand for a directory without it."""
+    """The contents of `kubernetes.toml`.  The defaults apply to a directory without that file."""
 
-    in_pods: bool = False  #: the objects were generated
-    namespace: str = ""  #: of the objects; empty: that of kubectl's context
-    old_namespace: str = ""  #: of the cluster from which this one was restored
-    options: tuple[str, ...] = ()  #: some of those with which the objects were last generated
+    in_pods: bool = False  #: whether the Kubernetes objects have been generated
+    namespace: str = ""  #: the namespace of the objects, or empty for that of kubectl's context
+    old_namespace: str = ""  #: the namespace of the cluster from which this one was restored
+    options: tuple[str, ...] = ()  #: some of the options with which the objects were last generated
 
     @classmethod
     def load(cls, directory: Path) -> Self:
-        """Raises ConfigurationError or EnvironmentFailure."""
+        """Read the file in `directory`, if it exists.  Raises ConfigurationError or EnvironmentFailure."""
         path = directory / FILE_NAME
         if not path.exists():
             return cls()
@@ -39,7 +39,7 @@ class Placement:
         return cls(in_pods=table.flag("in_pods", default=False), options=options, **names)
 
     def save(self, directory: Path) -> None:
-        """Raises OSError."""
+        """Write the file in `directory` if its contents have changed.  Raises OSError."""
         if self != self.load(directory):
             values = {key: value for key, value in asdict(self).items() if value}
             files.replace(directory / FILE_NAME, (_HEADER + tomli_w.dumps(values)).encode(), mode=0o644)
@@ -50,5 +50,5 @@ def refuse_if_in_pods(directory: Path) -> None:
     if Placement.load(directory).in_pods:
         raise EnvironmentFailure(
             f"the replicas of {directory} run on Kubernetes, and a second process with a pod's key would be a faulty "
-            f"replica: use kubectl; only if no pod of this cluster exists, remove {directory / FILE_NAME}"
+            f"replica; use kubectl instead, and remove {directory / FILE_NAME} only if no pod of this cluster exists"
         )

@@ -1,9 +1,9 @@
-"""What a change of the policy does to each client and each member, in plain words.
+"""Describes in plain words how a policy change affects each client and each member.
 
-A rule alone says little: a grant gives whatever its role has, and a range may run through other members' keys.  So the
-effects compare the rights of each name before and after the change.
+A rule on its own says little: a grant confers whatever its role permits, and a range may cover other members' keys.
+This module therefore compares the rights of each name before and after the change.
 
-A key belongs to the member below whose name it lies.  Any other key belongs to the members whose roles may write it.
+A key belongs to the member whose name is its prefix.  Any other key belongs to the members whose roles may write it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,12 +18,12 @@ from bft.service.grants import ACCESSES, ROOT, Range
 from bft.state.quotas import Limits
 from bft_crypto.names import OWNER, member_of, prefix_of
 
-_RANGES_SHOWN: Final = 8  # in a line; the members whose keys they are always stand there in full
-_JOURNAL: Final = "MAY READ THE WHOLE JOURNAL: all that ever happened, also deleted values and every member's requests"
+_RANGES_SHOWN: Final = 8  # per line; the members that own the keys are always listed in full
+_JOURNAL: Final = "MAY READ THE WHOLE JOURNAL: every past change, including deleted values and every member's requests"
 
 
 class _Danger(IntEnum):
-    """The order of the lines."""
+    """The severity of an effect, which determines the order of the lines."""
 
     NO_ACCESS_CONTROL = auto()
     ROOT = auto()
@@ -55,12 +55,12 @@ class _Rights(NamedTuple):
 
 
 def policy_effects(now: Policy, change: PolicyChange, members: Sequence[str]) -> list[str]:
-    """The lines that say what `change` does to the policy in force, the dangerous ones first.
+    """Return lines that describe what `change` does to the policy in force, with the most dangerous effects first.
 
-    Takes any change that decodes.  Read `now` after the change, so that `now` is not the older of the two.
+    Accepts any change that can be decoded.  Fetch `now` after the change, so that it is not the older of the two.
     """
     if change.revision > now.revision:
-        return [f"UNKNOWN, because revision {change.revision} of the policy is not known here: look again"]
+        return [f"UNKNOWN, because revision {change.revision} of the policy is not known here yet; try again"]
     try:
         after = now.changed(change)
     except ApplicationError as error:
@@ -72,7 +72,7 @@ def policy_effects(now: Policy, change: PolicyChange, members: Sequence[str]) ->
 
 
 def waiting_rights(now: Policy, newcomer: str, members: Sequence[str]) -> list[str]:
-    """The rights that the policy in force already has for a member that joins, such as those of an earlier member."""
+    """Describe the rights that the policy already grants to a joining member, such as those left by an earlier one."""
     if not now.enabled:
         return [
             f"ACCESS CONTROL IS OFF: every client of {newcomer} may read and write all keys",
@@ -90,9 +90,9 @@ def _in_order(effects: list[_Effect]) -> list[str]:
 
 
 class _Keys:
-    """Sets of keys as integers: bit i stands for the keys from the i-th bound of any range up to the next bound.
+    """Represents sets of keys as integers.  Bit i stands for the keys between the i-th range bound and the next.
 
-    A hostile proposal may give thousands of names thousands of ranges each, and integers compare those at once.
+    A hostile proposal may give thousands of names thousands of ranges each, and integers can be compared quickly.
     """
 
     def __init__(self, now: Policy, after: Policy, members: Sequence[str]) -> None:
@@ -127,7 +127,7 @@ class _Keys:
         return (1 << self._places[keys[1]]) - (1 << self._places[keys[0]])
 
     def rights(self, policy: Policy, name: str) -> _Rights:
-        """The rights by grant, of which there are none without access control."""
+        """Return the rights granted to a name.  Without access control, no grant applies."""
         roles = policy.roles_of(name) if policy.enabled else frozenset()
         read = 0
         write = 0
@@ -151,7 +151,9 @@ class _Keys:
             shown.append(keys_text(bounds[start], bounds[end] if end < len(bounds) else None))
             starts = starts & (starts - 1)
             ends = ends & (ends - 1)
-        return ", ".join(shown) + f", and {starts.bit_count()} more ranges" * bool(starts)
+        if starts:
+            shown.append(f"and {starts.bit_count()} more ranges")
+        return ", ".join(shown)
 
 
 def _below(prefix: bytes) -> Range:
@@ -165,11 +167,11 @@ def _about_access_control(now: Policy, after: Policy) -> Iterator[_Effect]:
     elif not after.enabled:
         yield _Danger.NO_ACCESS_CONTROL, "access control stays off: every client may read and write all keys"
     elif not now.enabled:
-        yield _Danger.LOSS, "access control is switched on: a client keeps only the rights that these lines name"
+        yield _Danger.LOSS, "access control is switched on: a client keeps only the rights listed here"
 
 
 def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
-    """A client has a line only where it differs from all clients of its member."""
+    """Yield the effects on each name.  A client is listed only if it differs from the other clients of its member."""
     if not after.enabled:
         return
     for name in sorted({*now.holders, *after.holders}):
@@ -178,7 +180,8 @@ def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
         gained = then.without(before)
         lost = before.without(then)
         kept = _Rights()
-        if name != (everybody := prefix_of(member_of(name)) + "*"):
+        everybody = prefix_of(member_of(name)) + "*"
+        if name != everybody:
             all_before = keys.rights(now, everybody)
             all_then = keys.rights(after, everybody)
             all_lost = all_before.without(all_then)
@@ -194,7 +197,7 @@ def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
 
 
 def _about_journal(now: Policy, after: Policy, members: Sequence[str]) -> Iterator[_Effect]:
-    """Like a grant, `read_journal` counts only while access control is on."""
+    """Yield the effects on journal access.  Like a grant, `read_journal` applies only while access control is on."""
     if not after.enabled:
         for name in sorted(after.journal_readers - now.journal_readers):
             yield _Danger.JOURNAL, f"once access control is on, {_who(name, members)} {_JOURNAL}"
@@ -232,13 +235,16 @@ def _gains(name: str, gained: _Rights, keys: _Keys) -> Iterator[_Effect]:
 
 def _about_limits(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
     if now.store_bytes_max != after.store_bytes_max:
-        sizes = size_text(now.store_bytes_max), size_text(after.store_bytes_max)
-        yield _Danger.LIMIT, f"the limit of the store goes from {sizes[0]} to {sizes[1]}"
+        old_size = size_text(now.store_bytes_max)
+        new_size = size_text(after.store_bytes_max)
+        yield _Danger.LIMIT, f"the limit of the store goes from {old_size} to {new_size}"
     for prefix in sorted({*now.quotas, *after.quotas}):
         before = now.quotas.get(prefix, (None, None))
         then = after.quotas.get(prefix, (None, None))
         owners = ", ".join(keys.owners(keys.within(_below(prefix))))
-        quota = f'the quota of "{key_text(prefix)}*"' + f" (keys of {owners})" * (owners not in ("", OWNER))
+        quota = f'the quota of "{key_text(prefix)}*"'
+        if owners not in ("", OWNER):
+            quota += f" (keys of {owners})"
         steps = f"from {_limits_text(before)} to {_limits_text(then)}"
         if any(old is not None and new is None for old, new in zip(before, then, strict=True)):
             yield _Danger.NO_QUOTA, f"A LIMIT IS SWITCHED OFF: {quota} goes {steps}"

@@ -1,4 +1,4 @@
-"""Makes all files of a new member durably, or none: CA, administrator's key, replicas, first clients, card."""
+"""Creates a new member's files atomically and durably: its CA, administrator's key, replicas, clients and card."""
 
 import shutil
 import time
@@ -26,25 +26,28 @@ from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 PORTS_APART: Final = 100  # peers at the base port and up, clients 100 above, monitoring 200 above
 REVOCATIONS_SUFFIX: Final = ".crl"  # beside the card of a member that keeps its CA, for `bft restore`
 T = TypeVar("T")
-_GIT_IGNORES: Final = "# private keys are here: none of this belongs in a repository\n*\n"
+_GIT_IGNORES: Final = "# This directory contains private keys.  Do not commit any of it to a repository.\n*\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberPlan:
-    """The member to make, and where its replicas run."""
+    """The member to create, and where its replicas will run."""
 
     name: str = OWNER
     replicas: int = 4
     base_port: int = 7100
-    hosts: Sequence[str] = ("127.0.0.1",)  #: the replicas' advertised hosts: a single host for all, or a host each
-    listen: str | None = None  #: None: on the host that is advertised
+    hosts: Sequence[str] = ("127.0.0.1",)  #: the advertised hosts: a single one for all replicas, or one for each
+    listen: str | None = None  #: the address to listen on; defaults to the advertised host
     listen_admin: str = "127.0.0.1"
-    protection: Protection = field(default_factory=Protection)  #: of the CA's and the administrator's key
-    keep: Path | None = None  #: an earlier directory of the member, whose CA, administrator's key and clients stay
+    protection: Protection = field(default_factory=Protection)  #: how the CA's and administrator's keys are protected
+    keep: Path | None = None  #: an earlier directory of the member, whose CA, administrator's key and clients are kept
 
 
 def create_member(directory: Path, plan: MemberPlan) -> tuple[Card, Path]:
-    """Create a member's directory; return the card and its file.  Raises BftError, and then makes nothing."""
+    """Create a member's directory, and return its card and the card's path.
+
+    On failure, raises BftError and leaves nothing behind.
+    """
 
     def write(staging: Path) -> Card:
         card = write_member(staging, plan)
@@ -61,9 +64,10 @@ def write_member(directory: Path, plan: MemberPlan) -> Card:
     """Write the member's files into an empty directory.  The replicas get their numbers later.  Raises BftError."""
     check(plan)
     with unusable_is_misconfigured():
-        authority, key = (
-            _new_keys(directory, plan) if plan.keep is None else _kept_keys(directory, plan.keep, plan.name)
-        )
+        if plan.keep is None:
+            authority, key = _new_keys(directory, plan)
+        else:
+            authority, key = _kept_keys(directory, plan.keep, plan.name)
         (directory / CA_FILE).write_bytes(authority.pem)
         on_host: Counter[str] = Counter()  # replicas on the same host need different ports
         replicas = []
@@ -88,7 +92,7 @@ def _new_keys(directory: Path, plan: MemberPlan) -> tuple[CertificateAuthority, 
 def _kept_keys(directory: Path, earlier: Path, name: str) -> tuple[CertificateAuthority, SigningKey]:
     member = CertificateAuthority.load(earlier / CA_DIRECTORY).member
     if member != name:
-        raise InvalidArgument(f"--keep {earlier}: these are the keys of {member}, not of {name}")
+        raise InvalidArgument(f"--keep {earlier}: expected the keys of {name}, but found the keys of {member}")
     shutil.copy2(earlier / ADMINISTRATOR_KEY, directory)
     for kept in (CA_DIRECTORY, CLIENTS):
         shutil.copytree(earlier / kept, directory / kept)
@@ -112,12 +116,12 @@ def write_replica(
 
 
 def addresses_from(peer: Address) -> tuple[Address, Address, Address]:
-    """A replica's addresses for peers, clients and monitoring."""
+    """Derive a replica's peer, client and monitoring addresses from its peer address."""
     return peer, Address(peer.host, peer.port + PORTS_APART), Address(peer.host, peer.port + 2 * PORTS_APART)
 
 
 def listen_settings(replica: CardReplica, host: str) -> dict[str, str]:
-    """The settings with which the replica listens for peers and clients on `host`."""
+    """Return the settings that make the replica listen for peers and clients on `host`."""
     return {
         "listen_peer": str(Address(host, replica.peer.port)),
         "listen_client": str(Address(host, replica.client.port)),
@@ -125,14 +129,14 @@ def listen_settings(replica: CardReplica, host: str) -> dict[str, str]:
 
 
 def check(plan: MemberPlan) -> None:
-    """Fail early if no replica could start with the plan. Raises InvalidArgument or ConfigurationError."""
+    """Validate a plan before anything is created.  Raises InvalidArgument or ConfigurationError."""
     if not is_member_name(plan.name):
         raise InvalidArgument(
-            f'"{plan.name}" can be no member\'s name: use 1 to 32 of a-z 0-9 -, and begin with a letter'
+            f'invalid member name "{plan.name}": expected 1 to 32 characters from a-z 0-9 -, starting with a letter'
         )
     if len(plan.hosts) not in (1, plan.replicas):
         raise InvalidArgument(
-            f"--host is given once, or once for each of the {plan.replicas} replicas, not {len(plan.hosts)} times"
+            f"--host must be given once, or once for each of the {plan.replicas} replicas; got {len(plan.hosts)} hosts"
         )
     highest = plan.base_port + 2 * PORTS_APART + plan.replicas - 1
     hosts = [("--host", host) for host in plan.hosts]
@@ -146,21 +150,24 @@ def check(plan: MemberPlan) -> None:
 
 
 def _check_free(directory: Path) -> None:
-    """Raises EnvironmentFailure unless the directory is absent or empty."""
+    """Raise EnvironmentFailure unless the directory is absent or empty."""
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        raise EnvironmentFailure(f"{directory} exists and is never overwritten: name another directory, or remove it")
+        raise EnvironmentFailure(
+            f"{directory} already exists and will not be overwritten; specify another directory, or remove it"
+        )
 
 
 def create_atomically(directory: Path, write: Callable[[Path], T]) -> T:
-    """Create a directory with the files of `write`, durably and completely, or not at all. Returns `write`'s result."""
+    """Create a directory atomically and durably, calling `write` to fill it.  Return the result of `write`."""
     _check_free(directory)
     directory.parent.mkdir(parents=True, exist_ok=True)
     with scratch_directory(directory.parent) as scratch:
-        (staging := scratch / "new").mkdir(mode=0o700)
+        staging = scratch / "new"
+        staging.mkdir(mode=0o700)
         with no_keys_left_on_failure():
             made = write(staging)
             (staging / ".gitignore").write_text(_GIT_IGNORES)
-            sync_tree(staging)  # without the files everything that the cluster acknowledges is lost
+            sync_tree(staging)  # losing these files would lose everything that the cluster acknowledges
             staging.rename(directory)
         sync_directory(directory.parent)
     return made

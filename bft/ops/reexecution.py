@@ -1,4 +1,4 @@
-"""Executes batches as a replica does, without a cluster and across epochs: for a restore, and for a replay."""
+"""Executes batches offline and across epochs, exactly as a replica would.  Used by restores and replays."""
 
 import sys
 from collections.abc import Iterator
@@ -23,10 +23,12 @@ from bft_crypto.merkle import Edge
 
 
 class Reexecution:
-    """Goes on from the checkpoint `seq`, whose state `base` is in `blocks`; None: the empty state of a new cluster.
+    """Executes the batches that follow the checkpoint `seq`.
 
-    `service` is executed in place of the cluster's own, by the versions that the state has in force.  The code is
-    that of `use_release`, by default the installed one.  Call `close` at the end.  Raises BftError.
+    `base` is the state at that checkpoint, stored in `blocks`, or None for the empty state of a new cluster.  If
+    `service` is given, it is executed instead of the cluster's own service, using the versions that are in force in the
+    state.  The installed code is used unless `use_release` selects a release.  Call `close` when done.  All methods may
+    raise BftError.
     """
 
     def __init__(self, epochs: Epochs, blocks: Blocks, base: Snapshot | None, seq: Seq, service: str = "") -> None:
@@ -36,7 +38,7 @@ class Reexecution:
         self.config = epochs.config_at(seq + 1)  # of that batch, or of the first
         self.service: Final = service or self.config.service
         self._begins: Final = {each.parameters.begins.seq: each.parameters.begins.root for each in epochs.configs}
-        self.bug: BaseException | None = None  # the first that the service raised in the last batch
+        self.bug: BaseException | None = None  # the first exception that the service raised in the last batch
         self._written = b"", b""
         self._journal_before = Edge()
         self.code: LoadedService | None = None
@@ -57,7 +59,7 @@ class Reexecution:
             self._executor = self._new_executor()
 
     def use_release(self, release: Release | None) -> None:
-        """Execute the next batches with this release; None for the installed code.  Raises ConfigurationError."""
+        """Select the release for the next batches, or the installed code if None.  Raises ConfigurationError."""
         if self.code is None or release is not self._release:
             self.state.calls.service = self._load(release)
             self.state.timers.on_state_changed()
@@ -69,7 +71,7 @@ class Reexecution:
             self._release = release
             return self.code.create(self.config.service_options)
         except ServiceNotFound as error:
-            raise ConfigurationError(f"the batches after {self.seq} have to be executed, but {error}") from error
+            raise ConfigurationError(f"could not execute the batches after {self.seq}: {error}") from error
 
     def close(self) -> None:
         if self.code is not None:
@@ -77,7 +79,7 @@ class Reexecution:
 
     @property
     def known_versions(self) -> Versions:
-        """By the code that executed the last batch."""
+        """The versions supported by the code that executed the last batch."""
         return Versions(NEWEST, self.state.calls.service.version)
 
     @property
@@ -86,21 +88,21 @@ class Reexecution:
 
     @property
     def can_go_on(self) -> bool:
-        """False if the epoch has ended, and no proof of the next one is known."""
+        """Whether another batch can follow.  False if the epoch has ended and no proof of the next one is known."""
         return not self.is_at_end_of_epoch or self.epochs.config_at(self.seq + 1).epoch != self.config.epoch
 
     @property
     def misses_certified_state(self) -> bool:
-        """Whether an epoch-change proof has another state after the last batch."""
+        """Whether an epoch-change proof certifies a different state after the last batch."""
         return self.seq in self._begins and self._begins[self.seq] != self.state.checkpoints.root_at(self.seq)
 
     @property
     def journal_root(self) -> Digest:
-        """The root of the journal after the last batch, once a batch was executed."""
+        """The root of the journal after the last batch.  Only valid once a batch has been executed."""
         return self._journal_before.extended(self._written[0]).root
 
     def execute(self, batch: Batch) -> tuple[bytes, bytes]:
-        """Execute the next batch, and return its entry and its record for the journal."""
+        """Execute the next batch, and return its journal entry and journal record."""
         self.bug = None
         self.use_release(self._release)
         with self._needing_newer_code(after=self.seq):
@@ -119,7 +121,7 @@ class Reexecution:
         return self._written
 
     def finish(self) -> Snapshot | None:
-        """The state after the last batch.  No batch may follow, because a checkpoint changes later roots."""
+        """Return the state after the last batch.  No batch may follow, because a checkpoint changes later roots."""
         if self.seq > self.first and self.state.checkpoints.snapshot_at(self.seq) is None:
             self._executor.checkpoint()
         return self.state.checkpoints.snapshot_at(self.seq)
@@ -144,8 +146,8 @@ class Reexecution:
             yield
         except UnknownVersion as error:
             raise Outdated(
-                f"the batches after {after} need version {error.agreed}, this machine knows "
-                f"{self.known_versions}: install a newer bft or service"
+                f"the batches after {after} require version {error.agreed}, but this machine only supports "
+                f"{self.known_versions}; install a newer version of bft or of the service"
             ) from error
         except ValueError as error:
-            raise Outdated(f"{error}: use the bft that the replicas ran") from error
+            raise Outdated(f"{error}; use the version of bft that the replicas ran") from error

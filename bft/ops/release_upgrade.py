@@ -1,4 +1,4 @@
-"""Replaces the release of a service, from version 2 of execution on: first it is approved, and then it is installed."""
+"""Replaces a service's release by first approving and then installing it.  Requires version 2 of execution or later."""
 
 import asyncio
 import os
@@ -38,7 +38,7 @@ _SETTLING_S: Final = 3.0  # for replicas that have just started to connect to ea
 
 
 class ReleaseUpgrade:
-    """Makes the installed release the one in force.  Every step can be repeated after an interruption."""
+    """Puts the installed release in force.  Every step can safely be repeated after an interruption."""
 
     def __init__(
         self, cluster: ClusterDirectory, *, identity: str, timeout_s: float, report: Report, reason: str = ""
@@ -52,20 +52,21 @@ class ReleaseUpgrade:
         self._directory: Final = quote(str(cluster.directory))
 
     def run(self, approved: Approved, observations: Sequence[Observation], *, together: bool = False) -> None:
-        """Raises ServiceError for a release that cannot follow the one in force, NotYet, or another BftError.
+        """Propose the installed release, wait for its approval, and install it on the replicas.
 
-        With `together` the replicas all restart at a checkpoint, so the release never executes an earlier request.
+        With `together`, all replicas restart at a checkpoint, so that the release never executes an earlier request.
+        Raises ServiceError if the release cannot follow the one in force, NotYet, or another BftError.
         """
         if together and not self._owns_all_replicas():
             raise ConfigurationError(
-                f"nothing was changed: --together is for a cluster whose replicas all run in {self._directory}, "
-                "started by `bft cluster up`: give the service a new `version`, and leave the option out"
+                f"nothing was changed: --together requires that all replicas run from {self._directory} and were "
+                "started by `bft cluster up`; give the service a new `version` and omit the option"
             )
         self.publish_in_force(approved)
         service = self._cluster.config.service
         release = releases.installed_release(service)
         if release is None:
-            raise ConfigurationError(f"{service} is not installed: put the release that you propose on PYTHONPATH")
+            raise ConfigurationError(f"{service} is not installed; put the release you want to propose on PYTHONPATH")
         in_force = versions_in_force(observations, self._quorums)
         command = self._checked_command(release, in_force)
         if (command.code, command.versions) == (approved.in_force, in_force):
@@ -90,8 +91,8 @@ class ReleaseUpgrade:
                     raise ServiceError(f"nothing was changed: {code.objections[0]}")
                 if code.cls.version < in_force.service:
                     raise ServiceError(
-                        f"nothing was changed: the installed code has `version = {code.cls.version}`, and version "
-                        f"{in_force.service} is in force: undo a change with a new version"
+                        f"nothing was changed: the installed code has `version = {code.cls.version}`, but version "
+                        f"{in_force.service} is in force; to undo a change, release a new version"
                     )
                 conflicts = conflicts_between(declared, declarations_of(code.cls, in_force.service), in_force.service)
                 if conflicts:
@@ -112,13 +113,13 @@ class ReleaseUpgrade:
         self._report(f"the release {release.digest[:12]} is approved")
 
     def _install(self, command: ReleaseCommand, *, together: bool) -> None:
-        """The members of a consortium restart their replicas themselves, because they must not do so all at once."""
+        """Restart the replicas if all are local.  In a consortium, each member restarts its own, one at a time."""
 
         def knows(o: Observation) -> bool:
             successors = o.get("release")["successors"]
             return command.code in successors or (o.get("approved_code") == command.code and not successors)
 
-        seen = self._await(knows, "learn of the approval")
+        seen = self._await(knows, "learned of the approval")
         outdated = [o.id for o in seen if (o.get("release") or {}).get("code") != command.code]
         if outdated and self._owns_all_replicas():
             if together:
@@ -126,8 +127,8 @@ class ReleaseUpgrade:
             self._restart(restart_rolling if self._quorums.f and not together else restart_together, command)
         elif self._quorums.n - len(outdated) < self._quorums.quorum:
             self._report(
-                f"it takes effect once {self._quorums.quorum} replicas run it: install it, and restart each replica, "
-                f"one after another, as with `bft cluster restart {self._directory}`"
+                f"it takes effect once {self._quorums.quorum} replicas run it; install it and restart the replicas "
+                f"one at a time, for example with `bft cluster restart {self._directory}`"
             )
             return
 
@@ -135,8 +136,8 @@ class ReleaseUpgrade:
             is_in_force = (o.get("approved_code"), o.get("execution")["active"]) == (command.code, command.versions)
             return is_in_force and not o.get("release")["successors"]
 
-        self._await(has_switched, "switch to the release")
-        self._report(f"the replicas execute by version {command.versions}, with the code {command.code}")
+        self._await(has_switched, "switched to the release")
+        self._report(f"the replicas now use version {command.versions}, with the code {command.code}")
 
     def _await_checkpoint(self) -> None:
         async def advance() -> int:
@@ -144,15 +145,15 @@ class ReleaseUpgrade:
                 return await advance_to_checkpoint(own.admin, self._cluster.config)
 
         due = asyncio.run(advance())
-        self._await(lambda o: o.get("stable_checkpoint")["seq"] >= due, "reach a checkpoint")
+        self._await(lambda o: o.get("stable_checkpoint")["seq"] >= due, "reached a checkpoint")
 
     def _restart(self, restart: Callable[..., None], command: ReleaseCommand) -> None:
         try:
             restart(self._cluster, grace_s=_GRACE_S, timeout_s=self._timeout_s, report=self._report)
         except ReplicaStopped:
             self._report(
-                f"the release {command.code[:12]} is not in force yet; if it gives other results and has no new "
-                f"`version`, `bft cluster upgrade {self._directory} --together` puts it in force all the same"
+                f"the release {command.code[:12]} is not in force yet; if it produces different results without a new "
+                f"`version`, you can still put it in force with `bft cluster upgrade {self._directory} --together`"
             )
             raise
 
@@ -163,7 +164,7 @@ class ReleaseUpgrade:
         )
 
     def _await(self, is_done: Callable[[Observation], bool], what: str) -> Sequence[Observation]:
-        """Wait for a quorum, and for every local replica that executes."""
+        """Wait until `is_done` holds for a quorum and for every local replica that is executing requests."""
         until = time.monotonic() + self._timeout_s
         while True:
             observations = observe(self._cluster)
@@ -173,18 +174,18 @@ class ReleaseUpgrade:
             if len(done) >= self._quorums.quorum and local <= done:
                 return observations
             if time.monotonic() > until:
-                raise NotYet(f"too few replicas {what} in time: `bft doctor {self._directory}` says why")
+                raise NotYet(f"too few replicas {what} in time; run `bft doctor {self._directory}` for details")
             time.sleep(_POLL_S)
 
     # --- the release in force
 
     def publish_in_force(self, approved: Approved) -> None:
-        """Put the release in force into the journal, if the founding or a restore has only named it."""
+        """Publish the release in force in the journal, if the founding or a restore only recorded its digest."""
         if approved.is_published:
             return
         release = releases.release_with(approved.in_force, self._cluster)
         if release is None:
-            self._report(f"warning: the journal lacks the release {approved.in_force[:12]}, and so does this machine")
+            self._report(f"warning: the release {approved.in_force[:12]} is neither in the journal nor on this machine")
             return
 
         async def publish() -> None:
@@ -195,7 +196,7 @@ class ReleaseUpgrade:
         asyncio.run(publish())
 
     def publish_once_working(self) -> None:
-        """After a start: `publish_in_force` if enough replicas run by now.  A failure is only reported."""
+        """Publish the release in force after a start, if enough replicas are running.  Failures are only reported."""
         if self._cluster.config.service == KEY_VALUE:
             return
         until = time.monotonic() + _SETTLING_S
@@ -212,13 +213,15 @@ class ReleaseUpgrade:
                     return
                 time.sleep(_POLL_S)
         except BftError as error:
-            self._report(f"warning: the release is not in the journal yet ({error}): `bft cluster upgrade` adds it")
+            self._report(
+                f"warning: the release is not in the journal yet ({error}); run `bft cluster upgrade` to add it"
+            )
 
     def start_in_force(self, *, needs_all: bool = False) -> None:
-        """Start a cluster that is all here with the kept release in force, because only that can execute an approval.
+        """Start a fully local cluster with the saved copy of the release in force, so that it can execute an approval.
 
-        Does nothing if a replica executes (with `needs_all`: if all do), if the cluster is not all here, or if that
-        release is not kept.
+        Does nothing if any replica is already executing requests (with `needs_all`, if all are), if some replicas are
+        remote, or if there is no saved copy of that release.
         """
         cluster = self._cluster
         if cluster.config.service == KEY_VALUE or len(cluster.local) < self._quorums.n:
@@ -232,7 +235,7 @@ class ReleaseUpgrade:
         kept = releases.kept_at(cluster.directory, releases.last_in_force(cluster))
         if not kept.exists():
             return
-        self._report(f"the replicas start with the release in force, {kept}, in order to execute the approval")
+        self._report(f"starting the replicas with the release in force, {kept}, so that they can execute the approval")
         shut_down(cluster)
         import_path = os.pathsep.join(filter(None, [str(kept.absolute()), os.environ.get("PYTHONPATH")]))
         bring_up(cluster, timeout_s=self._timeout_s, environment={"PYTHONPATH": import_path})

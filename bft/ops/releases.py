@@ -1,4 +1,4 @@
-"""The releases of a cluster's service, as the commands see them: installed, approved, published and overridden."""
+"""Helps commands find, save, check and override the releases of a cluster's service."""
 
 import zlib
 from collections.abc import Sequence
@@ -34,7 +34,7 @@ _DECLARATIONS_BYTES_MAX: Final = 16 << 20
 
 
 def installed_release(service: str) -> Release | None:
-    """The release on this machine's import path; None for the built-in service, or if it is not installed."""
+    """Return the release on this machine's import path, or None if the service is built in or not installed."""
     try:
         return None if service == KEY_VALUE else find_release(service)
     except ServiceNotFound as error:
@@ -45,25 +45,25 @@ def installed_release(service: str) -> Release | None:
 
 
 def keep(directory: Path, release: Release) -> None:
-    """Save the release in a cluster's directory, so that it is there after other code was installed."""
+    """Save the release in a cluster's directory, so that it remains available after other code is installed."""
     (directory / KEPT_RELEASES).mkdir(exist_ok=True)
     files.replace(kept_at(directory, release.digest), release.as_zip(), mode=0o644)
 
 
 def kept_at(directory: Path, digest: str) -> Path:
-    """The path at which `keep` saves the release with this digest."""
+    """Return the path at which `keep` saves the release with this digest."""
     return directory / KEPT_RELEASES / f"{digest}.zip"
 
 
 def last_in_force(cluster: ClusterDirectory) -> str:
-    """The digest of the release in force, as far as the local replicas' files tell."""
+    """Return the digest of the release in force, according to the local replicas' files."""
     notes = [ReleaseNote.read(_data_of(cluster.replica(replica))) for replica in cluster.local]
     latest = max(notes, key=lambda note: note.seq, default=ReleaseNote())
     return latest.approved[0] if latest.approved else cluster.config.release
 
 
 def release_with(digest: str, cluster: ClusterDirectory) -> Release | None:
-    """The release with this digest, if it is installed or kept in the cluster's directory."""
+    """Return the release with this digest if it is installed or saved in the cluster's directory, or None."""
     service = cluster.config.service
     for release in (installed_release(service), find_release(service, kept_at(cluster.directory, digest))):
         if release is not None and release.digest == digest:
@@ -75,7 +75,7 @@ def release_with(digest: str, cluster: ClusterDirectory) -> Release | None:
 
 
 def check_installed(cluster: ClusterDirectory, replicas: Sequence[int], approved: Approved | None) -> Release | None:
-    """Return the installed release if these local replicas would not execute with it, and otherwise None.
+    """Return the installed release if these local replicas would refuse to execute requests with it, or None.
 
     Raises ServiceError if they would not even start with it.
     """
@@ -86,8 +86,10 @@ def check_installed(cluster: ClusterDirectory, replicas: Sequence[int], approved
     try:
         with loaded(cluster.config.service) as code:
             for note in notes:
-                if note.declared and note.declared.is_binding and (found := note.declared.conflicts_with(code.cls)):
-                    raise ServiceError(f"nothing was changed: {refusal_for(found, note.declared.version)}")
+                if note.declared and note.declared.is_binding:
+                    conflicts = note.declared.conflicts_with(code.cls)
+                    if conflicts:
+                        raise ServiceError(f"nothing was changed: {refusal_for(conflicts, note.declared.version)}")
             if code.objections:
                 raise ServiceError(f"nothing was changed: {code.objections[0]}")
     except ServiceNotFound as error:
@@ -100,16 +102,16 @@ def check_installed(cluster: ClusterDirectory, replicas: Sequence[int], approved
 
 
 def not_approved(cluster: ClusterDirectory, release: Release) -> ServiceError:
-    """The error for a restart with a release that the replicas would not execute with."""
+    """Return the error for an attempt to restart with a release that is not approved."""
     directory = quote(str(cluster.directory))
     return ServiceError(
-        f"nothing was changed: the installed release {release.digest[:12]} is not approved: propose it with `bft "
+        f"nothing was changed: the installed release {release.digest[:12]} is not approved; propose it with `bft "
         f"cluster upgrade {directory}`; if the service has crashed or hangs, use `--together --override`"
     )
 
 
 def override(directory: Path, digest: str) -> None:
-    """Let the stopped replica in `directory` execute with a release that is not approved.  Raises BftError."""
+    """Allow the stopped replica in `directory` to execute requests with an unapproved release.  Raises BftError."""
     data = _data_of(directory)
     lock = DirectoryLock.acquire(data)
     try:
@@ -128,15 +130,16 @@ def _data_of(directory: Path) -> Path:
 
 
 def command_for(release: Release, service: type[StateMachine], versions: Versions) -> ReleaseCommand:
-    """The command that proposes the release, whose class is `service`."""
+    """Build the admin command that proposes the release, whose service class is `service`."""
     declared = encode_declarations(declarations_of(service, versions.service))
     return ReleaseCommand(versions, release.digest, sha256(declared).digest(), zlib.compress(declared))
 
 
 def describe_changes(command: ReleaseCommand, in_force: Declarations) -> list[str]:
-    """How a proposed release changes the declarations, for an approver.  The proposer may have sent any bytes.
+    """Describe for an approver how a proposed release changes the declarations.
 
-    A replica lets the release take effect only if the release has these very declarations.
+    The proposer may have sent arbitrary bytes.  A replica lets the release take effect only if it has exactly these
+    declarations.
     """
     with suppress(zlib.error, ValueError, LookupError, TypeError, AttributeError, RecursionError):
         declared = zlib.decompressobj().decompress(command.declarations, _DECLARATIONS_BYTES_MAX)

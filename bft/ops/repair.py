@@ -29,7 +29,7 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
     lock = DirectoryLock.acquire(config.data)
     try:
         if repair.is_lost(config.data):
-            return RepairResult([], None, "it holds nothing that could be damaged: start the replica")
+            return RepairResult([], None, "the directory contains no data that could be damaged; start the replica")
         try:
             findings = repair.examine(
                 config.data, Identity(cluster.cluster, config.first_id), Limits.of(cluster.parameters)
@@ -45,13 +45,16 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
             repair.discard(aside)
     finally:
         lock.release()
-    kept = "was deleted" if delete else f"is in {aside}"
-    conclusion = f"what was here {kept}; start the replica: it joins again from its peers"
+    kept = "was deleted" if delete else f"was moved to {aside}"
+    conclusion = f"the old data {kept}; start the replica, and it will rejoin with data from its peers"
     return RepairResult(findings, None if delete else aside, conclusion)
 
 
 def accept_results(directory: Path) -> None:
-    """Let the next start of the stopped replica accept other results in its replay.  Raises BftError."""
+    """Allow the stopped replica to accept different results when it replays its WAL at the next start.
+
+    Raises BftError.
+    """
     data = load_replica(directory, replica_environment()).data
     lock = DirectoryLock.acquire(data)
     try:

@@ -1,6 +1,6 @@
-"""The first state of a restored cluster, which follows from the old cluster's last state and three small inputs.
+"""Computes the initial state of a restored cluster from the old cluster's last state and three small inputs.
 
-A restore computes it, and a replay through the restore computes it again.
+A restore computes this state, and a replay across the restore recomputes it.
 """
 
 import sys
@@ -38,26 +38,29 @@ class OldState(NamedTuple):
 
     @property
     def time_ns(self) -> int:
-        """When the primary proposed that batch, since 1970."""
+        """The time at which the primary proposed that batch, in nanoseconds since 1970."""
         return int.from_bytes(self.snapshot.get(SystemRecord.WALL_CLOCK.tree_key()) or b"")
 
     @property
     def retired_keys(self) -> frozenset[bytes]:
-        """The keys that the cluster had given up by then, also before an earlier restore."""
+        """The keys that the cluster had retired by then, including those retired before an earlier restore."""
         return self.config.retired_keys | {key for key, _ in records_in(self.snapshot, SystemRecord.RETIRED_KEY)}
 
 
 class Inputs(NamedTuple):
-    """What the founders of the new cluster add."""
+    """The inputs that the founders of the new cluster add to the old state."""
 
     now_ns: int
-    founders: ClusterConfig | None = None  # only its members count; None: all their keys are new
-    lists: Sequence[tuple[str, bytes]] = ()  # of revoked certificates, each after its member; in the order of taking
+    founders: ClusterConfig | None = None  # only its members are used; None means that all their keys are new
+    lists: Sequence[tuple[str, bytes]] = ()  # pairs of a member and a revocation list, in the order they are applied
     retires_keys: bool = True  # release 0.1 did not
 
 
 def first_state(old: OldState, inputs: Inputs) -> Snapshot:
-    """Every key of the old cluster that the founders do not keep is retired in the new one.  Raises BftError."""
+    """Compute the new cluster's initial state, retiring every old key that the founders do not keep.
+
+    Raises BftError.
+    """
 
     def amend(records: SystemRecords) -> None:
         kept = frozenset[bytes]()
@@ -76,18 +79,18 @@ def first_state(old: OldState, inputs: Inputs) -> Snapshot:
     try:
         return restored_state(old.snapshot, now_ns=inputs.now_ns, amend=amend)
     except ValueError as error:
-        raise Outdated(f"{error}: restore the backup with the bft that made it") from error
+        raise Outdated(f"{error}; restore the backup with the version of bft that created it") from error
     except OverflowError as error:
         raise EnvironmentFailure(f"cannot restore the backup: {error}") from error
 
 
 def _member_keys(config: ClusterConfig) -> frozenset[bytes]:
-    """No replica keeps its key through a restore."""
+    """Return the members' administrator and CA keys.  Replica keys never survive a restore."""
     return frozenset([*[each.administrator for each in config.members], *[ca.public_raw for ca in config.authorities]])
 
 
 def revocations_after(state: Snapshot, founders: ClusterConfig, lists: Iterable[tuple[str, bytes]]) -> Revocations:
-    """The revocations with which a restored cluster would begin, on a copy of the state that is thrown away."""
+    """Compute the revocations that a restored cluster would start with, using a temporary copy of the state."""
     keys = KeySpace(system_key(b""), WorkingTree(state.blocks, state), work_max=sys.maxsize)
     return _revoke(SystemRecords(keys), founders, lists)
 
@@ -104,7 +107,7 @@ def _revoke(records: SystemRecords, founders: ClusterConfig, lists: Iterable[tup
 
 
 def lists_in(state: Snapshot) -> list[tuple[str, bytes]]:
-    """The lists of revoked certificates in a state, each after its member.  Raises ValueError."""
+    """Return the revocation lists in a state, each paired with its member.  Raises ValueError."""
     lists = []
     for _, record in records_in(state, SystemRecord.REVOCATIONS):
         match unpack(record):
@@ -114,7 +117,7 @@ def lists_in(state: Snapshot) -> list[tuple[str, bytes]]:
 
 
 def inputs_in(genesis: Snapshot, founders: ClusterConfig) -> tuple[Inputs, Restore]:
-    """The inputs that a first state claims, and where it claims to come from.  Raises ValueError."""
+    """Return the inputs that an initial state claims to have used, and its claimed origin.  Raises ValueError."""
     _, record = max(records_in(genesis, SystemRecord.AUDIT_TRAIL), default=(b"", b""))
     match unpack(record):
         case [_, _, int(now_ns), _, _, CommandKind.RESTORE, bytes(change)] if now_ns >= 0:
@@ -128,7 +131,10 @@ def inputs_in(genesis: Snapshot, founders: ClusterConfig) -> tuple[Inputs, Resto
 
 
 def first_difference(one: Snapshot, other: Snapshot) -> bytes | None:
-    """The first key of the tree under which two states differ, whatever their shapes; b"" if only their usage does."""
+    """Return the first key at which two states differ, regardless of the shapes of their trees.
+
+    Returns b"" if only their usage differs, and None if they are equal.
+    """
     for mine, theirs in zip_longest(one.items(), other.items()):
         if mine != theirs:
             return bytes(min([item[0] for item in (mine, theirs) if item is not None]))
@@ -136,6 +142,6 @@ def first_difference(one: Snapshot, other: Snapshot) -> bytes | None:
 
 
 def records_in(state: Snapshot, kind: SystemRecord) -> list[tuple[bytes, bytes]]:
-    """Suffix and value of each system record of a kind that has many."""
+    """Return the suffix and value of each system record of a kind that has multiple records."""
     prefix = kind.tree_key()
     return [(key.removeprefix(prefix), value) for key, value in state.items(prefix, prefix[:-1] + b"0")]

@@ -25,8 +25,8 @@ def revoke_certificates(
 ) -> tuple[dict[int, str], RevocationList]:
     """Revoke all certificates of `names`, and the certificates with the hexadecimal `serials`.
 
-    Returns the holder of each by serial number, and the list that the cluster has now.  While the member has an old CA
-    beside the new one, both sign a list.  Raises BftError.
+    Returns the holder of each certificate by serial number, and the cluster's new revocation list.  During a CA
+    rotation, both the old and the new CA sign a list.  Raises BftError.
     """
     with CertificateRegistry.open(directory) as newest:
         old = [CertificateRegistry(directory, OLD_CA_DIRECTORY)] if (directory / OLD_CA_DIRECTORY).is_dir() else []
@@ -38,12 +38,13 @@ def revoke_certificates(
             raise unknown_client(missing[0])
         due = [(registry, some) for registry, some in found if some or registry.authority.revocations]
         if not due:
-            raise InvalidArgument("no list of revoked certificates is here: name a client, or a serial number")
+            raise InvalidArgument("there is no revocation list to send; specify a client or a serial number to revoke")
         own = Certificate.from_der(load_identity(identity_directory(directory, identity)).certificate).serial
-        if own in holders or any(
-            own in each.serials for registry, _ in due if (each := registry.authority.revocations)
-        ):
-            raise InvalidArgument(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
+        existing = [registry.authority.revocations for registry, _ in due]
+        if own in holders or any(own in each.serials for each in existing if each):
+            raise InvalidArgument(
+                f"{identity} is revoked, or would be revoked by this command; specify another administrator with --as"
+            )
         signed = [(registry, registry.revoke(some)) for registry, some in due]
         lists = [_send_list(directory, *each, identity=identity, timeout=timeout_s) for each in signed]
     unknown = "a certificate that is not on file"
@@ -53,7 +54,7 @@ def revoke_certificates(
 def _send_list(
     directory: Path, registry: CertificateRegistry, revocations: RevocationList, *, identity: str, timeout: float
 ) -> RevocationList:
-    """Send the list to the cluster. Returns the cluster's list afterwards, which has every entry that was sent."""
+    """Send the list to the cluster, and return the cluster's resulting list, which contains every entry sent."""
 
     async def send(latest: RevocationList) -> RevocationList:
         async with connect(directory, identity=identity, timeout=timeout) as client:
@@ -66,6 +67,8 @@ def _send_list(
         return asyncio.run(send(revocations))
     except (BftError, ValueError) as error:  # ValueError: the list is longer than a request may be
         again = f"bft ca revoke {quote(str(directory))}"
-        failure = BftError(f"the list is signed, but the cluster was not told; `{again}` tells it: {error}")
+        failure = BftError(
+            f"the revocation list was signed, but could not be sent to the cluster (retry with `{again}`): {error}"
+        )
         failure.exit_code = error.exit_code if isinstance(error, BftError) else ExitCode.CONFIGURATION
         raise failure from error

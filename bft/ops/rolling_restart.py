@@ -1,4 +1,4 @@
-"""Restarts one replica at a time, so that clients notice nothing."""
+"""Restarts replicas one at a time, so that clients are not interrupted."""
 
 import asyncio
 import time
@@ -21,7 +21,7 @@ from bft.ops.status.observation import Observation, administrator_of, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release
 
 _POLL_S: Final = 0.2
-_RECOVERY_WAIT_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change
+_RECOVERY_WAIT_S: Final = 10.0  # for replicas that are too busy to answer or are in a view change
 
 
 def restart_rolling(
@@ -32,18 +32,20 @@ def restart_rolling(
     timeout_s: float = 60.0,
     report: Report = ignore,
 ) -> None:
-    """Restart each local replica, or `only` that replica; the primary last, each once the previous one votes.
+    """Restart each local replica in turn, or `only` that replica.
 
-    Stops at the first obstacle: the replicas that were not restarted by then keep running.  Raises ConfigurationError,
-    EnvironmentFailure, ReplicaStopped, NotReady, or ServiceError if a restarted replica gives other results.
+    The primary is restarted last, and each restart waits until the previous replica votes again.  The procedure stops
+    at the first problem, leaving the remaining replicas running.  Raises ConfigurationError, EnvironmentFailure,
+    ReplicaStopped or NotReady, or ServiceError if a restarted replica computes different results.
     """
     replicas = cluster.select(only)
     check_settings(cluster, replicas)
     for replica in replicas:
         if launcher.find(cluster.replica(replica)) is None:
             raise EnvironmentFailure(
-                f"replica {replica} does not run, or `bft cluster up` did not start it: start it with "
-                f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it as it was started"
+                f"replica {replica} is not running, or was not started by `bft cluster up`; start it with "
+                f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it the way it was "
+                "started"
             )
     left = list(replicas)
     earlier = observe(cluster)
@@ -56,7 +58,10 @@ def restart_rolling(
         backups = idle or [replica for replica in left if replica != condition["primary"]]
         replica = (backups or left)[0]
         left.remove(replica)
-        report(f"replica {replica} {'stops' if backups else 'is the primary, transfers leadership and stops'}")
+        if backups:
+            report(f"replica {replica} stops")
+        else:
+            report(f"replica {replica} is the primary, transfers leadership and stops")
         _restart_one(cluster, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
         now = _await_execution(cluster, replica, timeout_s)
         has_warned = has_warned or _warn_of_patch([earlier[replica]], [now[replica]], report)
@@ -72,14 +77,14 @@ def restart_together(
     report: Report = ignore,
     overriding: bool = False,
 ) -> None:
-    """Stop the local replicas, or `only` that replica, and start them again.  Raises as `bring_up` does.
+    """Stop all local replicas, or `only` that replica, and start them again.
 
-    With `overriding` they execute with the installed release even if it is not approved.
+    With `overriding`, they use the installed release even if it is not approved.  Raises the same errors as `bring_up`.
     """
     earlier = observe(cluster)
     replicas = cluster.select(only)
     unapproved = release_to_override(cluster, replicas, earlier, is_allowed=overriding)
-    report(f"the replicas stop; one that hangs is killed after {grace_s:g} s (--grace)")
+    report(f"stopping the replicas; any that hang will be killed after {grace_s:g} s (--grace)")
     shut_down(cluster, only, grace_s=grace_s)
     if unapproved is not None:
         override_all(cluster, replicas, unapproved, report)
@@ -90,7 +95,10 @@ def restart_together(
 def release_to_override(
     cluster: ClusterDirectory, replicas: Sequence[int], observations: Sequence[Observation], *, is_allowed: bool
 ) -> Release | None:
-    """The installed release if it is not approved.  Raises ServiceError unless an override is allowed and needed."""
+    """Return the installed release if it is not approved, and None otherwise.
+
+    For an unapproved release, raises ServiceError unless an override is both allowed and necessary.
+    """
     unapproved = check_installed(cluster, replicas, approved_releases(observations, Quorums.of(len(observations))))
     if unapproved is None:
         return None
@@ -101,31 +109,31 @@ def release_to_override(
     are_states_equal = len(roots) == len({seq for seq, _ in roots})
     if verdict.progress and verdict.overdue is None and are_states_equal:
         raise ServiceError(
-            "nothing was changed: an override is only for a halt, a crash or a hang, and the cluster works: have the "
-            f"release {unapproved.digest[:12]} approved with `bft cluster upgrade {quote(str(cluster.directory))}`"
+            "nothing was changed: an override is only for a halt, a crash or a hang, but the cluster is working; get "
+            f"the release {unapproved.digest[:12]} approved with `bft cluster upgrade {quote(str(cluster.directory))}`"
         )
     return unapproved
 
 
 def override_all(cluster: ClusterDirectory, replicas: Sequence[int], release: Release, report: Report) -> None:
-    """Let the stopped replicas execute with the release."""
+    """Allow the stopped replicas to execute requests with an unapproved release, and report the override."""
     for replica in replicas:
         override(cluster.replica(replica), release.digest)
     report(
-        f"the release {release.digest[:12]} executes without an approval, and the journal records that: once the "
-        "cluster works again, have it approved with `bft cluster upgrade`"
+        f"the release {release.digest[:12]} will run without an approval, which is recorded in the journal; once the "
+        "cluster works again, get it approved with `bft cluster upgrade`"
     )
 
 
 def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], report: Report) -> bool:
-    """Warn, and return True, if a replica runs other code than before and knows no other version of the service."""
+    """Warn and return True if a replica's code has changed but the version of its service has not."""
     for before, after in zip(earlier, now, strict=True):
         old = claimed_code(before)[:12]
         new = claimed_code(after)[:12]
         if old and new and old != new and claimed_versions(before)[1].service == claimed_versions(after)[1].service:
             report(
-                f"warning: the service's code has changed from {old} to {new}, and its `version` has not: that is safe "
-                "only if no request gets another result"
+                f"warning: the service's code has changed from {old} to {new}, but its `version` has not; this is safe "
+                "only if every request still gets the same result"
             )
             return True
     return False
@@ -138,7 +146,7 @@ def _await_execution(cluster: ClusterDirectory, replica: int, timeout_s: float) 
     reached = sorted([o.get("last_executed") or 0 for o in now], reverse=True)[Quorums.of(len(now)).f]
     while (now[replica].get("last_executed") or 0) < reached:
         if time.monotonic() > until or launcher.find(cluster.replica(replica)) is None:
-            text = f"replica {replica} does not catch up, so no other one is restarted: `bft doctor` says more"
+            text = f"restart aborted: replica {replica} did not catch up; run `bft doctor` for details"
             raise NotReady(text, log_tail=())
         time.sleep(_POLL_S)
         now = observe(cluster)
@@ -152,14 +160,14 @@ def _compare_results(
     now: Sequence[Observation],
     report: Report,
 ) -> None:
-    """Raise ServiceError if a restarted replica has executed a request otherwise than the others.
+    """Raise ServiceError if a restarted replica has executed a request differently from the others.
 
-    A difference before a replica's last checkpoint was repaired, and is no work of the new code.
+    A difference before a replica's last checkpoint has already been corrected, and was not caused by the new code.
     """
     try:
         identity = administrator_of(cluster)
     except BftError as error:
-        report(f"warning: the replicas' results are not compared: {error}")
+        report(f"warning: could not compare the replicas' results: {error}")
         return
     stable = max([(earlier[each].get("stable_checkpoint") or {}).get("seq", 0) for each in restarted])
     answering = [o.id for o in now if o.reachable]
@@ -172,16 +180,16 @@ def _compare_results(
             for each in differing
         ]
         raise ServiceError(
-            f"the restart ends here: at replica {', '.join(map(str, differing))}, {request}, returns or writes "
-            "something else than at the others; new rules have to wait for a new `version`, so install what the others "
-            f"run, and then {', '.join(steps)} and `bft cluster up`"
+            f"restart aborted: replica {', '.join(map(str, differing))} computed a different result or state for "
+            f"{request}; put the change behind a new `version`; for now, reinstall the code that the other replicas "
+            f"run, and then run {', '.join(steps)} and `bft cluster up`"
         )
 
 
 def _await_fault_tolerance(cluster: ClusterDirectory, left: Sequence[int]) -> tuple[dict[str, Any], list[int]]:
     """Wait until the cluster can do without one of the replicas in `left`.  Raises NotReady after a while.
 
-    Returns the cluster's status, and those of the replicas that execute nothing anyway, because of their release.
+    Returns the cluster's status, and those replicas in `left` that are idle anyway because of their release.
     """
     until = time.monotonic() + _RECOVERY_WAIT_S
     while True:
@@ -191,7 +199,7 @@ def _await_fault_tolerance(cluster: ClusterDirectory, left: Sequence[int]) -> tu
         if idle or condition["tolerates"]:
             return condition, idle
         if time.monotonic() > until:
-            text = f"no further replica is restarted, because clients would wait meanwhile: {_trouble(condition)}"
+            text = f"restart aborted, because stopping another replica would block clients: {_trouble(condition)}"
             raise NotReady(text, log_tail=())
         time.sleep(_POLL_S)
 
@@ -205,7 +213,7 @@ def _restart_one(
     timeout_s: float,
     report: Report,
 ) -> None:
-    """Return when the cluster tolerates as many faults as before, and nothing new is wrong with the replica."""
+    """Restart a replica, and wait until it has no new problems and the cluster's fault tolerance is restored."""
     began = time.monotonic()
     launcher.stop([cluster.replica(replica)], grace_s=grace_s)
     launch = start(cluster, replica)
@@ -218,7 +226,7 @@ def _restart_one(
         condition = describe(cluster, observations)
         new = [finding for finding in condition["findings"] if finding not in before["findings"]]
         why = why or next((finding for finding in new if _is_obstacle(finding, replica)), "")
-        # This replica may have completed the quorum for a release, which the others then lack.
+        # This replica may have completed the quorum for a release that the remaining replicas do not have yet.
         left_behind = sum(is_idle_for_release(o) for o in observations if o.id != replica)
         is_working = condition["progress"] and not is_idle_for_release(observations[replica])
         if not why and is_working and condition["tolerates"] + left_behind >= before["tolerates"]:
@@ -226,7 +234,7 @@ def _restart_one(
             return
         if time.monotonic() > deadline:
             raise NotReady(
-                f"replica {replica} does not vote {timeout_s:g} s after its start, so no other one is restarted: "
+                f"restart aborted: replica {replica} still does not vote {timeout_s:g} s after it was started: "
                 f"{why or _trouble(condition)}",
                 log_tail=log_tail(cluster, replica, launch),
             )
@@ -234,7 +242,10 @@ def _restart_one(
 
 
 def _is_obstacle(finding: str, replica: int) -> bool:
-    """Under version 1 of execution, new code is approved only once the replicas run it."""
+    """Check whether a finding about the replica should block the restart.
+
+    Unapproved code does not, because under version 1 of execution new code is approved only once the replicas run it.
+    """
     return finding.startswith(f"replica {replica} ") and UNAPPROVED not in finding
 
 

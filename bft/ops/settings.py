@@ -1,4 +1,4 @@
-"""A cluster's settings as an operator sees them: the first values of cluster.toml, and the changes since."""
+"""Presents a cluster's settings to an operator: the initial values from cluster.toml, and later changes."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -15,8 +15,8 @@ from bft.service.loader import ServiceNotFound
 from bft.service.store_hooks import StoreHooks
 
 _EFFECTS: Final = {
-    "history_seconds": "older history is REMOVED for good, unless the value is 0",
-    "history_bytes": "history beyond that is REMOVED for good",
+    "history_seconds": "older history is REMOVED permanently, unless the value is 0",
+    "history_bytes": "history beyond this size is REMOVED permanently",
 }
 
 
@@ -25,11 +25,14 @@ class Setting(NamedTuple):
 
     key: str
     value: Option
-    bounds: Bounds | None  #: None: the setting stays as the cluster was founded
+    bounds: Bounds | None  #: the allowed range, or None if the setting cannot be changed after founding
 
 
 def settings_in_force(cluster: ClusterConfig, changed: Mapping[str, int]) -> list[Setting]:
-    """The keys of `[protocol]`, and then the service's options; their defaults only if the service is installed."""
+    """Return the `[protocol]` settings, followed by the service's options.
+
+    Options that have their default values are included only if the service is installed on this machine.
+    """
     hooks = StoreHooks()
     with suppress(ServiceNotFound), loaded(cluster.service) as code:
         service = code.create(cluster.service_options)
@@ -44,23 +47,27 @@ def settings_in_force(cluster: ClusterConfig, changed: Mapping[str, int]) -> lis
 
 
 def check_service_options(service: str, options: Mapping[str, Option]) -> None:
-    """Raises ConfigurationError if the service is installed on this machine, and would not start with the options."""
+    """Raise ConfigurationError if the service is installed on this machine and would not start with the options."""
     with suppress(ServiceNotFound), loaded(service) as code:
         _check_options(code, options)
 
 
 def _check_options(code: LoadedService, options: Mapping[str, Option]) -> None:
-    for key, bounds in (code.cls.limit_bounds if issubclass(code.cls, StoreHooks) else {}).items():
-        if key in options and not (type(value := options[key]) is int and bounds.admits(value)):
-            raise ConfigurationError(f'--service-option: "{key}" must be {bounds}')
+    limit_bounds = code.cls.limit_bounds if issubclass(code.cls, StoreHooks) else {}
+    for key, bounds in limit_bounds.items():
+        if key not in options:
+            continue
+        value = options[key]
+        if type(value) is not int or not bounds.admits(value):
+            raise ConfigurationError(f'--service-option: "{key}" must be {bounds}, got {value!r}')
     try:
         code.create(options)
     except ServiceNotFound as error:
-        raise ConfigurationError(f"{error}: check --service-option") from error
+        raise ConfigurationError(f"{error}; check --service-option") from error
 
 
 def describe_settings(command: bytes) -> list[str]:
-    """A heading, and a line for each value that a command sets."""
+    """Return a heading, followed by a line for each value that the command sets."""
     lines = [
         f"{key} = {value}" + (f": {_EFFECTS[key]}" if key in _EFFECTS else "")
         for key, value in decode_settings(command).items()

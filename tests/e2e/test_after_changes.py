@@ -31,11 +31,11 @@ EPOCH: Final = 3
 # A command line, a part of its output, and its exit code.  BFT_CLUSTER names a new copy of the oldest directory.
 LINES: Final = (
     ("cluster status --json", '"reachable": 4', 0),
-    ("cluster defragment", "replica 3 has next to nothing", 0),
+    ("cluster defragment", "replica 3 has almost no space to free", 0),
     ("cluster upgrade", "nothing to do", 0),
     ("cluster resume", "is not halted", 0),
-    ("cluster reconfigure --replace 4", "replicas 0 to 3", 2),
-    ("cluster reconfigure --remove 1", "would tolerate no fault", 2),
+    ("cluster reconfigure --replace 4", "a number from 0 to 3", 2),
+    ("cluster reconfigure --remove 1", "cannot tolerate any fault", 2),
     ("cluster reconfigure --cancel", "no replica is being added", 0),
     ("doctor", "makes progress", 0),
     ("member list --json", f'"epoch": {EPOCH}', 0),
@@ -52,7 +52,7 @@ LINES: Final = (
     ("reject 00", "no proposal has the id", 2),
     ("settings show", "request_timeout_ms", 0),
     ("settings set request_timeout_ms=1", "must be from", 1),
-    ("audit", "take the card of owner", 0),
+    ("audit", "accept the card of owner", 0),
     ("journal sync archive --fresh", "has all", 0),
     ("journal verify archive", f"of epoch {EPOCH}", 0),
     ("evidence list", "", 0),
@@ -190,7 +190,7 @@ def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_
     add = ("cluster", "reconfigure", str(cluster.directory), "--replicas", "5")
     command = [sys.executable, "-m", "bft.cli.main", *add, "--host", "127.0.0.99"]
     with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as mistyped:
-        assert any("waits until it runs" in line for line in mistyped.stdout or ())
+        assert any("waits until the replica is running" in line for line in mistyped.stdout or ())
         mistyped.send_signal(signal.SIGINT)
     port = free_base_port(1)
     with socket.create_server(("127.0.0.1", port)):
@@ -198,7 +198,7 @@ def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_
     assert "the new replica at 127.0.0.99" in said
     assert f"127.0.0.1:{port}" in said
     assert "in use" in said
-    assert "runs already" in cluster.up()  # the newcomer does not keep the other replicas from starting
+    assert "is already running" in cluster.up()  # the newcomer does not keep the other replicas from starting
     assert "was abandoned" in cluster.bft("cluster", "reconfigure", cluster.directory, "--cancel")
     assert len(list(cluster.directory.glob("replica-*"))) == 3
     assert cluster.status()["epoch"] == EPOCH
@@ -207,7 +207,7 @@ def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_
 def test_a_repeated_removal_takes_no_second_replica_away(scene: Scene, tmp_path: Path) -> None:
     """The oldest directory is as after a command that was interrupted: the removed replica's files are still there."""
     old = scene.old_copy(tmp_path / "old")
-    assert "was removed already" in scene.present.bft("cluster", "reconfigure", old, "--remove", "0", "--anyway")
+    assert "was already removed" in scene.present.bft("cluster", "reconfigure", old, "--remove", "0", "--anyway")
     assert scene.present.status()["epoch"] == EPOCH
 
 

@@ -97,7 +97,7 @@ def test_a_backup_that_is_damaged_forged_or_foreign_is_refused(cluster: Cluster,
 def test_a_client_may_not_read_the_whole_state(cluster: Cluster, tmp_path: Path) -> None:
     out = tmp_path / "state.backup"
     said = cluster.bft("backup", cluster.directory, "--out", out, "--as", "default", code=ExitCode.CONFIGURATION)
-    assert "takes an admin certificate" in said
+    assert "requires an admin certificate" in said
 
 
 def test_a_replica_with_another_genesis_does_not_start(cluster: Cluster, tmp_path: Path) -> None:

@@ -51,9 +51,9 @@ def test_a_fifth_member_joins_only_once_its_replica_runs_while_another_is_down(p
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
     admit = "{0}$ bft member admit ../centre/centre/centre.card --reason 'five are better' --cluster {0}"
     assert "  reason:    'five are better'" in typed(page, admit.format("north"))
-    assert "north has proposed the same" in typed(page, admit.format("south"))
+    assert "north has already proposed the same" in typed(page, admit.format("south"))
     typed(page, _APPROVE.format("east"))
-    wait_until(lambda: "waits for 1 of: replica 3 of west" in proposals(page)[0]["state"])
+    wait_until(lambda: "waiting for 1 of: replica 3 of west" in proposals(page)[0]["state"])
     typed(page, "north$ bft kv put north/price 1 --cluster north")
     typed(page, "centre$ bft member join centre ../north/north/cluster.toml\ncentre$ bft cluster up centre")
     wait_until(lambda: proposals(page)[0]["state"] == "applied")
@@ -67,7 +67,7 @@ def test_a_newcomer_with_other_settings_is_not_ready_and_the_logs_name_the_key(p
     other.write_text((page.root / "north/north/cluster.toml").read_text() + "\n[protocol]\nsessions_max = 999\n")
     typed(page, "centre$ bft member join centre ../public/cluster.toml\ncentre$ bft cluster up centre")
     typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))
-    assert "is approved, and waits for 1" in typed(page, _APPROVE.format("east"))
+    assert "is approved and is waiting for 1" in typed(page, _APPROVE.format("east"))
     (log,) = page.root.glob(f"north/north/replica-*/{launcher.LOG_FILE}")
     wait_until(lambda: "sessions_max" in log.read_text())
 
@@ -76,7 +76,7 @@ def test_a_newcomer_with_other_settings_is_not_ready_and_the_logs_name_the_key(p
 def test_the_threshold_withdraws_a_change_that_waits(page):
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
     typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))
-    (name,) = re.findall(r"proposal (\w+): is approved, and waits", typed(page, _APPROVE.format("east")))
+    (name,) = re.findall(r"proposal (\w+): is approved and is waiting", typed(page, _APPROVE.format("east")))
     assert "stays open" in typed(page, f"north$ bft withdraw {name} --cluster north")
     assert "1 more must run" in typed(page, f"south$ bft reject {name} --cluster south")
     assert "is rejected" in typed(page, f"east$ bft reject {name} --cluster east")
@@ -114,7 +114,7 @@ def test_an_old_ca_is_given_up_only_once_the_replicas_have_their_new_certificate
             launcher.start(machine)
         typed(page, "owner$ bft kv put k before --cluster prod\nowner$ bft member rotate ca --cluster prod")
         finish = "owner$ bft member rotate ca --finish --cluster prod --timeout 5"
-        typed(page, f"{finish}\nerror: proposal ... is approved, and waits for 3 of: replica 0 ...")
+        typed(page, f"{finish}\nerror: proposal ... is approved and is waiting for 3 of: replica 0 ...")
         typed(page, "owner$ bft kv put k meanwhile --cluster prod")
         for machine in machines:
             shutil.copy(tmp_path / "owner" / "prod" / "renewed" / f"{machine.name}.crt", machine / "replica.crt")
@@ -142,7 +142,7 @@ def test_proposer_and_approvers_are_warned_if_a_member_leaves_with_the_only_jour
         typed(page, f"{member}$ bft cluster down {member}\n{member}$ bft cluster up {member}")
     for _ in range(Parameters(n=4).checkpoint_interval // 2):  # a registration and a request each
         proposals(page)
-    warning = "replica 3 says that it keeps the journal from batch 1"
+    warning = "replica 3 reports that it keeps the journal from batch 1"
     wait_until(lambda: warning in typed(page, "north$ bft doctor north"))
     assert warning in typed(page, "north$ bft member remove west --threshold 2 --anyway --cluster north")
     assert warning in typed(page, _APPROVE.format("south"))

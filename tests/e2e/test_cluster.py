@@ -127,7 +127,7 @@ def test_up_starts_only_what_does_not_run(running: Cluster) -> None:
     kill(running, 2)
     out = running.up()
     after = [running.pid(i) for i in range(4)]
-    assert out.count("runs already") == 3
+    assert out.count("is already running") == 3
     assert after[2] != before[2]
     assert [after[i] for i in (0, 1, 3)] == [before[i] for i in (0, 1, 3)]
 

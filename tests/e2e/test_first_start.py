@@ -86,9 +86,9 @@ def begin(cluster: Cluster, *options: str, code: int = 0) -> str:
 def test_a_cluster_begins_once_and_never_again_after_its_volumes_are_lost(cluster, pods):
     replicas = replicas_of(cluster)
     pods.start(*replicas)
-    wait_until(lambda: sum("waits for its first start" in each for each in cluster.status()["findings"]) == 4)
+    wait_until(lambda: sum("waiting for its first start" in each for each in cluster.status()["findings"]) == 4)
     assert "lost its disk" in cluster.bft("replica", "ready", replicas[0], code=ExitCode.UNAVAILABLE)
-    assert begin(cluster).count("has its first start") == 4
+    assert begin(cluster).count("accepted its first start") == 4
     assert cluster.bft("replica", "ready", replicas[0]) == "ready\n"
     cluster.bft("kv", "put", "greeting", "hello", "--cluster", cluster.directory)
     assert begin(cluster) == "your replicas are ready\n"
@@ -150,7 +150,7 @@ def test_a_new_replica_of_a_running_cluster_is_begun_before_it_is_added(running,
         try:
             wait_until((running.directory / "joining.toml").exists)
             pods.start(running.replica(4))
-            assert "has its first start" in changing.communicate()[0]
+            assert "accepted its first start" in changing.communicate()[0]
         finally:
             changing.kill()
     assert "amnesia" not in pods.log(running.replica(4))
@@ -195,7 +195,7 @@ def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_onl
         pods.start(*replicas_of(member))
     for member in founders[:-1]:
         wait_until(lambda: bool(pods.status(replicas_of(founders[-1])[0])))
-        assert "has its first start" in begin(member, "--timeout", "5", code=ExitCode.UNAVAILABLE)
+        assert "accepted its first start" in begin(member, "--timeout", "5", code=ExitCode.UNAVAILABLE)
     begin(founders[-1])
 
     new.bft("member", "join", new.directory, silent.directory / "cluster.toml")
@@ -208,7 +208,7 @@ def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_onl
     for member in founders[1:]:
         member.bft("approve", proposal["id"], "--yes", "--cluster", member.directory)
     wait_until(lambda: "has not had its first start" in pods.log(replica))  # and the roll call needs it
-    assert "has its first start" in begin(new)
+    assert "accepted its first start" in begin(new)
     pods.await_ready(replica)
     assert "amnesia" not in pods.log(replica)
 

@@ -84,7 +84,7 @@ async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluste
         await client.delete_range(b"old", b"ole")
         async with load(client, concurrency=1) as writing:
             await writing.grows(by=50)
-            assert (await bft(cluster, "cluster", "defragment", cluster.directory)).count("gave back") == 4
+            assert (await bft(cluster, "cluster", "defragment", cluster.directory)).count(" freed ") == 4
             await writing.grows(by=10)
         assert all(path.stat().st_size < 3 << 20 for path in cluster.directory.glob("*/data/state/*"))
         assert await read_back(client) == writing.done

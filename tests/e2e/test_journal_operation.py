@@ -69,7 +69,7 @@ def test_a_replica_whose_journal_the_others_have_no_room_for_leaves_with_a_warni
     for replica in (1, 2):
         limit(cluster, replica, "40 KiB")
     said = cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", "0")
-    assert "warning: replica 0 says that it keeps the journal from batch 1" in said
+    assert "warning: replica 0 reports that it keeps the journal from batch 1" in said
 
 
 def test_a_replica_that_cannot_write_its_journal_is_named_and_fetches_it_once_it_can(cluster):

@@ -45,7 +45,7 @@ def test_a_restore_ends_before_a_wrong_delete_and_its_journal_follows_the_old_on
     (first,) = open_archive(later, new).entries(1, 1)
     assert first.follows == (until, root := open_archive(archive, old).root_at(until))
     assert f"after batch {until} of its journal, with the root {root.hex()}" in bft("journal", "show", later)
-    assert "give --genesis" in bft("journal", "replay", later, code=2)
+    assert "pass --genesis" in bft("journal", "replay", later, code=2)
     through = "--genesis", new / "replica-0" / "genesis", "--earlier", archive
     assert f"follows from the state after batch {until}" in bft("journal", "replay", later, *through)
 

@@ -86,7 +86,7 @@ class Operator:
 
 def found(operator: Operator) -> None:
     operator.follow("Create a cluster")
-    wait_until(lambda: sum("waits for its first start" in each for each in operator.findings()) == 4)
+    wait_until(lambda: sum("waiting for its first start" in each for each in operator.findings()) == 4)
     assert "true" not in operator.node.kubectl("get", "pods", "--output=jsonpath={..containerStatuses[*].ready}")
     assert "makes progress" in operator.follow("Order the first start")
     assert "first start" not in operator.type("bft cluster begin prod")
@@ -153,7 +153,7 @@ def roll_out(operator: Operator) -> None:
     """An image that does not exist stops the first replica and no other, and the next rollout begins there."""
     before = operator.uids()
     said = operator.type(f"image={IMAGE}:missing; options=(); apply; bft cluster restart prod --timeout 8", code=7)
-    assert "no further replica is restarted" in said
+    assert "restart aborted" in said
     assert len(set(before) & set(operator.uids())) == 3
     operator.follow("Roll out an image")
     images = operator.node.kubectl("get", "pods", *PODS, "--output=jsonpath={.items[*].spec.containers[0].image}")
@@ -172,13 +172,13 @@ def replace_the_ca(operator: Operator) -> None:
 def replace_a_replica(operator: Operator) -> None:
     changing = operator.start(operator.next_block("Change the replicas"))
     assert changing.stdout is not None
-    while "waits until it runs" not in (line := changing.stdout.readline()):
+    while "waits until the replica is running" not in (line := changing.stdout.readline()):
         assert line, "the command has ended"
     operator.follow("Change the replicas")
     said = changing.stdout.read()
     changing.communicate()
     assert changing.returncode == 0, said
-    assert "has its first start" in said
+    assert "accepted its first start" in said
     operator.await_ready("bft-2-0")
 
 

@@ -81,9 +81,9 @@ def test_a_rolling_restart_ends_with_the_reason_when_a_replica_does_not_come_bac
     assert running.status()["progress"]
 
     told = running.bft("cluster", "restart", running.directory, "--replica", "3", code=ExitCode.UNAVAILABLE)
-    assert "because clients would wait meanwhile: replica 2 does not answer" in told
+    assert "would block clients: replica 2 does not answer" in told
     assert running.pid(3) == before[3]
-    assert "replica 2 does not run" in running.bft("cluster", "restart", running.directory, code=ExitCode.ENVIRONMENT)
+    assert "replica 2 is not running" in running.bft("cluster", "restart", running.directory, code=ExitCode.ENVIRONMENT)
 
 
 def test_a_restart_of_all_together_ends_when_the_cluster_works_again(running: Cluster) -> None:

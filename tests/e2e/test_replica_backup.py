@@ -99,7 +99,7 @@ def test_a_damaged_state_and_a_damaged_wal_give_a_whole_backup_together(crashed:
     for replica, part in ((1, "WAL"), (2, "state")):
         out = tmp_path / part
         said = crashed.bft("backup", crashed.replica(replica), "--out", out, code=ExitCode.DATA_DIRECTORY)
-        assert f"has a damaged {part}, and {out} has only the rest" in said
+        assert f"has a damaged {part}, so {out} contains only the undamaged part" in said
     assert verified(crashed, tmp_path / "WAL", tmp_path / "state")["root"] == whole["root"]
 
 

@@ -103,7 +103,7 @@ def test_when_nothing_commits_a_local_raise_lets_the_members_agree_on_longer_tim
         file.write_text(f"{text}timeout_min_ms = 8000\n")
     cluster.bft("cluster", "restart", cluster.directory, "--together")
     cluster.bft(*set_, "--timeout", "120")
-    assert "replica 2 says that it waits at least 8 s" in cluster.bft("doctor", cluster.directory)
+    assert "replica 2 reports that it waits at least 8 s" in cluster.bft("doctor", cluster.directory)
 
     for file, text in files.items():
         file.write_text(text)

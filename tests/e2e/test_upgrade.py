@@ -26,7 +26,7 @@ def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_an
     assert "run different code" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)  # one replica's word is not enough
     for replica in ("1", "2", "3"):
         assert "warning" not in shop.bft("cluster", "restart", shop.directory, "--replica", replica)
-    assert f"upgrade {shop.directory}` lets them" in shop.bft("doctor", shop.directory)
+    assert f"upgrade {shop.directory}` to switch" in shop.bft("doctor", shop.directory)
     digest = code_digest(SERVICE)
     code.install(version=1)  # until the upgrade there is a way back
     shop.bft("cluster", "restart", shop.directory, "--replica", "3")
@@ -44,7 +44,7 @@ def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_an
 
     code.install(version=1)  # the command asks the new replica itself, so the machine makes no difference
     replace = ("cluster", "reconfigure", shop.directory, "--replace", "1")
-    assert "version 2.2, and the new replica at" in shop.bft(*replace, code=ExitCode.OUTDATED)
+    assert "version 2.2, but the new replica at" in shop.bft(*replace, code=ExitCode.OUTDATED)
     assert shop.status()["epoch"] == 0
     assert launcher.find(shop.directory / "replica-1-new") is None
 
@@ -69,7 +69,7 @@ def test_an_approver_sees_whether_the_code_is_its_own_and_other_code_is_refused_
             assert f"code:      the same as {SERVICE} on this machine" in approve(north)
             code.install(refund="pass  # a patch")
             told = approve(south)
-            assert f"execute by version 2.1 from now on, with the code {approved}" in told
+            assert f"use execution version 2.1 from now on, with the code {approved}" in told
             assert f"NOT THE SAME as {SERVICE} on this machine, {code_digest(SERVICE)}" in told
             assert proposing.wait() == 0
         finally:
@@ -85,4 +85,4 @@ def test_a_patch_that_keeps_the_version_is_installed_by_a_rolling_restart_and_th
     code.install(refund="pass  # a patch")
     assert shop.bft("cluster", "restart", shop.directory).count("warning: the service's code has changed") == 1
     assert f"version 2.1, with the code {code_digest(SERVICE)}" in shop.bft("cluster", "upgrade", shop.directory)
-    assert "other code" not in shop.bft("doctor", shop.directory)
+    assert "have not approved" not in shop.bft("doctor", shop.directory)

@@ -66,7 +66,7 @@ def test_two_auditors_that_require_one_witness_cannot_be_shown_two_histories(clu
             (tmp_path / "fork").rename(cluster.directory)
             cluster.up()
             write(cluster, "mallory", 40)
-            assert "has cosigned another history" in journal("sync", "other", *cosigned, code=ExitCode.VERIFICATION)
+            assert "has cosigned a different history" in journal("sync", "other", *cosigned, code=ExitCode.VERIFICATION)
         finally:
             witness.terminate()
     journal("verify", "other")

@@ -67,7 +67,7 @@ def test_a_rolling_restart_ends_at_the_first_replica_that_differs_and_its_way_ba
     code.install(price=90)
     monkeypatch.setattr(rolling_restart, "start", sell_and_start)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
-    assert re.search(r"ends here: at replica 1, request \d+ of default, sell\(item='vase'\), in batch 2", told)
+    assert re.search(r"aborted: replica 1 computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told)
     assert "replica 2 stops" not in told
     assert "has replicas whose states differ" in doctor(shop, ExitCode.DIVERGED)
 
@@ -110,7 +110,7 @@ def test_changed_writes_of_the_last_batch_before_a_crash_stop_the_replica_althou
     code.install(refund="self.refunded.put(ctx, item, 90)")
     launcher.start(shop.replica(3))
     wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == 2)
-    assert re.search(f"replica 3 does not run.*refusing to start.* {REFUND}", doctor(shop, ExitCode.OK))
+    assert re.search(f"replica 3 is not running.*refusing to start.* {REFUND}", doctor(shop, ExitCode.OK))
 
 
 @pytest.mark.slow
@@ -188,14 +188,14 @@ def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: l
     total = halt(east)
     assert re.search(r"refund\(item='vase'\).*\n.*'refunded/vase' differs: '\d+' at 0", doctor(east))
     told = doctor(north)
-    assert "'refunded/vase' differs; the policy does not let this administrator read it" in told
+    assert "'refunded/vase' differs, but the policy does not allow" in told
     assert "item=" not in told
 
     code.install(refund=BY_AGREED_CLOCK)
     for member in (east, north):
         assert "same state" in resume(member, "--accept-results", "--timeout", "4", code=ExitCode.UNAVAILABLE)
     told = resume(south, "--accept-results", "--timeout", "8", code=ExitCode.UNAVAILABLE)
-    assert "each member runs this command" in told  # no member releases the votes of another
+    assert "each member must run this command" in told  # no member releases the votes of another
     resume(north, "--timeout", "8", code=ExitCode.UNAVAILABLE)
     assert f"checkpoint {WINDOW} is stable" in resume(east)
     assert int(call(west, "sell", "item=vase")) == total + 100
@@ -226,7 +226,7 @@ def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_sta
     wait_until(lambda: runs(shop).count(False) >= 2)  # in their dry run, so the others may never get to the request
     told = doctor(shop)
     assert len(re.findall(f"{finding}.* first change the service to refuse it", told)) >= 2
-    assert "starts it" not in told
+    assert "start it with" not in told
     assert f"`bft cluster restart {shop.directory} --together --override`" in told
 
     code.install(refund=REFUSING)
@@ -251,7 +251,7 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     assert f"`bft cluster restart {shop.directory} --together --override`" in told
 
     code.install(refund=REFUSING)
-    assert "is killed after 0 s" in shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")
+    assert "be killed after 0 s" in shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")
     assert call(shop, "sell", "item=vase") == "100"
 
 
@@ -277,7 +277,7 @@ def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, cod
     shop.up()
     call(shop, "order")
     finding = (
-        f'in a timer .* replicas 0, 1, 2, 3; last "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
+        f'in a timer .* replicas 0, 1, 2, 3, most recently with "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
     )
     wait_until(lambda: re.search(finding, "".join(shop.status()["findings"])) is not None)
     assert re.search(finding, shop.bft("cluster", "status", shop.directory))

@@ -53,7 +53,7 @@ async def test_a_client_is_not_told_that_a_cluster_is_dead_which_only_administra
         shutil.rmtree(tmp_path / f"replica-{replica}")
     for command in (["cluster", "status"], ["doctor"], ["evidence", "list"]):
         assert await asyncio.to_thread(main.run, [*command, str(tmp_path)]) == ExitCode.CONFIGURATION
-        assert " NAME --admin` makes one" in capsys.readouterr().err
+        assert " NAME --admin` on the machine" in capsys.readouterr().err
 
 
 async def test_a_replica_that_hangs_up_once_in_the_greeting_is_not_said_to_refuse_the_certificate(

@@ -81,7 +81,7 @@ async def test_the_command_tells_the_cluster_and_mends_a_ca_directory_that_is_an
         return await asyncio.to_thread(main.run, ["ca", "revoke", str(tmp_path), *arguments, "--as", "bob"])
 
     assert await revoke("alice", "--timeout", "0.5") == ExitCode.UNAVAILABLE
-    assert f"`bft ca revoke {tmp_path}` tells it" in capfd.readouterr().err
+    assert f"retry with `bft ca revoke {tmp_path}`" in capfd.readouterr().err
     async with running_cluster(tmp_path) as nodes:
         assert await revoke() == ExitCode.OK
         await until(lambda: all(revoked_at(node) == 1 for node in nodes))
@@ -123,12 +123,12 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
 
         assert "revoke" not in await findings()
         revocations = sign(tmp_path, "alice")
-        assert f"`bft ca revoke {tmp_path}` tells it" in await findings()
+        assert f"`bft ca revoke {tmp_path}` to update the cluster" in await findings()
         await Admin(client).revoke(revocations)
         await until(lambda: all(revoked_at(node) for node in nodes))
         assert "revoke" not in await findings()
         (tmp_path / "ca" / "revoked.crl").unlink()
-        assert f"the next `bft ca revoke {tmp_path}` takes it over" in await findings()
+        assert f"the next `bft ca revoke {tmp_path}` will import it" in await findings()
 
 
 async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp_path):

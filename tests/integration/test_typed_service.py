@@ -119,8 +119,8 @@ def test_a_calls_receipt_reads_as_the_call(command, tmp_path):
     [
         (["call", "pay\udcff"], "no operation 'pay\\udcff'; the service has audit, echo"),
         (["call", "remove"], "remove needs name"),
-        (["call", "remove", "a"], "as NAME=VALUE: remove name=TEXT"),
-        (["call", "remove", "name=a", "name=b"], "each argument once"),
+        (["call", "remove", "a"], "as NAME=VALUE; usage: remove name=TEXT"),
+        (["call", "remove", "name=a", "name=b"], "must be given once"),
         (["call", "remove", "name=\udcff"], "remove.name must be valid Unicode"),
         (["query", "names", "limit=" + "9" * 5000], "names.limit must be an integer"),
         (["query", "shapes", "shapes=" + "[" * 5000], "shapes.shapes must be an object"),

@@ -2673,8 +2673,8 @@ MUTANTS = (
     Mutant(
         "service: a liar hides a difference behind invented ones",
         "bft/ops/doctor/divergence.py",
-        "if dissent > quorums.f] or",
-        "if False] or",
+        "in counts if dissent > quorums.f]",
+        "in counts if False]",
     ),
     # --- memory
     Mutant(

@@ -1,1 +1,1 @@
-"""The dashboard: a page that shows a cluster live, and the page's server."""
+"""The dashboard, a web page that shows a cluster's live status, and its server."""

@@ -1,8 +1,8 @@
-"""Combines the replicas' reports into the dashboard's figures: the last minutes, the store's size, open proposals.
+"""Combines the replicas' reports into the dashboard's figures: recent activity, the store's size and open proposals.
 
-Up to f replicas may say anything.  So a figure is the highest that f+1 replicas report at least, and a fact counts when
-f+1 replicas state the same fact.  Of 2f+1 or more reports, such a figure lies between the figures of two correct
-replicas, and is *confirmed*.  Of fewer reports, the figure may be too low, but not too high.
+Up to f replicas may lie.  Each figure is therefore the highest value that f+1 replicas reach, and a fact is accepted
+only if f+1 replicas state it.  With 2f+1 or more reports, such a figure lies between those of two correct replicas and
+is called *confirmed*.  With fewer reports, it may be too low, but never too high.
 """
 
 import time
@@ -21,7 +21,7 @@ _Number = TypeVar("_Number", int, float)
 _Fact = TypeVar("_Fact", bound=Hashable)
 
 _SHOWN_S: Final = SAMPLES_MAX * INTERVAL_S
-_SETTLING_S: Final = 1  # some replicas were asked just before a younger sample was taken
+_SETTLING_S: Final = 1  # some replicas may have been queried just before they took a newer sample
 _EVENTS_MAX: Final = 50
 
 
@@ -31,14 +31,14 @@ def _believed(reports: Iterable[_Number], f: int) -> _Number:
 
 
 def _agreed(reports: Iterable[Iterable[_Fact]], f: int) -> set[_Fact]:
-    """The facts in f+1 reports; a report that repeats a fact counts once."""
+    """Return the facts that appear in f+1 reports.  A report that repeats a fact counts once."""
     votes = Counter(fact for report in reports for fact in set(report))
     return {fact for fact, count in votes.items() if count > f}
 
 
 @dataclass(frozen=True, slots=True)
 class _Point:
-    """The replicas' samples of one interval, combined.  A fact names the epoch, because numbers count in an epoch."""
+    """The replicas' combined samples for one interval.  Facts include the epoch, because numbering is per epoch."""
 
     reports: int
     figures: dict[str, Any]
@@ -65,13 +65,13 @@ class _Point:
 
 
 class Figures:
-    """Remembers the last ten minutes, because a replica that restarts or dies takes its samples along."""
+    """Remembers the figures of the last ten minutes, because a replica loses its samples when it restarts or dies."""
 
     def __init__(self) -> None:
         self._points: dict[int, _Point] = {}  # by time
 
     def update(self, observations: Sequence[Observation]) -> dict[str, Any]:
-        """The figures as JSON, given an observation of each replica."""
+        """Merge in one observation of each replica, and return the figures as a JSON-compatible document."""
         f = Quorums.of(len(observations)).f
         clocks: list[float] = _reports(observations, "time")
         now = _believed(clocks, f) if len(clocks) > 2 * f else time.time()
@@ -100,9 +100,9 @@ def _reports(observations: Sequence[Observation], part: str) -> list[Any]:
 
 
 def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
-    """The changes from point to point, oldest first.
+    """Return the changes between consecutive points, oldest first.
 
-    A replica counts as disconnected from when f+1 peers say so, until a confirmed point no longer says so.
+    A replica is considered disconnected once f+1 peers say so, and until a confirmed point no longer says so.
     """
     if not points:
         return []
@@ -140,7 +140,7 @@ def _store(reports: Sequence[dict[str, int]], f: int) -> dict[str, Any] | None:
 
 
 def _proposals(reports: Sequence[list[dict[str, Any]]], f: int) -> list[dict[str, Any]] | None:
-    """The open proposals that f+1 replicas describe alike, by deadline; None if too few replicas answer."""
+    """Return the open proposals that f+1 replicas agree on, sorted by deadline, or None if too few replicas answer."""
     if len(reports) <= f:
         return None
     described = _agreed(

@@ -1,4 +1,4 @@
-// Shows the replicas' reports, once a second.  A report reaches the page as text only, because any replica may lie.
+// Displays the replicas' reports once a second.  Reports are only ever inserted as text, because any replica may lie.
 
 const MINUTE = 60; // seconds
 const DAY = 24 * 60 * MINUTE;
@@ -38,17 +38,17 @@ function drawn(name, attributes) {
   return element;
 }
 
-/** Fewer than f+1 replicas may all lie. */
+/** Returns f+1, the smallest number of replicas that must include a correct one. */
 const weak = (now) => Math.floor((now.n - 1) / 3) + 1;
 
-/** The view that most replicas work in. */
+/** Returns the view in which the most replicas are active. */
 function viewOf(now) {
   const views = now.replicas.filter((replica) => replica.active).map((replica) => replica.view);
   const votes = (view) => views.filter((other) => other === view).length;
   return views.sort((a, b) => votes(b) - votes(a) || b - a)[0] ?? null;
 }
 
-/** The runs of points that a line connects.  A run ends at a missing sample, and where confirmed points end or begin. */
+/** Splits points into the runs that a line connects.  A run ends at a missing sample, and where `confirmed` changes. */
 function runsOf(points, interval) {
   const runs = [];
   points.forEach((point, at) => {
@@ -60,7 +60,7 @@ function runsOf(points, interval) {
   return runs;
 }
 
-/** The lines of one figure; `place` and `height` give percents of the chart. */
+/** Draws the lines for one figure.  `place` and `height` return percentages of the chart. */
 function linesOf(figure, runs, place, height, { filled = false } = {}) {
   return runs.flatMap((run) => {
     const style = run.at(-1).confirmed ? figure : "unconfirmed";
@@ -71,7 +71,7 @@ function linesOf(figure, runs, place, height, { filled = false } = {}) {
   });
 }
 
-/** Each event's label beside the event's line, in the first row with room.  Without room only the list has the event. */
+/** Places each event's label next to its line, in the first row with room.  If none has room, the label is omitted. */
 function labelsOf(events, place) {
   const ends = [0, 0, 0]; // of the last label in each row
   return events.flatMap(({ time, severity, text }) => {
@@ -144,7 +144,7 @@ function showService(service) {
   const operations = Object.entries(service.operations).map(([name, { calls, refusals }]) =>
     made("li", {}, made("strong", {}, name), `${number(calls)} ${calls === 1 ? "call" : "calls"}, ${number(refusals)} refused`),
   );
-  byId("operations").replaceChildren(...(operations.length ? operations : [made("li", {}, "No call since the replicas started")]));
+  byId("operations").replaceChildren(...(operations.length ? operations : [made("li", {}, "No calls since the replicas started")]));
   const migrating = Object.entries(service.migrations).filter(([, { is_complete: isComplete }]) => !isComplete);
   byId("migrations").replaceChildren(
     ...migrating.map(([table, { rows_done: done, rows_left: left }]) =>
@@ -156,32 +156,32 @@ function showService(service) {
 function showProposals({ proposals, threshold }) {
   const items = (proposals ?? []).map(({ id, kind, proposer, approvals, until }) => {
     const deadline = new Date(1000 * until).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
-    const state = approvals.length < threshold ? `${approvals.length} of ${threshold} approvals` : "waits for its replicas";
+    const state = approvals.length < threshold ? `${approvals.length} of ${threshold} approvals` : "waiting for its replicas";
     const title = `${KINDS[kind] ?? kind}, proposed by ${proposer}: ${state}`;
     return made("li", { title: id }, made("strong", {}, title), `${id.slice(0, 12)}… · approved by ${approvals.join(", ")} · open until ${deadline}`);
   });
-  const nothing = proposals === null ? "Too few replicas answer" : "No admin command waits for approval";
+  const nothing = proposals === null ? "Too few replicas answer" : "No admin commands are waiting for approval";
   byId("open").textContent = number(proposals?.length);
   byId("proposals").replaceChildren(...(items.length ? items : [made("li", {}, nothing)]));
 }
 
-/** The replicas that are proven faulty; the server has verified the proofs. */
+/** Returns the replicas that are proven faulty.  The server has already verified the proofs. */
 const convicted = (now) => new Set(now.replicas.flatMap((replica) => replica.evidence));
 
-/** The cluster's health: working, working with long waits or reduced fault tolerance, or stalled. */
+/** Returns the colour for the cluster's health: working, degraded (long waits or less fault tolerance), or stalled. */
 const colourOf = (now) => (!now.progress ? "bad" : now.overdue || now.tolerates < weak(now) - 1 ? "warn" : "good");
 
-/** A replica's role or problem, and the severity. */
+/** Returns a replica's role or problem, and its severity. */
 function roleOf(replica, now) {
   if (!replica.reachable) return ["does not answer", "bad"];
   if (convicted(now).has(replica.id)) return ["proven faulty", "bad"];
-  if (replica.disk_hangs) return ["waits for its disk", "bad"];
+  if (replica.disk_hangs) return ["waiting for its disk", "bad"];
   if (replica.recovery_state) return ["does not vote yet", "warn"];
   if (!replica.active) return ["in a view change", "warn"];
   return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // not the replica's own claim
 }
 
-/** How far back a replica's journal reaches: a time of the last day, or else a date. */
+/** Describes how far back a replica's journal reaches, as a time if within the last day and otherwise as a date. */
 function reachOf(journal) {
   if (!journal?.first) return journal ? (journal.bytes_max ? "empty" : "off") : "–";
   const since = new Date(1000 * journal.since);
@@ -215,7 +215,7 @@ function cardOf(replica, now) {
       part.style.flexGrow = time;
       bar.append(part);
     });
-    card.append(bar, made("p", {}, `${(sum / 1000).toFixed(1)} ms a batch`));
+    card.append(bar, made("p", {}, `${(sum / 1000).toFixed(1)} ms per batch`));
   }
   return card;
 }
@@ -226,10 +226,10 @@ function tell(text) {
   while (events.children.length > EVENTS) events.lastChild.remove();
 }
 
-/** "makes progress ..." as a sentence. */
+/** Capitalises a summary such as "makes progress ...". */
 const verdict = (now) => now.summary.charAt(0).toUpperCase() + now.summary.slice(1);
 
-/** A finding's subject: replica numbers stay, but counters and quotations are dropped. */
+/** Returns a finding's subject, which keeps replica numbers but drops counters and quotations. */
 const subjectOf = (finding) => finding.split(/: | \(/)[0].replace(/(?<!replica )\b\w*\d\w*/g, "");
 
 function tellNews(now) {
@@ -260,7 +260,7 @@ async function ask() {
     const answer = await fetch("cluster.json", { signal: AbortSignal.timeout(10_000) });
     show(await answer.json());
   } catch {
-    byId("verdict").textContent = "The dashboard does not answer: start `bft cluster dashboard` again";
+    byId("verdict").textContent = "The dashboard's server does not answer. Run `bft cluster dashboard` again.";
     byId("verdict").className = "bad";
   }
   setTimeout(ask, 1000);

@@ -18,7 +18,7 @@ from bft.ops.status.health import describe
 from bft.ops.status.observation import Observer
 from bft.rounds.strangers import Strangers
 
-_FRESH_S: Final = 0.9  # the page asks each second
+_FRESH_S: Final = 0.9  # the page polls once a second
 _FILES: Final = {
     "/": ("page.html", "text/html"),
     "/page.css": ("page.css", "text/css"),
@@ -29,7 +29,7 @@ _POLICY: Final = {"Content-Security-Policy": "default-src 'self'; img-src data:"
 
 
 async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[[Address], object]) -> None:
-    """Serve until SIGINT or SIGTERM. Raises EnvironmentFailure when the address cannot be bound."""
+    """Serve the dashboard until SIGINT or SIGTERM.  Raises EnvironmentFailure if the address cannot be bound."""
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -39,7 +39,9 @@ async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[
     try:
         port = server.start(address).port
     except OSError as error:
-        raise EnvironmentFailure(f"{address}: {explain(error)}: choose another --port or --listen") from error
+        raise EnvironmentFailure(
+            f"could not listen on {address}: {explain(error)}; choose another --port or --listen"
+        ) from error
     serving = asyncio.ensure_future(schedule.serve())
     try:
         ready(Address(address.host, port))
@@ -51,7 +53,7 @@ async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[
 
 
 class _Condition:
-    """The cluster's latest condition.  The replicas are asked at most once a second, however many pages are open."""
+    """Caches the cluster's status, so that replicas are queried at most once a second however many pages are open."""
 
     def __init__(self, cluster: ClusterDirectory) -> None:
         self._observer = Observer(cluster)

@@ -1,1 +1,1 @@
-"""The work of `bft doctor`: `diagnosis` names each problem and its remedy, with the help of the other modules."""
+"""Implements `bft doctor`.  `diagnosis` uses the other modules to report each problem and its remedy."""

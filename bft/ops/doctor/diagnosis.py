@@ -1,4 +1,4 @@
-"""Diagnoses a cluster's problems, and suggests a remedy for each."""
+"""Diagnoses a cluster's problems and suggests a remedy for each."""
 
 import asyncio
 import sys
@@ -29,7 +29,7 @@ from bft_crypto.digests import sha256
 
 
 def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
-    """Ask every replica twice, a second apart.  Returns the verdict with all findings, and minor notes."""
+    """Query every replica twice, a second apart, and return a verdict with all findings and a list of minor notes."""
     earlier = observe(cluster)
     check_certificate(cluster, earlier)
     time.sleep(1.0)
@@ -37,11 +37,12 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     quorums = Quorums.of(len(cluster.config.replicas))
     verdict = judge_with_markers(cluster, observations)
     if verdict.progress and is_stalled(earlier, observations, quorums):
-        summary = "makes no progress now: requests wait, and none was executed within a second"
+        summary = "makes no progress now: requests are waiting, but none was executed within a second"
         verdict = replace(verdict, progress=False, tolerates=0, summary=summary)
     differences = _divergence(cluster, observations)
     stable = sorted([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations], reverse=True)[quorums.f]
-    # The replicas of a busy cluster are seldom at the same batch.  A difference before the checkpoint gets repaired.
+    # The replicas of a busy cluster are seldom at the same batch.  State transfer corrects any difference from before
+    # the stable checkpoint.
     if any(each.startswith(STATES_DIFFER) for each in verdict.findings) or (
         differences and _divergence(cluster, observations, after=stable)
     ):
@@ -65,7 +66,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
 
 
 def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums) -> list[str]:
-    """A note that names the next step of an upgrade, which is easily forgotten."""
+    """Return a note about the next step of an unfinished upgrade, which is easily forgotten."""
     if advice := older_bft_advice(cluster.directory, observations, quorums):
         return [advice]
     approved = approved_releases(observations, quorums)
@@ -75,51 +76,54 @@ def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation
         wanted = next_versions(observations, quorums)
     except NotYet:
         return []
-    return (
-        [] if wanted is None else [f"the replicas know version {wanted}: `bft cluster upgrade` lets them begin with it"]
-    )
+    if wanted is None:
+        return []
+    return [f"the replicas support version {wanted}; run `bft cluster upgrade` to switch to it"]
 
 
 def _raised_timeouts(observations: Sequence[Observation]) -> list[str]:
-    """A note for each local raise of the timeouts, which is for an emergency and is easily forgotten."""
-    return [
-        f"replica {o.id} says that it waits at least {least_ms / 1e3:g} s for a primary: once the cluster works, agree "
-        "on the timeouts with `bft settings set`, and remove timeout_min_ms from its replica.toml"
-        for o in observations
-        if (least_ms := o.get("timeout_min_ms"))
-    ]
+    """Return a note for each replica whose timeouts were raised locally, an emergency measure that is easy to miss."""
+    notes = []
+    for o in observations:
+        least_ms = o.get("timeout_min_ms")
+        if least_ms:
+            notes.append(
+                f"replica {o.id} reports that it waits at least {least_ms / 1e3:g} s for a primary; once the cluster "
+                "works, agree on the timeouts with `bft settings set` and remove timeout_min_ms from its replica.toml"
+            )
+    return notes
 
 
 def _slow_python() -> list[str]:
-    """Reasons why the running Python is slow; the same Python most likely runs the local replicas."""
+    """Return the reasons why this Python is slow.  The local replicas most likely use the same interpreter."""
     notes = []
     build = sysconfig.get_config_vars()
     # Debian optimises too, but removes all traces from the build settings; then PGO_PROF_USE_FLAG is empty.
     if build.get("PGO_PROF_USE_FLAG") and "--enable-optimizations" not in build.get("CONFIG_ARGS", ""):
         notes.append(
-            f"{sys.executable} was built without optimisation, which costs a replica up to a third of its speed: use "
+            f"{sys.executable} was built without optimisation, which slows a replica down by up to a third; use "
             "your distribution's Python, or build one with --enable-optimizations"
         )
     if not messagepack.is_compiled():
         notes.append(
-            "msgpack runs without its compiled part, which is more than ten times as fast: unset "
+            "msgpack is running without its C extension, which is more than ten times faster; unset "
             "MSGPACK_PUREPYTHON, or install its wheel for this Python"
         )
     if google_crc32c.implementation != "c":
-        notes.append("google-crc32c runs without its compiled part, which makes the WAL slow: install its wheel")
+        notes.append("google-crc32c is running without its C extension, which makes the WAL slow; install its wheel")
     return notes
 
 
 def _nearly_full(observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """A finding that the service's store is nearly full, if f+1 replicas say so."""
-    stores = [store for o in observations if (store := o.get("store")) is not None]
+    """Return a finding if f+1 replicas report that the service's store is nearly full."""
+    stores = [o.get("store") for o in observations if o.get("store") is not None]
     if sum(10 * store["bytes"] > 9 * store["bytes_max"] for store in stores) < weak:
         return []
-    return ["the store is nearly full: delete something, or raise its limit with `bft policy apply`"]
+    return ["the store is nearly full; delete some data, or raise the limit with `bft policy apply`"]
 
 
 def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """The quotas that are nearly used up, if f+1 replicas say so."""
+    """Return a finding for each quota that f+1 replicas report as nearly used up."""
     said: Counter[tuple[str, str]] = Counter()
     for o in observations:
         quotas = o.get("quotas") or []
@@ -129,40 +133,41 @@ def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
 
 def _near_limit(of: str, unit: str) -> str:
     if unit == "leases":
-        return (
-            f"{of} has nearly all the leases that it may have: its programs should revoke those that they do not need"
-        )
+        return f"{of} has nearly reached its limit of leases; its programs should revoke the leases they no longer need"
     if unit == "bytes of events":
-        return f"{of} holds nearly all the events that it may: emit less, or change the service's `event_retention`"
+        return (
+            f"{of} has nearly reached its limit of retained events; emit fewer events, or change the service's "
+            "`event_retention`"
+        )
     return (
-        f"the quota of {unit} under {of!r} is nearly used up: delete something there, or give it more with "
+        f"the quota of {unit} under {of!r} is nearly used up; delete some keys there, or raise the quota with "
         "`bft policy apply`"
     )
 
 
 def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """A finding if the cluster and the CA have different revocation lists.
+    """Return a finding if the cluster and the CA have different revocation lists.
 
-    Either `bft ca revoke` was killed before sending the list, or the CA's directory is an old copy.
+    This means that `bft ca revoke` was killed before sending the list, or that the CA's directory is an old copy.
     """
     authority = cluster.directory / CA_DIRECTORY
     revocations = authority / REVOCATIONS_FILE
     try:
         own = read_public(authority).public_raw.hex()
         latest = sha256(revocations.read_bytes()).hex() if revocations.exists() else ""
-    except (OSError, InvalidCertificate):  # the CA is kept elsewhere, or the user may not read its files
+    except (OSError, InvalidCertificate):  # the CA is kept elsewhere, or the user is not allowed to read its files
         return []
-    told = [lists for o in observations if (lists := o.get("revocations")) is not None]
+    told = [o.get("revocations") for o in observations if o.get("revocations") is not None]
     if sum(next((each[-1] for each in lists if each[:1] == [own]), "") != latest for lists in told) < weak:
         return []
     if not latest:  # an old copy of the directory is back in place
-        return ["the CA lacks the cluster's list of revoked certificates: the next `bft ca revoke` takes it over"]
+        return ["the CA does not have the cluster's revocation list; the next `bft ca revoke` will import it"]
     tell = f"bft ca revoke {quote(str(cluster.directory))}"
-    return [f"the cluster holds another list of revoked certificates than the CA: `{tell}` tells it"]
+    return [f"the cluster's revocation list differs from the CA's; run `{tell}` to update the cluster"]
 
 
 def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation], *, after: int = 0) -> list[str]:
-    """Where replicas have executed differently; only an administrator is told."""
+    """Report where the replicas' execution has diverged.  This requires an administrator's certificate."""
     try:
         identity = administrator_of(cluster)
     except BftError:

@@ -1,10 +1,11 @@
-"""Finds where replicas have come to differ: the first request, and the keys with their values.
+"""Finds where the replicas' states diverged: the first request that differs, and the affected keys and values.
 
-The replicas' answers to EXAMINE are compared.  Up to f replicas may say anything, so every finding names its sources,
-and blames the service only if more than f replicas differ from the most common answer.  Where that is so, smaller
-differences are left out: otherwise a faulty replica could hide a wrong service behind invented ones.
+This module compares the replicas' answers to EXAMINE.  Up to f replicas may lie, so every finding lists its sources,
+and the service is blamed only if more than f replicas differ from the most common answer.  In that case smaller
+differences are omitted, because otherwise a faulty replica could hide a bug in the service behind invented differences.
 
-A replica hides names from an administrator that may not read all keys.  A member finds them on its own replica's disk.
+A replica hides names from an administrator that is not allowed to read all keys.  A member can still find those names
+on its own replica's disk.
 """
 
 import asyncio
@@ -43,7 +44,7 @@ T = TypeVar("T", bound=Hashable)
 Traces: TypeAlias = Mapping[int, Callable[[int], BatchTrace | None]]  # by replica: reads the trace of a batch
 
 _NO_TRACES: Final[Traces] = MappingProxyType({})
-_BATCHES_MAX: Final = 8  # that are looked into
+_BATCHES_MAX: Final = 8  # the most batches that are examined in detail
 _KEYS_MAX: Final = 5
 _SHOWN_BYTES: Final = 120
 _ANSWER_S: Final = 4.0
@@ -53,7 +54,7 @@ _Key = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})+\Z", max_length=2 * (PROV
 
 
 class _Step(Struct, frozen=True):
-    """See `bft.node.monitoring.examination`."""
+    """One step in the execution of a batch.  See `bft.node.monitoring.examination`."""
 
     results: _Text = ""
     writes: _Text = ""
@@ -62,11 +63,11 @@ class _Step(Struct, frozen=True):
     number: int = 0
     operation: _Hex = ""
     operations: int = 0
-    is_foreign: bool = False  # the request of another member, without names
+    is_foreign: bool = False  # a request from another member, whose names are hidden
 
 
 class _Answer(Struct):
-    is_keyed: bool = False  # the digests cannot be compared with those of an answer that is not
+    is_keyed: bool = False  # keyed digests cannot be compared with unkeyed ones
     batches: tuple[tuple[Annotated[int, Meta(gt=0, lt=1 << 62)], _Text], ...] = ()
     steps: tuple[_Step, ...] = ()
     is_readable: bool = False
@@ -74,7 +75,7 @@ class _Answer(Struct):
 
 
 def own_traces(cluster: ClusterDirectory) -> Traces:
-    """The traces on the disks of the replicas in the directory."""
+    """Return readers for the execution traces on the disks of the replicas in the directory."""
     traces = {}
     for replica in cluster.local:
         with suppress(BftError):
@@ -86,7 +87,7 @@ def own_traces(cluster: ClusterDirectory) -> Traces:
 async def explain_divergence(
     config: ClusterConfig, identity: ClientIdentity, replicas: list[int], *, after: int = 0, own: Traces = _NO_TRACES
 ) -> list[str]:
-    """Findings about the recent batches beyond `after` that the replicas executed differently; none if they agree."""
+    """Return findings about recent batches after `after` that the replicas executed differently, if there are any."""
     quorums = Quorums.of(config.parameters.n)
     asked = _Replicas(config, identity, replicas, own)
     rows: list[tuple[int, dict[int, _Step]]] = []  # a batch, and one of its steps at each replica
@@ -110,9 +111,10 @@ async def find_dissent(
     after: int,
     own: Traces = _NO_TRACES,
 ) -> tuple[list[int], str] | None:
-    """The suspects that executed a request beyond batch `after` unlike f + 1 replicas, and the first such request.
+    """Find the first request after batch `after` on which any of the suspects disagrees with f + 1 replicas.
 
-    One of f + 1 replicas is correct, so faulty replicas cannot make a suspect look wrong.
+    Returns those suspects and a description of the request, or None.  Any f + 1 replicas include a correct one, so
+    faulty replicas cannot make a suspect look wrong.
     """
     weak = Quorums.of(config.parameters.n).weak
     asked = _Replicas(config, identity, replicas, own)
@@ -144,7 +146,7 @@ class _Replicas:
         return found
 
     async def digests(self, after: int) -> list[tuple[int, dict[int, str]]]:
-        """The batches beyond `after` in order, each with its digest at each replica that has one."""
+        """Return the batches after `after` in order, each with the digests that the replicas report for it."""
         digests: dict[int, dict[int, str]] = {}
         answers = await self.examine()
         keyed = [replica for replica, answer in answers.items() if answer.is_keyed]
@@ -156,7 +158,7 @@ class _Replicas:
         return [(seq, digests[seq]) for seq in sorted(digests) if seq > after]
 
     async def steps(self, seq: int) -> list[dict[int, _Step]]:
-        """Each step of a batch, at each replica that has executed it."""
+        """Return each step of a batch, as reported by each replica that has executed the batch."""
         answers = {replica: answer.steps for replica, answer in (await self.examine(seq)).items() if answer.steps}
         rows = [dict(zip(answers, row, strict=True)) for row in zip_longest(*answers.values(), fillvalue=_Step())]
         for replica in sorted(self._own.keys() & answers.keys()):
@@ -173,26 +175,29 @@ class _Replicas:
             return None
 
     async def describe(self, key: bytes) -> str:
-        """A finding about a key of the tree that replicas wrote differently."""
+        """Return a finding about a key of the state tree that the replicas wrote differently."""
         if key.startswith(ALIAS):
-            return "a key or an event differs; the policy does not let this administrator read it"
+            return "a key or an event differs, but the policy does not allow this administrator to read it"
         is_own = key.startswith(application_key(b""))
         what = f"the key {_text(key[1:])}" if is_own else "an event"
         answers = await self.examine(key=key)
         values = {replica: answer.value for replica, answer in answers.items() if answer.is_readable}
         if not values:
-            return f"{what} differs; the policy does not let this administrator read it"
+            return f"{what} differs, but the policy does not allow this administrator to read it"
         if len(set(values.values())) == 1:
-            return f"{what} was written differently; its beginning, at least, is the same everywhere now"
+            return f"{what} was written differently, but at least the beginning of its value now matches everywhere"
         held = {replica: None if value is None else bytes.fromhex(value) for replica, value in values.items()}
         if not is_own:
             events = {replica: value and readable_event(value) for replica, value in held.items()}
             held = events if _dissent(events) else held
-        same = len(commonprefix([value or b"" for value in held.values()]))  # noqa: RUF071 (these are no paths)
+        same = len(commonprefix([value or b"" for value in held.values()]))  # noqa: RUF071 (these are not paths)
         start = 0 if same < _SHOWN_BYTES * 3 // 4 else same - _SHOWN_BYTES // 2
 
         def shown(value: bytes | None) -> str:
-            return "nothing" if value is None else "..." * (start > 0) + _text(value[start:])
+            if value is None:
+                return "nothing"
+            ellipsis = "..." if start > 0 else ""
+            return ellipsis + _text(value[start:])
 
         return f"{what} differs: {_by_answer(held, shown)}"
 
@@ -206,7 +211,7 @@ def _with_names(rows: list[dict[int, _Step]], replica: int, trace: BatchTrace) -
     for row, step in zip_longest(rows, trace.steps):
         request = {}
         if step is not None and step.client_name and row[replica].is_foreign:
-            operation = name_of(step.operation).encode().hex()  # the arguments take the right to read all keys
+            operation = name_of(step.operation).encode().hex()  # the arguments require the right to read all keys
             request = {"client": step.client_name, "number": step.number, "operation": operation}
             request |= {"operations": step.operations, "is_foreign": False}
         named.append(
@@ -219,14 +224,15 @@ def _with_names(rows: list[dict[int, _Step]], replica: int, trace: BatchTrace) -
 
 
 def _dissent(said: Mapping[int, T]) -> int:
-    """How many replicas differ from the most common answer."""
+    """Count the replicas that differ from the most common answer."""
     return len(said) - max(Counter(said.values()).values())
 
 
 def _differing(places: Iterable[tuple[P, Mapping[int, T]]], quorums: Quorums) -> list[P]:
-    """The places where more than f replicas dissent or, if there are none, where any replica does."""
-    differing = [(place, dissent) for place, said in places if (dissent := _dissent(said))]
-    return [place for place, dissent in differing if dissent > quorums.f] or [place for place, _ in differing]
+    """Return the places where more than f replicas dissent or, if there are none, where any replica does."""
+    counts = [(place, _dissent(said)) for place, said in places]
+    widespread = [place for place, dissent in counts if dissent > quorums.f]
+    return widespread or [place for place, dissent in counts if dissent]
 
 
 def _effects(steps: Mapping[int, _Step]) -> dict[int, tuple[str, str]]:
@@ -234,7 +240,7 @@ def _effects(steps: Mapping[int, _Step]) -> dict[int, tuple[str, str]]:
 
 
 def _written(steps: Mapping[int, _Step]) -> list[tuple[str, dict[int, str | None]]]:
-    """The keys that one step wrote, in hexadecimal, each with the digest of its value at each replica."""
+    """Return the keys that one step wrote, in hexadecimal, each with the digest of its value at each replica."""
     written = {replica: dict(step.keys) for replica, step in steps.items()}
     keys = dict.fromkeys([key for each in written.values() for key in each])
     shown = [
@@ -244,7 +250,7 @@ def _written(steps: Mapping[int, _Step]) -> list[tuple[str, dict[int, str | None
 
 
 def _request(steps: Mapping[int, _Step]) -> str:
-    """A step as most replicas name it."""
+    """Describe a step as most replicas report it."""
     names = Counter([(step.client, step.number, step.operation, step.operations) for step in steps.values()])
     client, number, operation, operations = names.most_common(1)[0][0]
     if 2 * sum([step.is_foreign for step in steps.values()]) > len(steps):
@@ -265,8 +271,9 @@ def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) ->
     if _dissent(said) <= quorums.f:
         return found
     return (
-        f"{found}; the service is not deterministic (a clock, randomness, a set, a variable outside the store), or the "
-        "replicas' code or settings differ: correct that, then `bft cluster resume --accept-results`"
+        f"{found}; either the service is not deterministic (for example, it uses a clock, randomness, a set or a "
+        "variable outside the store), or the replicas' code or settings differ; fix that, and then run "
+        "`bft cluster resume --accept-results`"
     )
 
 
@@ -286,5 +293,6 @@ def _listed(replicas: list[int]) -> str:
 
 
 def _text(data: bytes) -> str:
-    """Bytes in quotes, in printable ASCII."""
-    return repr(data[:_SHOWN_BYTES])[1:] + "..." * (len(data) > _SHOWN_BYTES)
+    """Format bytes as quoted, printable ASCII, truncated if necessary."""
+    ellipsis = "..." if len(data) > _SHOWN_BYTES else ""
+    return repr(data[:_SHOWN_BYTES])[1:] + ellipsis

@@ -1,4 +1,4 @@
-"""When the certificates in a member's directory expire, for the doctor and for Prometheus."""
+"""Finds out when the certificates in a member's directory expire, for `bft doctor` and for Prometheus."""
 
 import time
 from collections import Counter
@@ -18,7 +18,7 @@ from bft_crypto.certificates import Role
 
 
 class CertificateExpiry(NamedTuple):
-    """The end of the certificate that a holder should have now."""
+    """The expiry time of the certificate that a holder should currently be using."""
 
     holder: str
     not_after: int  # ns since 1970
@@ -26,13 +26,16 @@ class CertificateExpiry(NamedTuple):
 
     @property
     def when(self) -> str:
-        return f"{'has expired' if self.not_after < time.time_ns() else 'expires'} at {moment(self.not_after)}"
+        verb = "expired" if self.not_after < time.time_ns() else "expires"
+        return f"{verb} at {moment(self.not_after)}"
 
 
 def expiries(directory: Path) -> list[CertificateExpiry]:
-    """For each client its file here, or otherwise the CA's longest copy; for each gateway and caller the CA's copy.
+    """Return the expiry time of the certificate of each client, gateway and caller.
 
-    Leaves out revoked certificates, and those that expired a while ago.  Raises BftError or OSError.
+    For a client, this uses its certificate file if that is in the directory, and otherwise the CA's copy that is valid
+    the longest.  For gateways and callers it uses the CA's copy.  Revoked certificates and those that expired a while
+    ago are omitted.  Raises BftError or OSError.
     """
     place = directory / CA_DIRECTORY
     with unusable_is_misconfigured():
@@ -50,22 +53,24 @@ def expiries(directory: Path) -> list[CertificateExpiry]:
     ]
     for each in gateways:
         hosts = [word for host in each.hosts for word in ("--host", host)]
-        renewal = _renewal("gateway", directory, each.name, *hosts) + ", with a new key unless you add --public-key"
-        found.append(CertificateExpiry(f"{'gateway' if hosts else 'caller'} {each.label}", each.not_after, renewal))
+        renewal = _renewal("gateway", directory, each.name, *hosts)
+        renewal += ", which creates a new key unless you pass --public-key"
+        kind = "gateway" if hosts else "caller"
+        found.append(CertificateExpiry(f"{kind} {each.label}", each.not_after, renewal))
     ends = {each.holder: each for each in sorted(found, key=lambda each: -each.not_after)}  # a name may have two roles
     return sorted([each for each in ends.values() if each.not_after > time.time_ns() - SOON_NS])
 
 
 def _renewal(verb: str, directory: Path, *words: str) -> str:
-    return f"`{join(['bft', 'ca', verb, str(directory), *words])}` renews it"
+    return f"renew it with `{join(['bft', 'ca', verb, str(directory), *words])}`"
 
 
 def expiring(directory: Path, observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """A finding for each certificate that ends soon: in the directory, or in use according to f+1 replicas."""
+    """Return a finding for each certificate that expires soon and is in the directory or, per f+1 replicas, in use."""
     try:
         here = expiries(directory)
     except (BftError, OSError) as error:
-        return [] if isinstance(error, PermissionError) else [f"the certificates cannot be read: {error}"]
+        return [] if isinstance(error, PermissionError) else [f"could not read the certificates: {error}"]
     soon = [each for each in here if each.not_after < time.time_ns() + SOON_NS]
     found = [f"the certificate of {each.holder} {each.when}: {each.advice}" for each in soon]
     said: Counter[CertificateExpiry] = Counter()
@@ -75,8 +80,8 @@ def expiring(directory: Path, observations: Sequence[Observation], *, weak: int)
         )
     named = {each.holder for each in soon}
     return found + [
-        f"the client {each.holder} uses a certificate that {each.when}: its member renews it with `bft ca renew`, "
-        "and gives the client the new file"
+        f"the client {each.holder} uses a certificate that {each.when}: its member should renew it with `bft ca renew` "
+        "and give the new file to the client"
         for each, replicas in sorted(said.items())
         if replicas >= weak and each.not_after < time.time_ns() + SOON_NS and each.holder not in named
     ]

@@ -1,4 +1,4 @@
-"""Why a replica on this machine does not answer, from its process, its log and its data directory."""
+"""Explains why a local replica does not answer, by inspecting its process, its log and its data directory."""
 
 import os
 import re
@@ -19,21 +19,23 @@ from bft.storage.snapshot import DAMAGE_REPORT
 
 HANGS: Final = "hangs in the service"
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
-_RESTART_SUFFICES: Final = "no start repeats a query, so `bft cluster restart --together` helps until it is asked again"
+_RESTART_SUFFICES: Final = (
+    "queries are not replayed at startup, so `bft cluster restart --together` helps until the query is sent again"
+)
 _POD_SILENT: Final = (
-    "your replicas run on Kubernetes: `kubectl get pods` shows whether they are ready; if they are, they cannot be "
-    "reached from here, for example because a `kubectl port-forward` has ended"
+    "your replicas run on Kubernetes; check with `kubectl get pods` whether they are ready; if they are, they cannot "
+    "be reached from here, for example because a `kubectl port-forward` has ended"
 )
 _NEVER_RAN_HERE: Final = (
-    "has never run from this directory: check its machine or its pod, and the connection to it; a second process with "
-    "its key would be a faulty replica"
+    "has never run from this directory; check its machine or pod and the connection to it, but do not start it here: a "
+    "second process with the same key would be a faulty replica"
 )
 _STACK_LINES: Final = 110
 _LOOK_S: Final = 0.3
 
 
 def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[str]:
-    """A finding for each of these replicas that has its directory here, with a remedy that can help."""
+    """Return a finding and a remedy for each of the given replicas whose directory is on this machine."""
     if cluster.is_in_pods:
         return [_POD_SILENT] if any(cluster.replica(replica).is_dir() for replica in replicas) else []
     local = {replica: _data_of(cluster.replica(replica)) for replica in replicas if replica in cluster.local}
@@ -57,34 +59,41 @@ def _explained(
     directory = cluster.replica(replica)
     process = launcher.find(directory)
     lines = launcher.tail(directory / launcher.LOG_FILE, 1)
-    logged = f"; the last line of its log: {plain(message)}" if (message := last_message(lines)) else ""
-    start = f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}` starts it"
+    message = last_message(lines)
+    logged = f"; the last line of its log: {plain(message)}" if message else ""
+    start = f"start it with `bft cluster up {quote(str(cluster.directory))} --replica {replica}`"
     if process is not None and launcher.is_stopped(process):
-        return f"was stopped by a signal: `kill -CONT {process.pid}` lets it go on{logged}"
-    # A process that is still starting has not written the record, and the signal would kill it.
-    if process and last and last.pid == process.pid and (where := _hanging_at(directory, data, last)):
-        remedy = CORRECT_FIRST if last.activity.is_ordered else _RESTART_SUFFICES
-        return plain(f"{HANGS} at {where}, in {last.activity.describe()}: {remedy}")
+        return f"was stopped by a signal: resume it with `kill -CONT {process.pid}`{logged}"
+    # A process that is still starting has not recorded its activity yet, and the signal would kill it.
+    if process and last and last.pid == process.pid:
+        where = _hanging_at(directory, data, last)
+        if where:
+            remedy = CORRECT_FIRST if last.activity.is_ordered else _RESTART_SUFFICES
+            return plain(f"{HANGS} at {where}, in {last.activity.describe()}: {remedy}")
     if process is not None:
-        return f"runs{logged}"
+        return f"is running{logged}"
     if any(line.startswith("error: ") for line in lines):
-        return f"does not run{logged}"
+        return f"is not running{logged}"
     has_run_here = (directory / launcher.LOG_FILE).exists() or any(data.glob("base-*"))
     if not has_run_here and len({entry.peer.host for entry in cluster.config.replicas}) > 1:
         return _NEVER_RAN_HERE
     if last is None:  # killed, or the machine was off
-        return f"does not run: {start}{logged}"
+        return f"is not running: {start}{logged}"
     where = _place_in(launcher.tail(data / DAMAGE_REPORT, 20 * _STACK_LINES), after="Current thread")
-    ended = plain(f"ended in the service{f' at {where}' * bool(where)}, in {last.activity.describe()}")
+    location = f" at {where}" if where else ""
+    ended = plain(f"ended in the service{location}, in {last.activity.describe()}")
     is_shared = sum(each is not None and each.activity == last.activity for each in of_all) > 1
     is_deadly = where or last.is_repeated or is_shared or HANGS in message
     if is_deadly and last.activity.is_ordered:
-        return f"{ended}: a start executes that again, so {CORRECT_FIRST}"
+        return f"{ended}: a restart would execute this again, so {CORRECT_FIRST}"
     return f"{ended}: {start}{logged}"
 
 
 def _hanging_at(directory: Path, data: Path, last: LastActivity) -> str:
-    """Have the process log its stack, which works even if the service blocks all threads; "" if it has gone on."""
+    """Return the place in the service where the process hangs, or "" if it has moved on.
+
+    The process is signalled to log its stack, which works even if the service blocks all threads.
+    """
     log = directory / launcher.LOG_FILE
     time.sleep(_LOOK_S)
     with suppress(OSError):
@@ -97,7 +106,7 @@ def _hanging_at(directory: Path, data: Path, last: LastActivity) -> str:
 
 
 def _place_in(lines: list[str], *, after: str) -> str:
-    """The service's lines in the first stack that follows a line which begins with `after`."""
+    """Return the service's lines in the first stack trace that follows a line beginning with `after`."""
     stack: list[tuple[str, int]] = []
     begins = next((at for at, line in enumerate(lines) if line.startswith(after)), len(lines))
     for line in lines[begins + 1 :]:

@@ -1,1 +1,1 @@
-"""Changes that the members agree on: proposals and approvals, members, replicas, upgrades, and their audit trail."""
+"""Changes that require the members' agreement: proposals, membership, replicas, upgrades, and the audit trail."""

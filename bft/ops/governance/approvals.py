@@ -1,4 +1,4 @@
-"""Proposes and approves admin commands for a member, with the administrator's key in the member's directory."""
+"""Proposes and approves admin commands on behalf of a member, using the administrator's key in its directory."""
 
 import asyncio
 import time
@@ -24,29 +24,34 @@ from bft_crypto.key_files import SigningKey, open_key
 
 _POLL_S: Final = 0.5
 _ROLL_CALL_POLL_S: Final = 0.1
-_ROLL_CALL_S: Final = 10.0  # then a command says for which replicas the change waits, and ends
+_ROLL_CALL_S: Final = 10.0  # after this long, a command reports which replicas the change is waiting for and exits
 _SHARED_NS_MIN: Final = 86_400 * 10**9
 
 
 def administrator_key(directory: Path, member: Member) -> SigningKey:
-    """The key in the member's directory that the cluster knows as the administrator's.  Raises BftError."""
+    """Open the key in the member's directory that the cluster knows as its administrator's key.  Raises BftError."""
     paths = [directory / name for name in (ADMINISTRATOR_KEY, NEXT_ADMINISTRATOR_KEY)]
     keys = [open_key(path) for path in paths if path.exists()]
     if not keys:
-        raise EnvironmentFailure(f"{paths[0]}: no such file; do this where the administrator's key is kept")
+        raise EnvironmentFailure(
+            f"{paths[0]}: no such file; run this command on the machine that has the administrator's key"
+        )
     for key in keys:
         if key.public.raw == member.administrator:
             return key
-    raise ConfigurationError(f"{paths[0]} is not the key that {member.name} has in this cluster now")
+    raise ConfigurationError(f"{paths[0]} is not the current administrator's key of {member.name} in this cluster")
 
 
 class Administrator:
-    """Acts for a member: a session with an admin certificate, and the key that signs.  Raises BftError."""
+    """Acts on behalf of a member, using a session with an admin certificate and the member's signing key.
+
+    All methods may raise BftError.
+    """
 
     def __init__(
         self, directory: Path, client: Client, report: Report = ignore, *, reason: str = "", timeout_s: float = 30.0
     ) -> None:
-        """`reason` goes with every proposal.  `timeout_s` bounds the wait for the replicas of an approved change."""
+        """Attach `reason` to every proposal, and wait at most `timeout_s` for the replicas of an approved change."""
         self._reason = reason
         self._timeout_s = timeout_s
         self.directory: Final = directory
@@ -59,7 +64,7 @@ class Administrator:
     async def open(
         cls, path: Path, *, identity: str = "admin", timeout_s: float = 30.0, report: Report = ignore, reason: str = ""
     ) -> AsyncIterator[Self]:
-        """`path` is the member's directory, or the cluster.toml there."""
+        """Connect to the cluster as an administrator.  `path` is the member's directory or the cluster.toml in it."""
         directory = path if await asyncio.to_thread(path.is_dir) else path.parent
         with unusable_is_misconfigured():
             async with connect(path, identity=identity, timeout=timeout_s) as client:
@@ -67,32 +72,32 @@ class Administrator:
 
     @property
     def cluster(self) -> ClusterConfig:
-        """The present epoch."""
+        """The configuration of the current epoch."""
         return self.client.cluster
 
     @property
     def member(self) -> Member:
         member = self.cluster.member(self.admin.member)
         if member is None:
-            raise ConfigurationError(f"{self.admin.member} is no member of {self.cluster.cluster} any more")
+            raise ConfigurationError(f"{self.admin.member} is no longer a member of {self.cluster.cluster}")
         return member
 
     @property
     def key(self) -> SigningKey:
-        """The administrator's key that the member has in the present epoch."""
+        """The member's administrator key in the current epoch."""
         return administrator_key(self.directory, self.member)
 
     async def propose(
         self, kind: CommandKind, command: bytes, *, valid_ns: int = VALID_NS, policy: bytes = b""
     ) -> PendingCommand:
-        """Propose, and report the proposal.  With a threshold of 1 the command is in force on return.
+        """Propose a command and report the proposal.  With a threshold of 1, the command is in force on return.
 
-        If the same command is already proposed, the member seconds that proposal, so that the approvals are not split.
+        If the same command has already been proposed, the member seconds that proposal so that approvals are not split.
         """
         cluster = self.cluster
         time_ns, found = await self.admin.proposals()
         in_force = await self.admin.policy()
-        lasting_ns = time_ns + min(valid_ns // 2, _SHARED_NS_MIN)  # so that no member cuts another's time short
+        lasting_ns = time_ns + min(valid_ns // 2, _SHARED_NS_MIN)  # so that no member can shorten another's deadline
         equal = [
             each
             for each in found
@@ -109,16 +114,16 @@ class Administrator:
         return await self._taken(proposal, cluster)
 
     async def declarations_for(self, proposals: Sequence[PendingCommand]) -> Declarations | None:
-        """The declarations in force, if one of the proposals is an open one of a release."""
+        """Return the declarations in force if any of the proposals is an open release proposal, and None otherwise."""
         if any(each.kind is CommandKind.RELEASE and not each.outcome for each in proposals):
             return await self.admin.declarations()
         return None
 
     async def _second_one_of(self, equal: list[PendingCommand]) -> PendingCommand | None:
-        """None if all are withdrawn by now.
+        """Second one of the equal proposals and return it, or return None if all have been withdrawn in the meantime.
 
-        That is no error.  Otherwise the member that runs the primary could prevent its own removal: it would propose
-        that removal, and have its withdrawal ordered just before each member that seconds it.
+        A withdrawal must not be an error, because the member that runs the primary could then prevent its own removal:
+        it would propose the removal itself, and order its withdrawal just before each member that seconds it.
         """
         for each in equal:
             try:
@@ -130,19 +135,19 @@ class Administrator:
                 if now is not None and now.outcome and not _is_withdrawn(now):
                     return now
                 continue
-            self.report(f"{each.proposer} has proposed the same, so this approves that proposal")
+            self.report(f"{each.proposer} has already proposed the same change, so this approves that proposal")
             return proposal
         return None
 
     async def approve(self, proposal: PendingCommand) -> PendingCommand:
-        """Approve the proposal of another member, and report its state.  The last approval puts it in force."""
+        """Approve another member's proposal and report its state.  The last required approval puts it in force."""
         cluster = self.cluster
         proposal = await self._after_roll_call(await self.admin.approve(proposal, self.key), _ROLL_CALL_S)
         self.report(f"proposal {identifier(proposal)}: {state(proposal, proposal.since_ns, cluster)}")
         return await self._taken(proposal, cluster)
 
     async def _after_roll_call(self, proposal: PendingCommand, wait_s: float) -> PendingCommand:
-        """Give the replicas of an approved change of members time to answer."""
+        """Wait up to `wait_s` for the replicas of an approved membership change to answer the roll call."""
         cluster = self.cluster
         until = time.monotonic() + wait_s
         while proposal.roll_call is not None and not proposal.outcome and time.monotonic() < until:
@@ -152,7 +157,7 @@ class Administrator:
             except BftError:
                 if self.cluster.epoch == cluster.epoch or self.cluster.member(self.admin.member) is not None:
                     raise
-                # The member has left, which only this proposal or one that made it void can have done.
+                # The member has left, which can only be the result of this proposal or of one that made it void.
                 is_cause = MemberChange.decode(proposal.command).leaves == self.admin.member
                 proposal.outcome = encode_ok(b"") if is_cause else encode_error("void", "the members have changed")
         return proposal
@@ -165,9 +170,10 @@ class Administrator:
         is_same: Callable[[bytes], bool] | None = None,
         check: Callable[[], None] = lambda: None,
     ) -> None:
-        """Propose, and wait until the command is in force.  An interrupted call resumes with its open proposal.
+        """Propose a command and wait until it is in force.  An interrupted call resumes with its open proposal.
 
-        `is_same` recognises the command of that proposal, by default by equality.  `check` may raise meanwhile.
+        `is_same` recognises the command of that proposal; by default, commands are compared for equality.  `check` is
+        called repeatedly while waiting for approvals, and may raise an exception to stop waiting.
         """
         cluster = self.cluster
         earlier = [each for each in await self.own_proposals(kind) if (is_same or command.__eq__)(each.command)]
@@ -176,7 +182,7 @@ class Administrator:
             return
         name = identifier(proposal)
         if proposal.roll_call is None:
-            self.report(f"waiting for the approvals of {name}; if you interrupt this command, give it again")
+            self.report(f"waiting for the approvals of {name}; if you interrupt this command, run it again to resume")
         while proposal is not None and not proposal.outcome and proposal.roll_call is None:
             check()
             await asyncio.sleep(_POLL_S)
@@ -185,16 +191,18 @@ class Administrator:
             if proposal is not None and not proposal.outcome and not proposal.is_open(time_ns):
                 raise BftError(f"proposal {name} was not approved in time")
         if proposal is None:
-            raise BftError(f"proposal {name} is over, and forgotten: `bft audit` tells whether it was applied")
+            raise BftError(
+                f"proposal {name} is closed and no longer stored; run `bft audit` to see whether it was applied"
+            )
         proposal = await self._after_roll_call(proposal, self._timeout_s)
         if not proposal.outcome:
             raise NoQuorum(
-                f"proposal {name} {state(proposal, proposal.since_ns, cluster)}; then give this command again"
+                f"proposal {name} {state(proposal, proposal.since_ns, cluster)}; then run this command again"
             )
         await self._in_force(proposal, cluster)
 
     async def own_proposals(self, kind: CommandKind) -> list[PendingCommand]:
-        """The member's open proposals of a kind."""
+        """Return the member's open proposals of the given kind."""
         time_ns, found = await self.admin.proposals()
         return [
             each for each in found if each.is_open(time_ns) and (each.proposer, each.kind) == (self.admin.member, kind)
@@ -204,12 +212,12 @@ class Administrator:
         if proposal.outcome:
             await self._in_force(proposal, cluster)
         elif proposal.roll_call is None:
-            self.report(f"other members approve it with: bft approve {identifier(proposal)}")
+            self.report(f"other members can approve it with: bft approve {identifier(proposal)}")
         return proposal
 
     async def _in_force(self, proposal: PendingCommand, cluster: ClusterConfig) -> None:
         if isinstance(decode_result(proposal.outcome), NotOk):
-            raise BftError(f"proposal {identifier(proposal)} came to nothing: {state(proposal, 0, cluster)}")
+            raise BftError(f"proposal {identifier(proposal)} was not applied: {state(proposal, 0, cluster)}")
         # The next epoch would refuse the requests of a member that leaves.
         if proposal.kind is CommandKind.MEMBERS and MemberChange.decode(proposal.command).leaves != self.admin.member:
             await self.admin.end_epoch(cluster.epoch)
@@ -221,7 +229,7 @@ def _is_withdrawn(proposal: PendingCommand) -> bool:
 
 
 def _is_for(proposal: PendingCommand, kind: CommandKind, command: bytes, policy: bytes) -> bool:
-    """Whether the proposal has this effect.  Which replica leads the next epoch first is no difference."""
+    """Check whether the proposal has the given effect, ignoring which replica is the next epoch's first primary."""
     if (proposal.kind, proposal.policy) != (kind, policy):
         return False
     if kind is not CommandKind.MEMBERS:

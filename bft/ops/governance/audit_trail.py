@@ -18,7 +18,10 @@ _SUFFIX: Final = ".receipt"
 def fetch_trail(
     cluster: Path, directory: Path | None = None, *, identity: str = "admin", timeout_s: float = 30.0
 ) -> tuple[list[AuditLine | Gap], str]:
-    """Fetch all lines, or fetch and save those that `directory` lacks; also returns a summary."""
+    """Fetch the audit trail, and return its lines together with a summary.
+
+    If `directory` is given, only the lines that are missing from it are fetched, and they are saved there with proofs.
+    """
     saved = None
     if directory is not None:
         directory.mkdir(exist_ok=True)
@@ -38,8 +41,8 @@ def fetch_trail(
                 first = next(iter(answer.lines), None)
                 if saved is not None and not found and (answer.last < after or _differs(first, saved)):
                     raise EnvironmentFailure(
-                        f"{directory}: line {after} there is not the cluster's, but of another cluster, or of this one "
-                        "before it was restored from a backup: name another directory"
+                        f"line {after} of the audit trail in {directory} belongs to a different cluster, or to this "
+                        "cluster before it was restored from a backup; specify another directory"
                     )
                 if first is None:
                     return found, answer
@@ -57,15 +60,18 @@ def fetch_trail(
 
 
 def _differs(first: AuditLine | None, saved: AuditLine) -> bool:
-    """Whether the cluster's next line shows that the saved line belongs to another trail."""
+    """Check whether the cluster's next line shows that the saved line belongs to a different trail."""
     return first is not None and first.number == saved.number + 1 and not follows(first, saved)
 
 
 def verify_trail(directory: Path, cluster: Path) -> tuple[list[AuditLine | Gap], str, set[int]]:
-    """The saved lines, proven by public keys alone, a summary, and the retired signers.  Raises VerificationFailed."""
+    """Verify a saved audit trail using only public keys.
+
+    Returns the lines, a summary, and the signers whose keys have since been retired.  Raises VerificationFailed.
+    """
     files = sorted(directory.glob("*" + _SUFFIX)) if directory.is_dir() else [directory]
     if not files:
-        raise EnvironmentFailure(f"{directory}: no file there ends in {_SUFFIX}: `bft audit --save` writes them")
+        raise EnvironmentFailure(f"{directory} contains no {_SUFFIX} files; create them with `bft audit --save`")
     found, until_ns, retired = verified([Receipt.load(file) for file in files], load_epochs(cluster))
     first = found[0].number if isinstance(found[0], AuditLine) else 1
     which = "all changes" if first == 1 else f"all changes from line {first} on,"

@@ -1,7 +1,7 @@
-"""`bft cluster begin`: spends the markers in a member's directory on the blank volumes of its new replicas.
+"""Implements `bft cluster begin`, which uses the markers in a member's directory to start replicas on blank volumes.
 
-docs/consensus.md, "The first start", explains the rules.  Every replica is asked over TLS with its pinned key, so
-nobody else can answer with the id of a volume.
+The rules are explained under "The first start" in docs/consensus.md.  Every replica is queried over TLS with its pinned
+key, so nobody else can answer with a volume id.
 """
 
 import asyncio
@@ -46,14 +46,14 @@ _ANSWER_S: Final = 4.0
 _POLL_S: Final = 0.5
 _REPORT_EVERY_S: Final = 10.0
 _VOLUME_ID: Final = re.compile("[0-9a-f]{32}")
-_FAILURES: Final = (OSError, BadResponse, InvalidMessage, ValueError, RecursionError)  # of a question to a replica
+_FAILURES: Final = (OSError, BadResponse, InvalidMessage, ValueError, RecursionError)  # when querying a replica
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """What a replica says about its start, or why it says nothing."""
+    """What a replica reports about its startup, or the reason why it did not answer."""
 
-    trouble: str = ""  #: empty if the replica has answered, in the expected epoch
+    trouble: str = ""  #: empty if the replica answered and is in the expected epoch
     denies_access: bool = False
     stable: int | None = None  #: its stable checkpoint; None unless it is part of the epoch
     blank_volume: str = ""
@@ -62,18 +62,19 @@ class Position:
 
 
 class Timing(Enum):
-    """Whether a replica can have voted before, on a volume that is gone."""
+    """Whether a replica might already have voted, using a volume that has since been lost."""
 
-    IN_TIME = "in time"  # it cannot
+    IN_TIME = "in time"  # it cannot have voted
     UNKNOWN = "unknown"  # too few replicas have answered
     TOO_LATE = "too late"
 
 
 def judge_timing(epochs: Epochs, key: bytes, positions: Sequence[Position], *, is_new_member: bool = False) -> Timing:
-    """Judge the replica with this key by the `positions` of the current epoch's replicas; a pure function.
+    """Decide whether the replica with this key is in time for a first start.  This is a pure function.
 
-    A replica that starts on a blank volume votes only after a quorum of others has certified a checkpoint.  A newcomer
-    votes only in a later epoch.  So a quorum that reports neither shows that the replica has not voted yet.
+    `positions` are the reports of the current epoch's replicas.  A replica that starts on a blank volume votes only
+    after a quorum of others has certified a checkpoint, and a newcomer votes only in a later epoch.  If a quorum
+    reports neither, the replica cannot have voted yet.
     """
     cluster = epochs.current
     quorums = Quorums.of(len(cluster.replicas))
@@ -85,7 +86,7 @@ def judge_timing(epochs: Epochs, key: bytes, positions: Sequence[Position], *, i
         confirming = sum(stable <= begins for stable in reported)
         if len(reported) - confirming > quorums.n - quorums.quorum:
             return Timing.TOO_LATE
-    elif is_new_member:  # until they admit it, the replicas do not know its CA
+    elif is_new_member:  # the replicas do not know a new member's CA until they have admitted the member
         confirming = sum(each.denies_access for each in positions)
     else:
         confirming = sum(each.stable is not None for each in positions)
@@ -93,12 +94,12 @@ def judge_timing(epochs: Epochs, key: bytes, positions: Sequence[Position], *, i
 
 
 async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIdentity) -> Position:
-    """Ask a replica, whether it is part of the epoch or waits to be added."""
+    """Query a replica about its startup, whether it is part of the epoch or still waiting to be added."""
     try:
         async with asyncio.timeout(_ANSWER_S):
             status = await inspect(cluster, replica, identity)
         if read_identity(status)["epoch"] != cluster.epoch:
-            return Position("it is in another epoch")
+            return Position("it is in a different epoch")
         parts = read_start(status)
     except _FAILURES as error:
         return Position(_reason(error), denies_access=isinstance(error, AccessDenied))
@@ -116,20 +117,23 @@ def _reason(error: Exception) -> str:
 
 
 class FirstStarts:
-    """Orders first starts for one member.  The methods raise BftError or OSError about the member's files."""
+    """Authorises the first starts of one member's replicas.
+
+    The methods raise BftError or OSError if there is a problem with the member's files.
+    """
 
     def __init__(self, identity: ClientIdentity, key: Callable[[], SigningKey], report: Report = ignore) -> None:
-        """`key` opens the administrator's key, and is called only if an order has to be signed."""
+        """`key` opens the administrator's key.  It is called only if an order has to be signed."""
         self._identity = identity
         self._open_key = key
         self._key: SigningKey | None = None
         self._report = report
 
     async def attempt(self, epochs: Epochs, expected: ClusterConfig, own: Mapping[int, Path]) -> dict[int, Position]:
-        """Order the first start of those replicas that may have it now, and return the position of each.
+        """Authorise the first start of every replica that is eligible now, and return each replica's position.
 
-        `expected` is the current epoch with any newcomers added.  `own` has the directories of some of its replicas.
-        A replica whose marker still waits for something has that as its `trouble`.
+        `expected` is the current epoch with any newcomers added, and `own` contains the directories of some of its
+        replicas.  If a replica's marker cannot be used yet, the reason is returned as its `trouble`.
         """
         cluster = epochs.current
         asked = await asyncio.gather(*[ask_position(expected, number, self._identity) for number in own])
@@ -138,9 +142,9 @@ class FirstStarts:
         for number in own.keys() - due:
             if positions[number].blank_volume and expected.replicas[number].public_key not in cluster.replica_keys:
                 raise BftError(
-                    f"the new replica at {expected.replicas[number].peer} has lost its volume since its first start, "
-                    "and cannot be added: create another one, with `bft cluster reconfigure --cancel` and the same "
-                    "change again, or as a new member with `bft member init`"
+                    f"cannot add the new replica at {expected.replicas[number].peer}: it has lost its volume since its "
+                    "first start; to create another one, run `bft cluster reconfigure --cancel` and repeat the "
+                    "change, or, for a new member, run `bft member init` again"
                 )
         if not due:
             return positions
@@ -158,36 +162,38 @@ class FirstStarts:
                     positions[number] = replace(position, trouble=_lacking_quorum(of_all))
                 case Timing.TOO_LATE:
                     Marker.of(own[number]).spend()
-                    self._report(f"replica {number} comes too late for a first start, and joins as after a lost disk")
+                    self._report(
+                        f"replica {number} is too late for a first start, and will join as if it had lost its disk"
+                    )
 
         await asyncio.gather(*map(order, due))
         return positions
 
     async def _send(self, cluster: ClusterConfig, entry: ReplicaEntry, directory: Path, volume: str) -> str:
-        """Send the order with the replica's first state, if it has one.  Returns why that failed, or ""."""
+        """Send the order, with the replica's initial state if it has one.  Return the reason for a failure, or ""."""
         genesis = directory / "genesis"
         size, digest = await asyncio.to_thread(_examine_genesis, genesis, cluster, entry)
         self._key = self._key or self._open_key()
         signature = self._key.sign(FirstStartOrder(entry.public_key, volume, size, digest).signing_input(cluster))
         if not Marker.of(directory).bind(volume):
-            return "another command has used its marker"
+            return "another command has already used its marker"
         if size:
-            self._report(f"replica {entry.id} receives its first state, {size / 2**20:.1f} MiB")
+            self._report(f"sending the initial state to replica {entry.id} ({size / 2**20:.1f} MiB)")
         try:
             async with connected(cluster, entry.id, self._identity) as connection:
                 for offset in range(0, max(size, 1), STATE_PIECE):
                     piece = _read_piece(genesis, offset) if size else b""
                     answer = await connection.ask(Begin(0, size, digest, signature, offset, piece))
                     if refusal := _refusal_in(answer, cluster):
-                        return f"it refuses the first start: {refusal}"
+                        return f"it refused the first start: {refusal}"
         except _FAILURES as error:
             return _reason(error)
-        self._report(f"replica {entry.id} has its first start, on volume {volume}")
+        self._report(f"replica {entry.id} accepted its first start on volume {volume}")
         return ""
 
 
 def _update_marker(directory: Path, position: Position) -> bool:
-    """Spend the marker of a replica that has begun.  Returns whether the marker allows an order for its volume."""
+    """Spend the marker if the replica has already started.  Return whether the marker allows an order for it."""
     marker = Marker.of(directory)
     has_run_here = any(directory.glob("data/base-*"))
     is_at_work = position.stable is not None and not (position.has_lost_disk or position.blank_volume)
@@ -200,25 +206,28 @@ def _update_marker(directory: Path, position: Position) -> bool:
 def _lacking_quorum(positions: Sequence[Position]) -> str:
     silent = [f"replica {number}: {each.trouble}" for number, each in enumerate(positions) if each.trouble]
     quorum = Quorums.of(len(positions)).quorum
-    return f"{quorum} replicas have to confirm that it cannot have voted yet ({'; '.join(silent) or 'fewer do'})"
+    reasons = "; ".join(silent) or "too few have confirmed"
+    return f"{quorum} replicas have to confirm that it cannot have voted yet ({reasons})"
 
 
 def _examine_genesis(path: Path, cluster: ClusterConfig, entry: ReplicaEntry) -> tuple[int, bytes]:
-    """The size and the digest of the file.  It is checked first, because a damaged one would waste the first start."""
+    """Validate the initial state, because a damaged file would waste the first start.  Return its size and digest."""
     is_required = cluster.genesis_root is not None  # None for a newcomer
     if not path.exists():
         if is_required:
             raise EnvironmentFailure(
-                f"{path} is missing, and replica {entry.id} begins with this state: copy it from another replica"
+                f"{path} is missing, but replica {entry.id} needs it as its initial state; copy it from another replica"
             )
         return 0, hashlib.sha256().digest()
     try:
         with scratch_blocks(path.parent) as blocks:
             root = Snapshot.from_export(blocks, read_genesis(path)).root
     except ValueError as error:
-        raise DataDirectoryError(f"{path} is damaged ({error}): copy it from another replica") from error
+        raise DataDirectoryError(f"{path} is damaged ({error}); copy it from another replica") from error
     if is_required and root != cluster.genesis_root:
-        raise DataDirectoryError(f"{path} is not the state that cluster.toml names: copy it from another replica")
+        raise DataDirectoryError(
+            f"{path} does not match the initial state specified in cluster.toml; copy it from another replica"
+        )
     with path.open("rb") as file:
         return path.stat().st_size, hashlib.file_digest(file, "sha256").digest()
 
@@ -230,12 +239,12 @@ def _read_piece(path: Path, offset: int) -> bytes:
 
 
 def _refusal_in(answer: tuple[int, bytes], cluster: ClusterConfig) -> str:
-    """Raises one of `_FAILURES`."""
+    """Return the refusal in a replica's answer, or "" if it accepted.  Raises one of `_FAILURES`."""
     if answer[0] != MessageType.INSPECTION:
-        raise BadResponse("answered something else")
+        raise BadResponse("the replica sent an unexpected response")
     document: Any = json.loads(decode_body(*answer, Limits.of(cluster.parameters)).unverified.status)
     if not isinstance(document, dict) or not isinstance(document.get("refusal"), str):
-        raise BadResponse("answered something else")
+        raise BadResponse("the replica sent an unexpected response")
     return plain(document["refusal"][:300])
 
 
@@ -243,14 +252,16 @@ def _refusal_in(answer: tuple[int, bytes], cluster: ClusterConfig) -> str:
 
 
 async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 300.0, report: Report = ignore) -> None:
-    """Give each new replica of the member its first start, and wait until all of the member's replicas are ready.
+    """Authorise the first start of the member's new replicas, and wait until all of its replicas are ready.
 
-    A replica of a member that is not admitted yet only has to confirm its first start.  Repeating the call is harmless.
-    Raises NotReady after `timeout_s`, or another BftError.
+    If the member has not been admitted yet, its replicas only have to confirm their first start.  It is safe to repeat
+    the call.  Raises NotReady after `timeout_s`, or another BftError.
     """
     who = load_identity(identity_directory(directory, identity))
     if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
+        raise ConfigurationError(
+            f"{identity} is not an administrator; specify an administrator with --as, or omit the option"
+        )
     epochs = local_epochs(directory)
 
     def open_key() -> SigningKey:
@@ -269,13 +280,19 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
         own = _own_replicas(directory, expected)
         positions = await first_starts.attempt(epochs, expected, own)
         _check_for_lost_volumes(epochs.current, own, positions)
-        obstacles = {number: why for number, each in positions.items() if (why := _obstacle(each, expected, epochs))}
+        obstacles = {}
+        for number, position in positions.items():
+            if why := _obstacle(position, expected, epochs):
+                obstacles[number] = why
         if not obstacles:
-            report("your replicas are ready" if expected is epochs.current else "your replicas wait to be admitted")
+            if expected is epochs.current:
+                report("your replicas are ready")
+            else:
+                report("your replicas are waiting to be admitted")
             return
         waiting = "; ".join(f"replica {number}: {why}" for number, why in obstacles.items())
         if time.monotonic() > deadline:
-            advice = "check that the replicas run and can be reached from here; it is safe to run the command again"
+            advice = "check that the replicas are running and reachable from here; it is safe to run the command again"
             raise NotReady(f"not ready after {timeout_s:g} s: {waiting}; {advice}", log_tail=())
         if time.monotonic() > next_report:
             report(f"waiting for {waiting}")
@@ -284,7 +301,7 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
 
 
 def _with_own_member(directory: Path, epochs: Epochs) -> ClusterConfig:
-    """The current epoch with the member and its replicas added, if it waits to be admitted; otherwise that epoch."""
+    """Return the current epoch, with the member and its replicas added if the member is waiting to be admitted."""
     cluster = epochs.current
     card = joining_card(directory, epochs)
     if card is None:
@@ -302,8 +319,8 @@ def _own_replicas(directory: Path, cluster: ClusterConfig) -> dict[int, Path]:
     own = {entry.id: paths[entry.public_key] for entry in cluster.replicas if entry.public_key in paths}
     if not own:
         raise EnvironmentFailure(
-            f"{directory} contains no replica's directory: a replica whose directory was moved to its machine has its "
-            "marker there, and does not need this command"
+            f"{directory} contains no replica directories; if you moved a replica's directory to its machine, its "
+            "marker moved with it, and it does not need this command"
         )
     return own
 
@@ -314,7 +331,7 @@ def _obstacle(position: Position, expected: ClusterConfig, epochs: Epochs) -> st
 
 
 def _check_for_lost_volumes(cluster: ClusterConfig, own: Mapping[int, Path], positions: Mapping[int, Position]) -> None:
-    """Raises NotReady if so many replicas have lost their volumes that none of them can rejoin."""
+    """Raise NotReady if so many replicas have lost their volumes that none of them can rejoin."""
     lost = [
         str(number)
         for number, position in positions.items()
@@ -323,7 +340,7 @@ def _check_for_lost_volumes(cluster: ClusterConfig, own: Mapping[int, Path], pos
     quorums = Quorums.of(len(cluster.replicas))
     if len(lost) > quorums.n - quorums.quorum:
         raise NotReady(
-            f"no first start is possible for replica {', '.join(lost)}: each has had it, and has lost its volume "
-            "since; attach the old volumes again, or restore a backup as a new cluster",
+            f"no first start is possible for replica {', '.join(lost)}: each has started before and has since lost its "
+            "volume; reattach the old volumes, or restore a backup as a new cluster",
             log_tail=(),
         )

@@ -1,4 +1,4 @@
-"""Proposes changes of the members, and changes a member's own keys.  Every function raises BftError."""
+"""Proposes membership changes and rotates a member's own keys.  Every function may raise BftError."""
 
 import asyncio
 import shutil
@@ -40,7 +40,7 @@ from bft_crypto.keys import PublicKey
 from bft_crypto.names import member_of
 
 RENEWED: Final = "renewed"  # in a member's directory: new certificates for holders on other machines
-_CLIENTS_NOTICE_S: Final = 2.0  # running clients on this machine need a moment to take their new certificates
+_CLIENTS_NOTICE_S: Final = 2.0  # running clients on this machine need a moment to reload their certificates
 _DAY_NS: Final = 86_400 * 10**9
 
 
@@ -52,9 +52,9 @@ def planned(
     threshold: int | None = None,
     anyway: bool = False,
 ) -> MemberChange:
-    """A valid change, whose epoch begins with the present primary if that replica stays.
+    """Build and validate a membership change.  The current primary also leads the new epoch, unless it is removed.
 
-    Refuses a change that lets one of several members do more alone than before, unless `anyway`.
+    Unless `anyway` is set, this refuses a change that would let one of several members do more on its own than before.
     """
     cluster = own.cluster
     change = MemberChange(threshold or cluster.threshold, 0, leaves, card)
@@ -65,15 +65,19 @@ def planned(
         change = replace(change, view=next((keys.index(key) for key in leaders if key in keys), 0))
         after = change.apply(cluster)
     except InvalidMessage as error:
-        raise ConfigurationError(f"the members cannot change so: {error}") from error
+        raise ConfigurationError(f"invalid membership change: {error}") from error
     require_distinct_addresses(after.replicas)
-    if not anyway and (dangers := [risk for risk in risks(after) if risk not in risks(cluster)]):
-        raise ConfigurationError(f"afterwards {'; '.join(dangers)}. To propose it nevertheless, give --anyway")
+    if not anyway:
+        dangers = [risk for risk in risks(after) if risk not in risks(cluster)]
+        if dangers:
+            raise ConfigurationError(
+                f"after this change, {'; '.join(dangers)}. To propose it nevertheless, pass --anyway"
+            )
     return change
 
 
 async def warn_of_journal(own: Administrator, change: MemberChange) -> None:
-    """Report if the change removes replicas with a part of the journal that too few others keep."""
+    """Warn if the change removes replicas that hold a part of the journal of which too few other copies exist."""
     cluster = own.cluster
     with suppress(InvalidMessage):  # the epoch has just ended
         keys = [entry.public_key for entry in change.replicas_after(cluster)]
@@ -84,7 +88,7 @@ async def warn_of_journal(own: Administrator, change: MemberChange) -> None:
 
 
 async def policy_beside(own: Administrator, change: MemberChange, file: Path | None) -> bytes:
-    """The change of the policy that goes with a change of the members; empty if there is none."""
+    """Return the encoded policy change that accompanies a membership change, or empty bytes if there is none."""
     if file is None:
         now = await own.admin.policy()
         difference = now.change_to(_policy_after(change, now, [member.name for member in own.cluster.members]))
@@ -94,13 +98,16 @@ async def policy_beside(own: Administrator, change: MemberChange, file: Path | N
     if len(encoded) <= BESIDE_BYTES_MAX:
         return encoded if difference.removed or difference.added else b""
     if file is not None:
-        raise ConfigurationError(f"{file}: the difference has more than 4 KiB: apply the rest with `bft policy apply`")
-    own.report(f"the grants of {change.leaves} are too many for this proposal: remove them with `bft policy apply`")
+        raise ConfigurationError(
+            f"{file}: a policy change that accompanies a membership change must be at most 4 KiB, got {len(encoded)} "
+            "bytes; apply the rest separately with `bft policy apply`"
+        )
+    own.report(f"{change.leaves} has too many grants to remove in this proposal; remove them with `bft policy apply`")
     return b""
 
 
 def _policy_after(change: MemberChange, now: Policy, members: list[str]) -> Policy:
-    """A member that leaves loses its rights.  Where all members have the default rights, so has a new one."""
+    """Remove a leaving member's rights, and give a new member the default rights if all other members have them."""
     joins = change.card.member.name if change.card else ""
     leaves = change.leaves if change.leaves != joins else ""
     rules = [rule for rule in now.rules if not (rule[0] in ("grant", "read-journal") and member_of(rule[1]) == leaves)]
@@ -109,13 +116,15 @@ def _policy_after(change: MemberChange, now: Policy, members: list[str]) -> Poli
         taken = {rule[:2] for rule in rules}  # by an earlier member of that name
         rules += [rule for rule in default_rights(joins) if rule[:2] not in taken]
         limit = next((rule for rule in rules if rule[0] == "store-limit"), None)
-        if limit is not None and limit[1] < (needed := (len(members) + (not leaves)) * SHARE_BYTES):
+        members_after = len(members) if leaves else len(members) + 1
+        needed = members_after * SHARE_BYTES
+        if limit is not None and limit[1] < needed:
             rules[rules.index(limit)] = ("store-limit", needed)
     return Policy(rules)
 
 
 def own_replicas(own: Administrator) -> list[CardReplica]:
-    """The member's replicas, as the next card lists them if they stay."""
+    """Return the member's current replicas in the form in which a card lists them."""
     return [CardReplica.of(entry) for entry in own.cluster.replicas if entry.member == own.member.name]
 
 
@@ -126,7 +135,7 @@ def next_card(
     replicas: Sequence[CardReplica] | None = None,
     key: SigningKey | None = None,
 ) -> Card:
-    """The member's card with some parts changed; `key` is a new administrator's key."""
+    """Return a newly signed card for the member with the given parts changed.  `key` is a new administrator's key."""
     offered = own_replicas(own) if replicas is None else replicas
     return Card.signed(member or own.member, offered, key or own.key, made_ns=time.time_ns())
 
@@ -134,7 +143,7 @@ def next_card(
 async def enact_card(
     own: Administrator, card: Card, *, anyway: bool = False, check: Callable[[], None] = lambda: None
 ) -> None:
-    """Propose the member's next card, and wait until it is in force."""
+    """Propose the member's next card and wait until it is in force."""
 
     def is_same(command: bytes) -> bool:
         earlier = MemberChange.decode(command).card
@@ -159,11 +168,16 @@ async def rotate_administrator(own: Administrator) -> None:
 
 
 async def begin_ca_rotation(own: Administrator) -> list[str]:
-    """Add a new CA beside the old, and certify every valid key again; return which file has to go where."""
+    """Add a new CA alongside the old one and certify every valid key again.
+
+    Returns instructions that tell the operator which files to copy where.
+    """
     directory = own.directory
     present, following, old = (directory / name for name in (CA_DIRECTORY, NEXT_CA_DIRECTORY, OLD_CA_DIRECTORY))
     if old.exists() and len(own.member.authorities) == 1:
-        raise InvalidArgument("the members have given up your old CA: `bft member rotate ca --finish` completes that")
+        raise InvalidArgument(
+            "the cluster no longer trusts your old CA; complete the rotation with `bft member rotate ca --finish`"
+        )
     if not old.exists():
         if not (following / ca.CERTIFICATE_FILE).exists():
             shutil.rmtree(following, ignore_errors=True)
@@ -184,11 +198,11 @@ async def begin_ca_rotation(own: Administrator) -> list[str]:
 
 
 def _certify_again(own: Administrator) -> list[str]:
-    """Only the keys that the old CA's directory lists: a thief's certificates end with the old CA."""
+    """Certify only the keys listed in the old CA's directory, so that a thief's certificates end with the old CA."""
     directory = own.directory
     registry = CertificateRegistry(own.directory)
     old = directory / OLD_CA_DIRECTORY
-    # The new CA has a list too if the command is given again after a revocation.
+    # The new CA has a list too if the command is run again after a revocation.
     lists = [ca.read_revocations(old, own.member.authorities[0]), registry.authority.revocations]
     revoked = {serial for listed in lists if listed is not None for serial in listed.serials}
     held = list(held_certificates(directory))
@@ -209,7 +223,8 @@ def _certify_again(own: Administrator) -> list[str]:
         path = here.get(holder, directory / RENEWED / f"{name}.crt")
         days = max(1, -(-(certificate.not_after - time.time_ns()) // _DAY_NS))
         files.replace(path, registry.issue_again(certificate, days=days), mode=0o644)
-        elsewhere += [] if holder in here else [f"copy {path} to its holder, as replica.crt or client.crt"]
+        if holder not in here:
+            elsewhere.append(f"copy {path} to its holder, as replica.crt or client.crt")
     elsewhere += gateway_certificates.certify_again(directory, registry.authority, directory / RENEWED)
     if Placement.load(directory).in_pods:
         elsewhere.append("apply the output of `bft cluster kubernetes` again: the pods get their certificates from it")
@@ -218,11 +233,11 @@ def _certify_again(own: Administrator) -> list[str]:
 
 
 async def finish_ca_rotation(own: Administrator) -> None:
-    """Give up the old CA: its certificates no longer admit anybody."""
+    """Retire the old CA, so that the cluster no longer accepts its certificates."""
     old = own.directory / OLD_CA_DIRECTORY
     new = ca.read_public(own.directory / CA_DIRECTORY)
     if not old.exists():
-        raise InvalidArgument("there is no old CA to give up: `bft member rotate ca` makes a new one first")
+        raise InvalidArgument("there is no old CA to retire; start a rotation with `bft member rotate ca` first")
     holders = gateway_certificates.of_old_ca(own.directory)
     if own.member.authorities != (new,):
         if callers := ", ".join([each.name for each in holders if not each.hosts]):
@@ -234,7 +249,7 @@ async def finish_ca_rotation(own: Administrator) -> None:
     _write_ca_file(own.directory, own.member)
     if any(each.hosts for each in holders) and (own.directory / CA_DIRECTORY / ca.GATEWAY_CA_FILE).exists():
         trusted = gateway_certificates.write_trusted(own.directory, own.directory / RENEWED, CA_DIRECTORY)
-        own.report(f"copy {trusted} to every caller of a gateway again: until then a caller still trusts the old CA")
+        own.report(f"copy {trusted} to every caller of a gateway again; until then, callers still trust the old CA")
     shutil.rmtree(old)
 
 

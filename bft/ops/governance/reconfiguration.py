@@ -1,7 +1,7 @@
 """Adds, replaces, moves and removes a member's own replicas in a running cluster, one at a time.
 
-Each change is a new card of the member, and starts a new epoch (docs/consensus.md).  No replica is stopped before the
-change is in force.  An interrupted command resumes when run again.
+Each change is proposed as a new card of the member and starts a new epoch (docs/consensus.md).  No replica is stopped
+before the change is in force.  An interrupted command resumes when it is run again.
 """
 
 import asyncio
@@ -56,21 +56,23 @@ _POLL_S: Final = 0.1
 _REPORT_EVERY_S: Final = 10.0
 _FETCH_STALLED_S: Final = 90.0  # a replica asks for the missing parts of its journal at least once a minute
 _LEFT: Final = "left"  # the files of replicas that were replaced or removed
-_JOINING: Final = "joining.toml"  # the replica that this member is adding, whose directory may have gone to its machine
+_JOINING: Final = "joining.toml"  # describes the replica being added, whose directory may have moved to its machine
 
 
 class Site(NamedTuple):
-    """The place of a new replica."""
+    """The network location of a new replica."""
 
-    host: str | None = None  #: None: where the member's first replica is
-    base_port: int | None = None  #: None: that replica's.  If taken: the next port above the other replicas
-    listen: str | None = None  #: None: on the host
+    host: str | None = None  #: None means the host of the member's first replica
+    #: None means the port of the member's first replica.  If the port is in use, the next one above the other
+    #: replicas' ports is chosen.
+    base_port: int | None = None
+    listen: str | None = None  #: None means that the replica listens on `host`
 
 
 class _Joining(NamedTuple):
     offer: CardReplica
-    replaces: bytes  # the key of the replica that leaves; empty: none
-    base_port: int  # as asked for; 0: any
+    replaces: bytes  # the key of the replica that leaves, or empty if none does
+    base_port: int  # as requested, or 0 for any port
     listen: str  # the address that the replica listens on
 
     @classmethod
@@ -86,15 +88,16 @@ class _Joining(NamedTuple):
         files.replace(directory / _JOINING, tomli_w.dumps({**self.offer.document(), **asked}).encode(), mode=0o644)
 
     def is_at(self, site: Site) -> bool:
-        """Whether a repeated command means this replica, and corrects nothing."""
+        """Check whether a repeated command refers to this replica without changing its location."""
         own = Site(self.offer.peer.host, self.base_port, self.listen)
         return all(asked in (None, known) for asked, known in zip(site, own, strict=True))
 
 
 def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
-    """The replicas whose files are here, with a replica that is about to be added in place of the one it replaces.
+    """Return the directory of each replica whose files are in `directory`.
 
-    Raises ConfigurationError or EnvironmentFailure.
+    A replica that is about to be added is listed instead of the one it replaces.  Raises ConfigurationError or
+    EnvironmentFailure.
     """
     cluster = local_epochs(directory).current
     paths = replicas_by_key(directory)
@@ -111,12 +114,12 @@ def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
 
 
 class OwnReplicas:
-    """The replicas of one member.  Every method raises BftError."""
+    """Changes the set of replicas that one member runs.  Every method may raise BftError."""
 
     def __init__(
         self, own: Administrator, *, identity: str = "admin", anyway: bool = False, progress: TransferProgress = ignore
     ) -> None:
-        """`anyway`: even if the member then runs more than f replicas, and without waiting for the journal."""
+        """With `anyway`, allow the member to run more than f replicas, and do not wait for journal transfers."""
         self._own = own
         self._directory = own.directory
         self._report = own.report
@@ -125,7 +128,7 @@ class OwnReplicas:
         self._progress = progress
 
     async def resize(self, replicas: int, sites: Sequence[Site]) -> None:
-        """Add or remove replicas until the cluster has so many; one site may be for all."""
+        """Add or remove replicas until the cluster has `replicas` of them.  A single site is used for all new ones."""
         left = list(sites) or [Site()]
         await self._finish_interrupted()
         while len(self._own.cluster.replicas) < replicas:
@@ -138,28 +141,33 @@ class OwnReplicas:
             await self.remove(max([self._own.cluster.replica_keys.index(each.public_key) for each in own]))
 
     async def replace(self, replica: int, site: Site) -> None:
-        """Put a replica with a new key in the place of `replica`."""
+        """Replace `replica` with a new replica that has a new key."""
         if await self._finish_interrupted() != replica:
             await self._add(self._entry(replica).public_key, site)
 
     async def remove(self, replica: int) -> None:
-        """The cluster's last replica takes over the removed one's number."""
+        """Remove a replica.  The cluster's last replica takes over its number."""
         if await self._finish_removal(replica):
             return
         key = self._entry(replica).public_key
         n = len(self._own.cluster.replicas) - 1
         if not self._anyway and Quorums.of(n + 1).f and not Quorums.of(n).f:
-            raise InvalidArgument(f"{n} replicas would tolerate no fault: use --replace {replica}, or give --anyway")
+            raise InvalidArgument(
+                f"a cluster of {n} replicas cannot tolerate any fault; use --replace {replica}, or pass --anyway"
+            )
         card = next_card(self._own, replicas=self._without(key))
         planned(self._own, card=card, anyway=self._anyway)
         await self._wait_for_journal(without=key, needed=n)
         await self._wait_for_others(without=[key], needed=n)
         await enact_card(self._own, card, anyway=self._anyway)
         await self._set_aside(key)
-        self._report(f"epoch {self._own.cluster.epoch}: replica {replica} is removed")
+        self._report(f"epoch {self._own.cluster.epoch}: replica {replica} was removed")
 
     async def _finish_removal(self, replica: int) -> bool:
-        """Whether an interrupted command has removed the replica, whose number another replica may have by now."""
+        """Complete an interrupted removal of the replica, and return whether there was one.
+
+        By now, the replica's number may belong to another replica, which must not be removed.
+        """
         before = self._own.admin.epochs.configs[-2:][0]
         now = self._own.cluster
         if replica >= len(before.replicas) or len(before.replicas) <= len(now.replicas):
@@ -168,11 +176,13 @@ class OwnReplicas:
         if entry.public_key in now.replica_keys or entry.public_key not in replicas_by_key(self._directory):
             return False
         await self._set_aside(entry.public_key)
-        self._report(f"epoch {now.epoch}: replica {replica} at {entry.peer} was removed already; no other is removed")
+        self._report(
+            f"epoch {now.epoch}: replica {replica} at {entry.peer} was already removed; no other replica is removed"
+        )
         return True
 
     async def move(self, replica: int, site: Site) -> None:
-        """Give a replica new addresses; it keeps its key and its data."""
+        """Change a replica's addresses.  It keeps its key and its data."""
         entry = self._entry(replica)
         peer = Address(site.host or entry.peer.host, site.base_port or entry.peer.port)
         check(MemberPlan(replicas=1, base_port=peer.port, hosts=[peer.host], listen=site.listen))
@@ -193,7 +203,7 @@ class OwnReplicas:
         await self._wait_until_working(entry.public_key, path, launcher.start(path))
 
     async def cancel(self) -> bool:
-        """Give up adding a replica; False if none is being added."""
+        """Cancel the addition of a replica.  Return False if no replica is being added."""
         await self._finish_interrupted()
         joining = _Joining.load(self._directory)
         if joining is None:
@@ -202,8 +212,8 @@ class OwnReplicas:
             card = MemberChange.decode(proposal.command).card
             is_meant = card is not None and joining.offer in card.replicas
             if is_meant and not (await self._own.admin.reject(proposal, self._own.key)).outcome:
-                others = f"the other members have to `bft reject {identifier(proposal)}` too"
-                raise InvalidArgument(f"the new replica stays for now: {others}; then give this command again")
+                others = f"the other members must also run `bft reject {identifier(proposal)}`"
+                raise InvalidArgument(f"cannot cancel the new replica yet: {others}; then run this command again")
         await self._set_aside(joining.offer.public_key)
         (self._directory / _JOINING).unlink()
         return True
@@ -214,10 +224,10 @@ class OwnReplicas:
         cluster = self._own.cluster
         joining = _Joining.load(self._directory)
         if joining is not None and (joining.replaces != replaces or not joining.is_at(site)):
-            self._report(f"the new replica at {joining.offer.peer} is given up")
+            self._report(f"abandoning the new replica at {joining.offer.peer}")
             await self.cancel()
             joining = None
-        n = len(cluster.replicas) + (not replaces)
+        n = len(cluster.replicas) if replaces else len(cluster.replicas) + 1
         await self._wait_for_journal(without=replaces, needed=n)
         observations = await self._wait_for_others(without=[replaces], needed=n, joining=1)
         if joining is None:
@@ -239,14 +249,15 @@ class OwnReplicas:
             self._report(self._how_to_start(path, offer))
         waiting = _Waiting(self._report)
         while isinstance(answer := await self._ask_newcomer(change, offer), str):
-            check_newcomer("nothing was changed (give the command again, or with --cancel), because the new replica")
+            check_newcomer("nothing was changed (run the command again, or with --cancel) because the new replica")
             await waiting.say(f"waiting for the new replica at {offer.client}: {answer}")
-        if not answer.includes(in_force := versions_in_force(observations, Quorums.of(len(observations)))):
+        in_force = versions_in_force(observations, Quorums.of(len(observations)))
+        if not answer.includes(in_force):
             if path is not None:  # so that the next command starts the new code
                 await asyncio.to_thread(launcher.stop, [path])
             raise Outdated(
-                f"nothing was changed: the cluster executes by version {in_force}, and the new replica at {offer.peer} "
-                f"knows {answer}: install the newer version there and give the command again, or with --cancel"
+                f"nothing was changed: the cluster uses version {in_force}, but the new replica at {offer.peer} only "
+                f"supports {answer}; install the newer version there and run the command again, or pass --cancel"
             )
         if path is not None and launch is None:
             await self._order_first_start(change, offer, path)
@@ -254,14 +265,17 @@ class OwnReplicas:
         await self._finish_interrupted()
 
     def _how_to_start(self, path: Path, offer: CardReplica) -> str:
-        step = f"move {quote(str(path))} to {offer.peer.host}, and start it there: bft replica run {path.name}"
+        step = f"move {quote(str(path))} to {offer.peer.host} and start it there: bft replica run {path.name}"
         if Placement.load(self._directory).in_pods:
             step = f"apply the output of `bft cluster kubernetes {quote(str(self._directory))}`, with its usual options"
-        waits = "this command waits until it runs; after an interrupt give it again, or another --host, or --cancel"
+        waits = (
+            "this command waits until the replica is running; if you interrupt it, run it again, optionally with "
+            "another --host or with --cancel"
+        )
         return f"{step}\n{waits}"
 
     async def _order_first_start(self, change: MemberChange, offer: CardReplica, path: Path) -> None:
-        """If the newcomer runs without its marker, as in a pod, do what `bft cluster begin` does for a founder."""
+        """Authorise the first start of a newcomer that runs without its marker, for example in a pod."""
         first_starts = FirstStarts(self._identity, lambda: self._own.key, self._report)
         waiting = _Waiting(self._report)
         while True:
@@ -273,18 +287,18 @@ class OwnReplicas:
             await waiting.say(f"waiting for the new replica at {offer.client}: {positions[number].trouble}")
 
     def _with_newcomer(self, change: MemberChange) -> ClusterConfig:
-        """The replicas after the change, in the present epoch: a newcomer does not know the next one yet."""
+        """Return the changed configuration with the current epoch number, as a newcomer does not know the next yet."""
         return replace(change.apply(self._own.cluster), epoch=self._own.cluster.epoch)
 
     async def _finish_interrupted(self) -> int | None:
-        """If the replica that was being added is in the cluster, complete the files, and return its number."""
+        """If the replica that was being added has joined the cluster, update the files and return its number."""
         joining = _Joining.load(self._directory)
         number = None if joining is None else self._own.cluster.number_of(joining.offer.public_key)
         if joining is None or number is None:
             return None
         key = joining.offer.public_key
         usual = replica_directory(self._directory, number)
-        self._report(f"epoch {self._own.cluster.epoch}: replica {number} at {joining.offer.peer} is added")
+        self._report(f"epoch {self._own.cluster.epoch}: replica {number} at {joining.offer.peer} was added")
         path = replicas_by_key(self._directory).get(key)
         is_here = path is not None and launcher.find(path) is not None
         await self._set_aside(joining.replaces)
@@ -296,7 +310,7 @@ class OwnReplicas:
         return number
 
     async def _make(self, peer: Address, listen: str | None, replaces: bytes) -> CardReplica:
-        """Write all files of the new replica, with a recent state, so that little is left to fetch after the join."""
+        """Write all files of the new replica, including a recent state so that it has little to fetch after joining."""
         cluster = self._own.cluster
         authority = CertificateRegistry(self._directory).authority
         number = cluster.replica_keys.index(replaces) if replaces else len(cluster.replicas)
@@ -322,7 +336,7 @@ class OwnReplicas:
             return create_atomically(path, write)
 
     async def _recent_state(self, blocks: Blocks) -> Snapshot | None:
-        """The state of the latest checkpoint; None without a checkpoint or without permission to read the state."""
+        """Fetch the state at the latest checkpoint.  Return None if there is none or the policy forbids reading it."""
         try:
             reader = StateReader(self._own.cluster, self._identity, open_certificate, self._progress, blocks)
             return (await reader.read())[1]
@@ -330,7 +344,7 @@ class OwnReplicas:
             return None
 
     async def _ask_newcomer(self, change: MemberChange, offer: CardReplica) -> Versions | str:
-        """The versions that the replica with the offered key knows, or why none answers at the offered address."""
+        """Return the versions that the new replica supports, or the reason why it did not answer at its address."""
         expected = self._with_newcomer(change)
         try:
             status = await inspect(expected, expected.replica_keys.index(offer.public_key), self._identity)
@@ -340,17 +354,17 @@ class OwnReplicas:
         except (BadResponse, InvalidMessage, ValueError) as error:  # the resolver refuses some names
             return str(error)
 
-    # --- the replicas that are there
+    # --- the existing replicas
 
     def _entry(self, replica: int) -> ReplicaEntry:
         replicas = self._own.cluster.replicas
         name = self._own.member.name
         if replica >= len(replicas):
-            raise InvalidArgument(f"replica {replica}: the cluster has replicas 0 to {len(replicas) - 1}")
+            raise InvalidArgument(f"replica {replica} does not exist: expected a number from 0 to {len(replicas) - 1}")
         runs = replicas[replica].member
         if runs != name:
             raise InvalidArgument(
-                f"replica {replica} is of {runs}: only a card of {runs} changes it (`bft member admit`)"
+                f"replica {replica} belongs to {runs}; changing it requires a new card from {runs} (`bft member admit`)"
             )
         return replicas[replica]
 
@@ -358,7 +372,7 @@ class OwnReplicas:
         return [replica for replica in own_replicas(self._own) if replica.public_key != key]
 
     def _is_here(self, peer: Address) -> bool:
-        """Whether `bft cluster up` runs replicas of this host from the member's directory."""
+        """Check whether `bft cluster up` runs replicas on this host from the member's directory."""
         paths = replicas_by_key(self._directory)
         return any(
             entry.peer.host == peer.host and (paths[entry.public_key] / launcher.LOG_FILE).exists()
@@ -367,18 +381,20 @@ class OwnReplicas:
         )
 
     def _place(self, site: Site, *, without: bytes) -> Address:
-        """The peer address for a site.  The replica with the key `without` frees its ports unless it runs here."""
+        """Choose the peer address for a site.  The ports of the replica `without` are reused unless it runs here."""
         first = next(iter(own_replicas(self._own)), None)
         host = site.host or (first and first.peer.host)
         if not host:
-            raise InvalidArgument(f"{self._own.member.name} has no replica yet: name the new replica's --host")
+            raise InvalidArgument(
+                f"{self._own.member.name} has no replica yet; specify the new replica's host with --host"
+            )
         old = replicas_by_key(self._directory).get(without)
         is_free = old is None or launcher.find(old) is None
         others = [entry for entry in self._own.cluster.replicas if not (is_free and entry.public_key == without)]
         taken = [entry.peer.port for entry in others if entry.peer.host == host]
         if taken and Placement.load(self._directory).in_pods:
             raise InvalidArgument(
-                f"{host} is taken, and each pod needs a host of its own: give --host for each new one"
+                f"{host} is already in use, and each pod needs its own host name; pass --host for each new replica"
             )
         port = site.base_port or (first.peer.port if first else MemberPlan().base_port)
         port = max(taken) + 1 if port in taken else port
@@ -386,7 +402,7 @@ class OwnReplicas:
         return Address(host, port)
 
     async def _observe(self) -> tuple[list[Observation], bool, set[bytes]]:
-        """Also whether the cluster makes progress, and the keys of the replicas that vote."""
+        """Return the observations, whether the cluster makes progress, and the keys of the replicas that vote."""
         cluster = ClusterDirectory(self._directory, self._own.cluster)
         observations = await asyncio.to_thread(observe, cluster)
         condition = await asyncio.to_thread(describe, cluster, observations)
@@ -404,10 +420,10 @@ class OwnReplicas:
             if progress and len(working.difference(without)) + joining >= quorum:
                 return observations
             status = f"bft cluster status {quote(str(self._directory))}"
-            await waiting.say(f"waiting until {quorum - joining} other replicas are at work; `{status}` says more")
+            await waiting.say(f"waiting until {quorum - joining} other replicas are active; see `{status}` for details")
 
     async def _wait_for_journal(self, *, without: bytes, needed: int) -> None:
-        """Before the replica with that key leaves, wait while others fetch its journal; warn if they do not."""
+        """Wait while other replicas fetch the journal of the leaving replica `without`, and warn if they do not."""
         leaving = self._own.cluster.number_of(without)
         if leaving is None:
             return
@@ -423,7 +439,9 @@ class OwnReplicas:
                 self._report(f"warning: {warning}")
                 return
             who = ", ".join([f"replica {replica}" for replica in fetched])
-            await waiting.say(f"waiting for {who} to fetch the journal of replica {leaving}; --anyway does not wait")
+            await waiting.say(
+                f"waiting for {who} to fetch the journal of replica {leaving}; pass --anyway to skip the wait"
+            )
 
     async def _wait_until_working(self, key: bytes, path: Path | None, launch: launcher.Launch | None) -> None:
         waiting = _Waiting(self._report)
@@ -435,11 +453,11 @@ class OwnReplicas:
             if path is not None and launch is not None:
                 check_running(path, launch)
             seen = observations[number]
-            doing = seen.trouble or seen.get("recovery_state") or "it fetches the state"
+            doing = seen.trouble or seen.get("recovery_state") or "it is fetching the state"
             await waiting.say(f"waiting until replica {number} votes: {doing}")
 
     async def _set_aside(self, key: bytes) -> None:
-        """Stop the replica, if local, and move the replica's files aside."""
+        """Stop the replica if it is local, and move its files aside."""
         path = replicas_by_key(self._directory).get(key)
         if path is not None:
             await asyncio.to_thread(launcher.stop, [path])
@@ -450,7 +468,7 @@ class OwnReplicas:
 
 
 class _Waiting:
-    """The pause of a loop that waits.  Says why after two seconds, and then from time to time."""
+    """Pauses a polling loop, and reports the reason for the wait after two seconds and then periodically."""
 
     def __init__(self, report: Report) -> None:
         self._report = report

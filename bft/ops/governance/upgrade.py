@@ -1,4 +1,4 @@
-"""Switches all replicas to a newer version of execution, from one batch on."""
+"""Switches all replicas to a newer version of execution, starting at the same batch."""
 
 import asyncio
 import time
@@ -26,7 +26,7 @@ T = TypeVar("T", int, Versions)
 
 
 class NotYet(BftError):
-    """Too few replicas know the next version, or have begun to execute by it; the text gives the remedy."""
+    """Too few replicas support the next version or have switched to it.  The message describes the remedy."""
 
     exit_code = ExitCode.UNAVAILABLE
 
@@ -41,9 +41,9 @@ def upgrade_cluster(
     report: Report = ignore,
     reason: str = "",
 ) -> None:
-    """Switch, one version at a time, to the newest version that the observed replicas know.
+    """Switch, one version at a time, to the newest version that the observed replicas support.
 
-    The replicas in `without` are not waited for.  Raises NotYet or another BftError.
+    Does not wait for the replicas in `without`.  Raises NotYet or another BftError.
     """
     quorums = Quorums.of(len(cluster.config.replicas))
     running = {claimed_code(o) for o in observations} - {""}
@@ -51,48 +51,52 @@ def upgrade_cluster(
     if running and installed is not None and running.isdisjoint((installed.digest, installed.source_digest)):
         restart = f"bft cluster restart {quote(str(cluster.directory))}"
         digest = installed.source_digest[:12]
-        report(f"note: no replica runs the code that is installed here, {digest}: `{restart}` starts it")
+        report(f"note: no replica runs the code that is installed here ({digest}); start it with `{restart}`")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
         if advice := older_bft_advice(cluster.directory, observations, quorums):
             raise NotYet(f"nothing was changed: {advice}")
-        report("nothing to do: the replicas know no newer version")
+        report("nothing to do: the replicas support no newer version")
     while wanted is not None:
         _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
-        with_code = f", with the code {wanted.code}" * bool(wanted.code)
+        with_code = f", with the code {wanted.code}" if wanted.code else ""
         behind = [o.id for o in observations if o.reachable and _is_before(o, wanted)]
         for replica in behind:
-            report(f"replica {replica} was not waited for: it counts as faulty until it has the new version")
+            report(f"did not wait for replica {replica}: it counts as faulty until it has the new version")
         switched = "the other" if behind else "all"
-        report(f"{switched} replicas that answer execute by version {wanted.versions}{with_code}")
+        report(f"{switched} replicas that answer now use version {wanted.versions}{with_code}")
         is_bound = approved_releases(observations, quorums) is not None  # further steps then need a release
         wanted = None if is_bound else next_upgrade(observations, quorums, without=without)
     if advice := older_bft_advice(cluster.directory, observations, quorums):  # only the service was upgraded
         report(f"note: {advice}")
     for o in observations:
         if not o.reachable:
-            report(f"replica {o.id} does not answer: it needs the new version too")
+            report(f"replica {o.id} does not answer; it needs the new version too")
 
 
 def older_bft_advice(directory: Path, observations: Sequence[Observation], quorums: Quorums) -> str:
-    """Name the replicas that keep the cluster from the newest rules of the bft that is installed here; "" if none does.
+    """Return advice about replicas that run an older bft than the one installed here, or "" if there are none.
 
-    Usually that bft has been installed, and the replicas have not restarted yet.
+    Such replicas prevent the cluster from switching to the newest rules.  Usually the new bft has been installed, but
+    the replicas have not been restarted yet.
     """
     older = [o.id for o in observations if o.reachable and claimed_versions(o)[1].bft < NEWEST]
     if not older or versions_in_force(observations, quorums).bft >= NEWEST:
         return ""
     return (
-        f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}: "
-        f"install it on any other machines, and restart with `bft cluster restart {quote(str(directory))}`"
+        f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
+        f"install it on any other machines and restart with `bft cluster restart {quote(str(directory))}`"
     )
 
 
 def next_upgrade(
     observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
 ) -> UpgradeCommand | None:
-    """The next versions with the code that the replicas run; None if both are in force.  Raises NotYet."""
+    """Return the command that switches to the next versions and to the code that the replicas run.
+
+    Returns None if both are already in force.  Raises NotYet if the replicas are not ready.
+    """
     versions = next_versions(observations, quorums, without=without)
     excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
     codes = {o.id: claimed_code(o) for o in observations if o.reachable}
@@ -109,8 +113,8 @@ def next_upgrade(
     code, count = Counter(codes.values()).most_common(1)[0]
     if count < quorums.quorum or any(codes[replica] != code for replica in codes.keys() - excused):
         raise NotYet(
-            "nothing was changed: the replicas run different code, which `bft cluster status` shows: install the same "
-            "everywhere, and restart with `bft cluster restart`; --without N does not wait for a faulty one"
+            "nothing was changed: the replicas run different code (see `bft cluster status`); install the same code "
+            "everywhere and restart with `bft cluster restart`, or pass --without N to skip a faulty replica"
         )
     if versions is None and code == approved_code(observations, quorums):
         return None
@@ -118,7 +122,7 @@ def next_upgrade(
 
 
 def claimed_code(observation: Observation) -> str:
-    """The digest of the code that a replica says it runs; "" for the built-in service."""
+    """Return the digest of the code that a replica claims to run, or "" for the built-in service."""
     code: str = (observation.get("runtime") or {}).get("code", "")
     return code if is_code_digest(code) else ""
 
@@ -126,20 +130,25 @@ def claimed_code(observation: Observation) -> str:
 def next_versions(
     observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
 ) -> Versions | None:
-    """The versions to switch to next; None if the replicas know no newer ones.
+    """Return the versions to switch to next, or None if the replicas support no newer ones.
 
-    Up to f replicas may claim anything.  So a version is in force, or known, if f+1 replicas say so, and a replica that
-    is proven faulty is not waited for.  Raises NotYet unless all other replicas that answer, at least a quorum, know
-    the next versions.
+    Up to f replicas may lie, so a version is considered in force, or supported, only if f+1 replicas say so.  Replicas
+    that are proven faulty are not waited for.  Raises NotYet unless all other replicas that answer, and at least a
+    quorum, support the next versions.
     """
     convicted = {proof.accused for o in observations for proof in o.proofs}
     claims = {o.id: claimed_versions(o) for o in observations if o.reachable}
     if len(claims) < quorums.quorum:
-        raise NotYet(f"{len(claims)} of {quorums.n} replicas answer, and {quorums.quorum} are needed: start the others")
+        raise NotYet(
+            f"only {len(claims)} of {quorums.n} replicas answer, but {quorums.quorum} are required; start the others"
+        )
     in_force = versions_in_force(observations, quorums)
     bft = _vouched_for([known.bft for _, known in claims.values()], quorums)
     service = _vouched_for([known.service for _, known in claims.values()], quorums)
-    wanted = Versions(in_force.bft + (bft > in_force.bft), in_force.service + (service > in_force.service))
+    wanted = Versions(
+        in_force.bft + 1 if bft > in_force.bft else in_force.bft,
+        in_force.service + 1 if service > in_force.service else in_force.service,
+    )
     if wanted == in_force:
         return None
     ready = [replica for replica, (_, known) in claims.items() if known.includes(wanted)]
@@ -147,14 +156,14 @@ def next_versions(
     if missing or len(ready) < quorums.quorum:
         names = ", ".join(map(str, missing or sorted(claims.keys() - {*ready})))
         raise NotYet(
-            f"nothing was changed: version {wanted} is unknown to replica {names}: install the new version there, and "
-            "restart with `bft cluster restart`; --without N does not wait for a faulty one"
+            f"nothing was changed: version {wanted} is unknown to replica {names}; install the new version there and "
+            "restart with `bft cluster restart`, or pass --without N to skip a faulty replica"
         )
     return wanted
 
 
 def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
-    """The versions by which at least one correct replica executes, or later ones."""
+    """Return the highest versions that f + 1 replicas, and therefore at least one correct replica, have reached."""
     return _vouched_for([claimed_versions(o)[0] for o in observations], quorums)
 
 
@@ -164,7 +173,7 @@ def _vouched_for(claims: Sequence[T], quorums: Quorums) -> T:
 
 
 def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
-    """The versions that a replica reports as in force and as known; the first versions if it names none."""
+    """Return the versions that a replica reports as in force and as supported.  Both default to the first versions."""
     claimed = observation.get("execution")
     return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
 
@@ -184,7 +193,7 @@ def _submit(
 def _wait(
     cluster: ClusterDirectory, wanted: UpgradeCommand, *, without: Collection[int], timeout_s: float
 ) -> Sequence[Observation]:
-    """Return when the replicas that answer have executed past the admin command."""
+    """Wait until all replicas that answer have executed the admin command."""
     until = time.monotonic() + timeout_s
     while True:
         observations = observe(cluster)
@@ -193,8 +202,8 @@ def _wait(
             return observations
         if time.monotonic() > until:
             raise NotYet(
-                f"the admin command to execute by version {wanted.versions} was applied, but replica "
-                f"{', '.join(map(str, behind))} has not come so far: `bft doctor` says more"
+                f"the admin command to switch to version {wanted.versions} was applied, but replica "
+                f"{', '.join(map(str, behind))} has not executed it yet; run `bft doctor` for details"
             )
         time.sleep(_POLL_S)
 

@@ -1,1 +1,1 @@
-"""An auditor's work: keep an archive of the journal, verify it, search it, export it and execute it again."""
+"""Tools for auditors to keep an archive of the journal, and to verify, search, export and replay it."""

@@ -1,4 +1,4 @@
-"""Opens an archive of the journal for a command, and tells how much of the journal it has."""
+"""Opens an archive of the journal for a command, and determines how much of the journal it covers."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -15,16 +15,16 @@ from bft.protocol.messages import Seq
 from bft.storage.archive import Archive
 from bft.storage.archive_files import PRIVATE, PUBLIC, without
 
-Progress: TypeAlias = Callable[[int, int], None]  # gets how many batches are done, and of how many
+Progress: TypeAlias = Callable[[int, int], None]  # receives the number of batches done, and the total
 
 
 class ArchiveGap(NamedTuple):
-    """Batches that an archive lacks."""
+    """A range of batches that is missing from an archive."""
 
     first: Seq
     last: Seq
-    after_ns: int | None  # the time of the batch before them; None: they are the first
-    before_ns: int | None  # the time of the batch after them; None: they are the last
+    after_ns: int | None  # the time of the batch before the gap, or None if the gap is at the start
+    before_ns: int | None  # the time of the batch after the gap, or None if the gap is at the end
 
     def __str__(self) -> str:
         times = [f"after {moment(self.after_ns)}"] if self.after_ns is not None else []
@@ -34,22 +34,25 @@ class ArchiveGap(NamedTuple):
 
 
 class ArchiveExtent(NamedTuple):
-    """How much of the journal an archive has."""
+    """The part of the journal that an archive covers."""
 
     checkpoint: ProvenCheckpoint
-    until_ns: int  # the time of the last batch that it has, up to the checkpoint; 0 if it has none
+    until_ns: int  # the time of the last archived batch up to the checkpoint, or 0 if there is none
     gaps: list[ArchiveGap]
 
     @classmethod
     def of(cls, archive: Archive, checkpoint: ProvenCheckpoint) -> "ArchiveExtent":
-        """Reads the ends of each range.  Raises EnvironmentFailure."""
+        """Determine an archive's extent by reading the ends of each range.  Raises EnvironmentFailure."""
         return cls.of_ranges(archive.ranges, checkpoint, archive.time_of)
 
     @classmethod
     def of_ranges(
         cls, ranges: list[range], checkpoint: ProvenCheckpoint, time_of: Callable[[Seq], int | None]
     ) -> "ArchiveExtent":
-        """`time_of` is asked only for the first and the last batch of a range, or the checkpoint's."""
+        """Determine the extent from ranges of batches.
+
+        `time_of` is called only for the first and last batch of a range, and for the checkpoint's batch.
+        """
         size = checkpoint.size
         gaps = [
             ArchiveGap(
@@ -69,20 +72,25 @@ class ArchiveExtent(NamedTuple):
 
 
 def open_archive(path: Path, cluster: Path | None, report: Report = ignore) -> Archive:
-    """Open an archive with the keys of `cluster`, or with its own copy, and then tell `report`.  Raises BftError."""
+    """Open an archive using the keys of `cluster`.
+
+    If `cluster` is None, the archive's own copy of cluster.toml is trusted, and `report` is told so.  Raises BftError.
+    """
     return Archive.open(path, trusted_epochs(path, cluster, report))
 
 
 def trusted_epochs(archive: Path, cluster: Path | None, report: Report) -> Epochs:
-    """The epochs that an archive is verified with.  Raises BftError."""
+    """Return the epochs with which an archive is to be verified.  Raises BftError."""
     if not archive.exists():
-        raise EnvironmentFailure(f"{archive}: no such directory: `bft journal sync` makes an archive")
+        raise EnvironmentFailure(f"{archive}: no such directory; create an archive with `bft journal sync`")
     if cluster is not None:
         return load_epochs(cluster)
     if not (archive / FILE_NAME).is_file():
         if (archive / PRIVATE).is_dir() and not (archive / PUBLIC).exists():
-            raise EnvironmentFailure(f"{archive} has no checkpoint yet: run `bft journal sync` until it succeeds")
-        raise EnvironmentFailure(f"{archive} has no copy of {FILE_NAME}: name the cluster's first one with --cluster")
+            raise EnvironmentFailure(f"{archive} has no checkpoint yet; run `bft journal sync` until it succeeds")
+        raise EnvironmentFailure(
+            f"{archive} contains no copy of {FILE_NAME}; specify the cluster's original one with --cluster"
+        )
     config = load_cluster(archive / FILE_NAME)
     report(f"trusting the archive's own copy of {FILE_NAME}, whose fingerprint is {config.fingerprint}")
     return Epochs((config,))

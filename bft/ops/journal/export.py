@@ -1,7 +1,7 @@
 """Keeps an SQLite file up to date with an archive.  docs/coding/auditing.md describes the tables.
 
-Each transaction adds whole batches, and notes them in the table `exported`.  So the next export goes on after any
-interruption, also where the archive has filled a gap since.
+Each transaction adds whole batches and records them in the table `exported`.  The next export can therefore resume
+after any interruption, and also picks up batches that have since filled a gap in the archive.
 """
 
 import json
@@ -30,7 +30,7 @@ _TRANSACTION_BYTES: Final = 4 << 20  # of records and entries
 _ENTRY_BYTES: Final = 200
 _BUSY_S: Final = 30.0
 _INTEGER_MAX: Final = (1 << 63) - 1
-_USERS: Final = (  # also in a file of 0.1
+_USERS: Final = (  # also added to files written by release 0.1
     "CREATE TABLE IF NOT EXISTS users (seq INTEGER, place INTEGER, position INTEGER, user TEXT, "
     "PRIMARY KEY (seq, place, position))"
 )
@@ -57,16 +57,17 @@ _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).enco
 
 
 class Exported(NamedTuple):
-    """The file after an export."""
+    """The result of an export."""
 
-    added: int  #: batches
-    ranges: list[range]  #: of all its batches
+    added: int  #: the number of batches that were added
+    ranges: list[range]  #: all batches that the file now contains
 
 
 def export_sqlite(archive: Archive, path: Path, progress: Callable[[int, int], None] = ignore) -> Exported:
-    """Add the batches that the file lacks; `progress` gets the batches done and wanted.  Raises BftError or OSError.
+    """Add the archive's batches that are missing from the SQLite file.
 
-    Damaged batches are left out, and `archive.damage` lists them afterwards.
+    `progress` is called with the number of batches done and the total.  Damaged batches are skipped, and are listed in
+    `archive.damage` afterwards.  Raises BftError or OSError.
     """
     if not path.exists():  # closing any descriptor of the file would release this process's locks
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
@@ -74,7 +75,7 @@ def export_sqlite(archive: Archive, path: Path, progress: Callable[[int, int], N
     try:
         with closing(sqlite3.connect(path.absolute(), timeout=_BUSY_S, isolation_level=None)) as database:
             while True:
-                database.execute("BEGIN IMMEDIATE")  # and only then look, because another export may run
+                database.execute("BEGIN IMMEDIATE")  # lock before reading, because another export may be running
                 ranges = _open(database, archive, path)
                 if missing := without(archive.ranges, ranges):
                     count = _add(database, archive, missing[0], ranges)
@@ -84,13 +85,16 @@ def export_sqlite(archive: Archive, path: Path, progress: Callable[[int, int], N
                 if not missing:
                     return Exported(added, ranges)
     except sqlite3.OperationalError as error:
-        raise EnvironmentFailure(f"{path}: {error}; the next export goes on from where this one ended") from error
+        raise EnvironmentFailure(f"{path}: {error}; the next export will resume where this one stopped") from error
     except sqlite3.DatabaseError as error:
-        raise ConfigurationError(f"{path}: {error}: name a new file") from error
+        raise ConfigurationError(f"{path}: {error}; specify a new file") from error
 
 
 def _open(database: sqlite3.Connection, archive: Archive, path: Path) -> list[range]:
-    """The batches in the file, which gets the tables if it is empty.  Raises unless it is of the archive's history."""
+    """Return the batches in the file, creating the tables if it is empty.
+
+    Raises ConfigurationError unless the file was exported from the same history as the archive's.
+    """
     origin = origin_of(archive.epochs.current.cluster)
     if database.execute("SELECT 1 FROM sqlite_master").fetchone() is None:
         for statement in _SCHEMA.split(";"):  # `executescript` would end the transaction
@@ -100,25 +104,30 @@ def _open(database: sqlite3.Connection, archive: Archive, path: Path) -> list[ra
         database.execute("INSERT INTO journal VALUES (?, 0, '')", (origin,))
     marks = database.execute("SELECT * FROM pragma_application_id, pragma_user_version").fetchone()
     if marks != (_APPLICATION, FORMAT_VERSION):
-        raise ConfigurationError(f"{path} is no export of a journal by this version of bft: name a new file")
+        raise ConfigurationError(f"{path} is not a journal export written by this version of bft; specify a new file")
     database.execute(_USERS)
     found, size, root = database.execute("SELECT origin, size, root FROM journal").fetchone() or (None, 0, "")
     if found != origin:
-        raise ConfigurationError(f"{path} has the journal {found}, and the archive has {origin}: name a new file")
+        raise ConfigurationError(
+            f"{path} contains the journal {found}, but the archive contains {origin}; specify a new file"
+        )
     proven = archive.proven_root(size) if size else None
     if size and proven is None:
-        raise ConfigurationError(f"{path} has batch {size}, which the archive lacks: sync it, or name a new file")
+        raise ConfigurationError(
+            f"{path} contains batch {size}, which is missing from the archive; sync the archive, or specify a new file"
+        )
     if proven is not None and proven.root.hex() != root:
         raise ConfigurationError(
-            f"{path} has another history up to batch {size} than the archive: name a new file, and keep the archive "
-            "that this file came from, because the two prove that the replicas lied"
+            f"{path} and the archive have different histories up to batch {size}; specify a new file, and keep the "
+            "archive that this file came from, because together the two archives prove that the replicas lied"
         )
     return [range(first, last + 1) for first, last in database.execute("SELECT * FROM exported ORDER BY first")]
 
 
 def _add(database: sqlite3.Connection, archive: Archive, wanted: range, ranges: list[range]) -> int:
-    """Add the first of the wanted batches, up to any damage, and return how many."""
-    last = size = 0
+    """Add one transaction's worth of the wanted batches, stopping at any damage.  Return how many were added."""
+    last = 0
+    size = 0
     for batch in archive.read(wanted.start, wanted.stop - 1):
         if isinstance(batch, range):
             break
@@ -162,7 +171,7 @@ def _rows(batch: JournalBatch, config: ClusterConfig) -> Iterator[tuple[str, tup
 
 
 def _text(data: bytes | None) -> str | bytes | None:
-    """Text where SQLite can take it as that: its functions end a string at a NUL."""
+    """Decode bytes as text if they are UTF-8 and contain no NUL, at which SQLite's functions would end the string."""
     try:
         return data if data is None or 0 in data else data.decode()
     except UnicodeDecodeError:

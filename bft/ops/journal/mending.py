@@ -1,4 +1,4 @@
-"""The part of a sync that looks back: the hashes over the gaps, and segments that are damaged or were given up."""
+"""The part of a sync that revisits earlier batches: it fetches hashes across gaps, and damaged or lost segments."""
 
 import asyncio
 from bisect import bisect_left
@@ -17,7 +17,10 @@ from bft_crypto.merkle import Edge
 
 
 class Mender:
-    """Works on the committed ranges, and deletes nothing; the caller commits.  Methods raise BftError or OSError."""
+    """Completes and heals the committed ranges of an archive.
+
+    It never deletes anything, and leaves committing to the caller.  Methods may raise BftError or OSError.
+    """
 
     def __init__(self, writer: ArchiveWriter, reader: JournalReader, progress: Progress) -> None:
         self._writer = writer
@@ -28,9 +31,9 @@ class Mender:
     # --- gaps
 
     async def link(self, *, thorough: bool) -> None:
-        """Get the hashes over each gap, which prove that the batches after it continue those before it.
+        """Fetch the hashes across each gap, which prove that the batches after the gap continue those before it.
 
-        Unless `thorough`, the hashes that the archive has already are not checked.  Raises TwoHistories.
+        Hashes that are already in the archive are checked only if `thorough` is set.  Raises TwoHistories.
         """
         segments = self._writer.segments
         before = None
@@ -42,8 +45,10 @@ class Mender:
             found = (segments.edge_at(top) or segments.edge_at(stretch.start)) if top > gap.start else None
             if found is not None:
                 await self._fetch_hashes(segments, found[0], gap.start)
-            if before is not None and (later := segments.edge_at(before.end.size, by=stretch.proof)) is not None:
-                compare(later[1], before.proof)
+            if before is not None:
+                later = segments.edge_at(before.end.size, by=stretch.proof)
+                if later is not None:
+                    compare(later[1], before.proof)
             before = stretch
 
     async def _fetch_hashes(self, segments: ArchivedSegments, end: Edge, since: int) -> None:
@@ -53,12 +58,13 @@ class Mender:
             run = _own_run(segments, end, since) or await self._reader.hashes(end)
             if run is None:
                 return
-            self._writer.add_hashes(run := run.since(since))
+            run = run.since(since)
+            self._writer.add_hashes(run)
             end = run.before
             self._progress(top - end.size, top - since)
 
     def adopt(self) -> None:
-        """Count in the files in the gaps that the hashes prove, as after the loss of both lists of ranges."""
+        """Adopt segment files inside the gaps if the hashes prove them, as when both lists of ranges were lost."""
         segments = self._writer.segments
         for gap in self._writer.gaps:
             for first in filter(lambda first: segments.path(first).exists(), gap[:: segments.interval]):
@@ -72,7 +78,7 @@ class Mender:
     # --- damage
 
     async def repair(self) -> None:
-        """Check every segment, fetch the damaged ones again, and give up the batches that no source has."""
+        """Check every segment and fetch the damaged ones again.  Batches that no source has are marked as lost."""
         segments = self._writer.segments
         total = sum([len(each.batches) for each in self._writer.stretches])
         done = 0
@@ -83,7 +89,7 @@ class Mender:
                 self._progress(done, total)
 
     async def retry_lost(self) -> None:
-        """Likewise, for the segments with batches that were given up."""
+        """Try again to fetch the segments that contain batches marked as lost."""
         segments = self._writer.segments
         for stretch in self._writer.stretches:
             for lost in self._writer.lost:
@@ -128,7 +134,7 @@ class Mender:
 
 
 def _lowest_known(segments: ArchivedSegments, gap: range) -> int:
-    """From where on the archive has the hashes of a gap, which it gets backwards."""
+    """Return the position from which the archive has the hashes of a gap.  They are fetched from the end backwards."""
 
     def is_known(start: int) -> bool:
         try:
@@ -140,7 +146,7 @@ def _lowest_known(segments: ArchivedSegments, gap: range) -> int:
 
 
 def _own_run(segments: ArchivedSegments, end: Edge, since: int) -> Run | None:
-    """The last hashes of a trusted tree, from the file of hashes or from a segment that no range names."""
+    """Find the last hashes of a trusted tree locally, in the hash file or in a segment that is not in any range."""
     with suppress(NotKept):
         run = segments.hashes.run_before(end.size, since=since)
         if run.after == end:

@@ -1,4 +1,4 @@
-"""How far an archive has come, as a file for Prometheus (the text files of its node exporter)."""
+"""Writes an archive's progress to a file for the textfile collector of Prometheus's node exporter."""
 
 import time
 from pathlib import Path
@@ -10,7 +10,7 @@ from bft.ops.journal.sync import Synced
 
 
 def write_metrics(path: Path, synced: Synced) -> None:
-    """Replace the file after a sync that has succeeded.  Raises EnvironmentFailure."""
+    """Replace the metrics file after a successful sync.  Raises EnvironmentFailure."""
     try:
         write_to_textfile(str(path), registry_of(synced))
     except OSError as error:
@@ -18,14 +18,18 @@ def write_metrics(path: Path, synced: Synced) -> None:
 
 
 def registry_of(synced: Synced) -> CollectorRegistry:
-    """The metrics after a sync that has just ended."""
-    size, batches = (0, 0) if synced.coverage is None else (synced.coverage.checkpoint.size, synced.coverage.batches)
+    """Return a registry with the metrics of a sync that has just finished."""
+    size = 0
+    batches = 0
+    if synced.coverage is not None:
+        size = synced.coverage.checkpoint.size
+        batches = synced.coverage.batches
     registry = CollectorRegistry()
     for name, text, value in (
-        ("size", "The last batch under the archive's checkpoint", size),
-        ("missing_batches", "Earlier batches that the archive lacks", size - batches),
-        ("missing_cosignatures", "Witnesses that have not cosigned that checkpoint", len(synced.not_cosigned)),
-        ("success_timestamp_seconds", "When a sync last had all that its source offered", time.time()),
+        ("size", "The last batch covered by the archive's checkpoint", size),
+        ("missing_batches", "Earlier batches that are missing from the archive", size - batches),
+        ("missing_cosignatures", "Witnesses that have not cosigned the archive's checkpoint", len(synced.not_cosigned)),
+        ("success_timestamp_seconds", "When a sync last fetched everything that its source offered", time.time()),
     ):
         Gauge(f"bft_archive_{name}", text, registry=registry).set(value)
     return registry

@@ -1,4 +1,4 @@
-"""Where a sync gets the journal from, and whose keys it trusts.  A source gives only bytes and proofs."""
+"""Determines where a sync gets the journal from, and which keys it trusts.  Sources only supply bytes and proofs."""
 
 import asyncio
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ from bft_crypto.merkle import Edge, consistency_proof
 
 
 class Origin(NamedTuple):
-    """The trusted keys, and the untrusted sources."""
+    """The trusted keys and the untrusted sources of a sync."""
 
     epochs: Epochs
     cluster_file: bytes  # for a new archive to pin
@@ -35,16 +35,16 @@ class Origin(NamedTuple):
 
     @classmethod
     def cluster(cls, path: Path, identity: str, without: Sequence[int] = ()) -> "Origin":
-        """The present replicas of the cluster.toml at `path`.  Raises BftError."""
+        """Use the current replicas of the cluster whose cluster.toml is at `path`.  Raises BftError."""
         who = watch_identity(load_identity(identity_directory(path, identity)))
         return cls(local_epochs(path), _cluster_file(path), PresentReplicas(who.latest, without))
 
     @classmethod
     def offline(cls, archive: Path, cluster: Path | None, replica: Path | None, report: Report = ignore) -> "Origin":
-        """The files of a replica, which may be running and notices nothing, or no source at all.  Raises BftError.
+        """Use the files of a replica as the source, or no source at all.  A running replica is not affected.
 
-        The keys are those of `cluster`, or else those that the archive has pinned.  Only a new archive takes them from
-        the replica, and then `report` is told.
+        The keys are those of `cluster` if it is given, and otherwise those that the archive has pinned.  Only a new
+        archive takes them from the replica, in which case `report` is told so.  Raises BftError.
         """
         config = None if replica is None else _load_replica(replica)
         if cluster is not None:
@@ -57,7 +57,9 @@ class Origin(NamedTuple):
             epochs = Epochs((config.cluster,))
             report(f"trusting the replica's own {FILE_NAME}, whose fingerprint is {config.cluster.fingerprint}")
         else:
-            raise InvalidArgument(f"{archive} has no {FILE_NAME}: name the cluster's first one with --cluster")
+            raise InvalidArgument(
+                f"{archive} contains no {FILE_NAME}; specify the cluster's original one with --cluster"
+            )
         interval = epochs.current.parameters.checkpoint_interval
         sources = _Directories([] if config is None else [_ReplicaFiles(config, interval)])
         return cls(epochs, _cluster_file(cluster), sources)
@@ -70,8 +72,8 @@ def _cluster_file(path: Path) -> bytes:
 def _load_replica(directory: Path) -> ReplicaConfig:
     if directory.is_dir() and not (directory / REPLICA_FILE).exists():
         raise EnvironmentFailure(
-            f"{directory} has no {REPLICA_FILE}: name a replica's directory, such as mycluster/replica-0, or a "
-            "replaced one in mycluster/left"
+            f"{directory} contains no {REPLICA_FILE}; specify a replica's directory, such as mycluster/replica-0, or "
+            "that of a replaced replica in mycluster/left"
         )
     return load_replica(directory)
 
@@ -114,7 +116,7 @@ class _ReplicaFiles:
         return b"", b""
 
     def _consistency_proof(self, old: Edge, size: int) -> bytes:
-        """From the hashes if a later segment is damaged.  Raises NotKept."""
+        """Build a consistency proof, falling back to the hash file if a later segment is damaged.  Raises NotKept."""
         try:
             return self._segments.consistency_proof(old, size)
         except NotKept:
@@ -131,7 +133,7 @@ class _ReplicaFiles:
         return b""
 
     async def executed(self) -> Seq:
-        raise BadResponse("does not run")
+        raise BadResponse("is not running")
 
     async def report(self, size: int) -> None:
         pass
@@ -141,7 +143,7 @@ class _ReplicaFiles:
 
 
 class _Directories:
-    """`JournalSources` that are files."""
+    """`JournalSources` that read from replicas' directories."""
 
     are_present: Final = False
 

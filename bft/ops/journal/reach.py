@@ -1,7 +1,7 @@
-"""How far back the replicas' journals reach, and which parts too few replicas keep.
+"""Determines how far back the replicas' journals reach, and which parts are kept by too few replicas.
 
-Everything here is the replicas' own word.  So the cluster's reach is what f+1 replicas report, and no report stops a
-change of the members: a faulty replica could otherwise prevent its own replacement.
+None of the replicas' reports can be verified.  The cluster's reach is therefore what f+1 replicas report, and no report
+blocks a membership change, because otherwise a faulty replica could prevent its own replacement.
 """
 
 from collections import Counter
@@ -17,7 +17,10 @@ _Journal: TypeAlias = dict[str, Any]  # `journal` in a replica's status
 
 
 def journal_notes(observations: Sequence[Observation]) -> list[str]:
-    """The doctor's notes, given an observation of each replica: first the reach, then whatever shortens it."""
+    """Return the doctor's notes about how far back the journal reaches and about anything that limits this.
+
+    `observations` must contain one observation for each replica.
+    """
     journals = _journals(observations)
     weak = Quorums.of(len(observations)).weak
     kept = [journal for journal in journals.values() if journal["first"]]
@@ -30,16 +33,18 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
         notes.append(_why_empty(journals.values()))
     for replica, journal in journals.items():
         notes += [f"replica {replica} {trouble}" for trouble in _troubles(journal, first)]
-    if len(journals) >= weak and (rare := _rare(journals, journals.values(), weak)):
-        notes.append(
-            f"{_claim(journals, rare)}, and fewer than {weak} of the replicas that answer keep all of that: "
-            "`bft journal sync` saves it in an archive"
-        )
+    if len(journals) >= weak:
+        rare = _rare(journals, journals.values(), weak)
+        if rare:
+            notes.append(
+                f"{_claim(journals, rare)}, but fewer than {weak} of the replicas that answer keep all of that; "
+                "save it in an archive with `bft journal sync`"
+            )
     return [*notes, *_risk_notes(observations, weak)]
 
 
 def lagging_archives(observations: Sequence[Observation]) -> list[str]:
-    """The doctor's findings: the archives that are about to lose batches, or have lost some, as f+1 replicas say."""
+    """Return a finding for each archive that, according to f+1 replicas, has missed batches or is about to."""
     weak = Quorums.of(len(observations)).weak
     reports: dict[str, list[dict[str, Any]]] = {}
     for o in observations:
@@ -52,8 +57,8 @@ def lagging_archives(observations: Sequence[Observation]) -> list[str]:
         if len(said) >= weak:
             size = sorted([each["size"] for each in said])[-weak]
             findings.append(
-                f"the archive of {name} ends with batch {size}, and the replicas are about to drop later batches, or "
-                "have done so: run `bft journal sync` there"
+                f"the archive of {name} ends with batch {size}, and the replicas are about to drop later batches or "
+                "have already done so; run `bft journal sync` for that archive"
             )
     return findings
 
@@ -65,16 +70,16 @@ def _risks(observation: Observation) -> dict[str, Any]:
 def _risk_notes(observations: Sequence[Observation], weak: int) -> list[str]:
     throttled = Counter([tenant for o in observations for tenant in set(_risks(o).get("throttled", ()))])
     return [
-        f"{tenant} is throttled, because it fills the journal too fast: see journal_size and journal_minutes"
+        f"{tenant} is throttled because it fills the journal too fast; see journal_size and journal_minutes"
         for tenant, count in sorted(throttled.items())
         if count >= weak
     ]
 
 
 def endangered(observations: Sequence[Observation], leaving: Collection[int], *, n: int) -> str:
-    """A warning if replicas leave with a part of the journal that fewer than f+1 others keep; otherwise "".
+    """Return a warning if the leaving replicas hold a part of the journal that fewer than f+1 others keep, or "".
 
-    `n` is the number of replicas afterwards.
+    `n` is the number of replicas after the change.
     """
     journals = _journals(observations)
     weak = Quorums.of(n).weak
@@ -83,16 +88,19 @@ def endangered(observations: Sequence[Observation], leaving: Collection[int], *,
     if not rare:
         lacking = _lacking_hashes(observations, leaving)
         if lacking and len(journals) - len(gone) - len(lacking) < weak:
-            return f"fewer than {weak} of the replicas that stay have all of the journal's hashes yet: sync an archive"
+            return f"fewer than {weak} of the remaining replicas have all of the journal's hashes yet; sync an archive"
         return ""
     return (
-        f"{_claim(journals, rare)}, and fewer than {weak} of the replicas that stay keep all of that: save it with "
-        "`bft journal sync --from` and its directory, which the command moves to left/, before you delete that"
+        f"{_claim(journals, rare)}, but fewer than {weak} of the remaining replicas keep all of that; this command "
+        "moves its directory to left/, so save the journal from there with `bft journal sync --from` before deleting it"
     )
 
 
 def fetching(observations: Sequence[Observation], leaving: Collection[int]) -> dict[int, int]:
-    """The replicas that stay, and have room for a part that a leaving one keeps; each with the segments fetched."""
+    """Return the remaining replicas that still have to fetch, and have room for, a part that a leaving replica keeps.
+
+    Each is mapped to the number of segments that it has fetched so far.
+    """
     journals = _journals(observations)
     gone = [journal for replica, journal in journals.items() if replica in leaving]
     lack_hashes = _lacking_hashes(observations, leaving)
@@ -105,7 +113,7 @@ def fetching(observations: Sequence[Observation], leaving: Collection[int]) -> d
 
 
 def _lacking_hashes(observations: Sequence[Observation], leaving: Collection[int]) -> list[int]:
-    """The replicas that stay and have yet to fetch some hashes, if a leaving one has them all."""
+    """Return the remaining replicas that have yet to fetch some hashes, provided that a leaving one has them all."""
     has_all = {o.id: _risks(o).get("has_all_hashes") for o in observations}
     if not any(has_all.get(replica) for replica in leaving):
         return []
@@ -118,7 +126,10 @@ def _journals(observations: Sequence[Observation]) -> dict[int, _Journal]:
 
 
 def _covers(journal: _Journal, other: _Journal) -> bool:
-    """Whether a journal has what the other has.  Two full journals of one size differ only in what is about to go."""
+    """Check whether `journal` contains everything that `other` does.
+
+    Two full journals of the same size are treated as equal, because they differ only in what is about to be dropped.
+    """
     if not other["first"]:
         return True
     is_as_long = journal["first"] <= other["first"] or (
@@ -128,7 +139,7 @@ def _covers(journal: _Journal, other: _Journal) -> bool:
 
 
 def _rare(journals: dict[int, _Journal], holders: Collection[_Journal], weak: int) -> list[int]:
-    """The replicas whose journal fewer than `weak` of the holders cover."""
+    """Return the replicas whose journals are covered by fewer than `weak` of the holders."""
     return [
         replica
         for replica, journal in journals.items()
@@ -138,7 +149,7 @@ def _rare(journals: dict[int, _Journal], holders: Collection[_Journal], weak: in
 
 def _claim(journals: dict[int, _Journal], replicas: Sequence[int]) -> str:
     oldest = min(replicas, key=lambda replica: journals[replica]["first"])
-    return f"replica {oldest} says that it keeps the journal from batch {journals[oldest]['first']}"
+    return f"replica {oldest} reports that it keeps the journal from batch {journals[oldest]['first']}"
 
 
 def _why_empty(journals: Collection[_Journal]) -> str:
@@ -146,23 +157,28 @@ def _why_empty(journals: Collection[_Journal]) -> str:
         return 'the replicas that answer keep no journal, because of journal_size = "0 B" or durability = "memory"'
     if not any(journal["last"] for journal in journals):
         return "the journal begins with the first checkpoint, which comes within a minute of the first write"
-    return "none of the replicas that answer has a part of the journal"
+    return "none of the replicas that answer has any part of the journal"
 
 
 def _troubles(journal: _Journal, first: int) -> list[str]:
-    """`first` is the cluster's reach, or 0.  A replica that keeps little or nothing by choice has no trouble."""
+    """List the problems with one replica's journal.  Keeping little or nothing by choice is not a problem.
+
+    `first` is the oldest batch that the cluster keeps, or 0.
+    """
     found = []
     if journal["failure"]:
-        found.append(f"cannot write its journal ({journal['failure']!r}): check its directory data/journal")
+        found.append(f"cannot write its journal ({journal['failure']!r}); check its directory data/journal")
     if journal["is_full"]:
         if journal["bytes_allowed"] < journal["bytes_max"]:
             sizes = f"{journal['bytes_allowed'] >> 20} MiB of its journal_size of {journal['bytes_max'] >> 20} MiB"
-            found.append(f"has disk space for only {sizes}, and drops the oldest batches: enlarge the disk")
+            found.append(f"has disk space for only {sizes}, so it drops the oldest batches; enlarge the disk")
         return found
     if first and not journal["first"]:
         found.append("has yet to fetch the journal from its peers")
     elif first and journal["first"] > first:
         found.append(f"has yet to fetch the journal before batch {journal['first']} from its peers")
     if journal["missing"]:
-        found.append(f"lacks {journal['missing']} batches within its journal, and fetches them if a peer has them")
+        found.append(
+            f"is missing {journal['missing']} batches within its journal, and will fetch them if a peer has them"
+        )
     return found

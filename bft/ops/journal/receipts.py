@@ -1,4 +1,4 @@
-"""Makes receipts afterwards from an archive alone, and proofs of their entries for other tools (C2SP `tlog-proof`)."""
+"""Creates receipts for past calls and events from an archive, and C2SP `tlog-proof` files for use with other tools."""
 
 from base64 import b64encode
 from bisect import bisect_right
@@ -23,19 +23,19 @@ _HEADER: Final = b"c2sp.org/tlog-proof@v1"
 
 
 def receipts_of_calls(archive: Archive, seq: Seq) -> list[Receipt]:
-    """A receipt for each operation that the batch executed, for any client.  Raises BftError."""
+    """Create a receipt for each operation that a batch executed, for all clients.  Raises BftError."""
     batch = _batch(archive, seq)
     names = {each.name for each in batch.outcomes if isinstance(each, Outcome)}
     places = sorted([place for name in names for place in calls_of(batch, name)])
     if not places:
-        raise BftError(f"batch {seq} has no call: `bft journal show` lists the calls with their batches")
+        raise BftError(f"batch {seq} contains no calls; list the calls and their batches with `bft journal show`")
     provenance, signed = _signed(archive, batch.entry)
     receipts = [receipt_of_call(provenance, signed, batch, place) for place in places]
     return [replace(receipt, position=at) for receipt in receipts for at in range(len(receipt.results))]
 
 
 def receipt_of_offset(archive: Archive, offset: int) -> EventReceipt:
-    """The receipt of the event at this offset.  Raises BftError."""
+    """Create a receipt for the event at the given offset.  Raises BftError."""
 
     def next_offset(seq: Seq) -> int:
         return next(archive.entries(seq, seq)).next_offset
@@ -48,15 +48,16 @@ def receipt_of_offset(archive: Archive, offset: int) -> EventReceipt:
                 if event.offset == offset:
                     return receipt_of_event(*_signed(archive, batch.entry), batch, at)
             if place or kept.start == 1:
-                raise BftError(f"there is no event at offset {offset}: `bft journal show` lists the events")
+                raise BftError(f"there is no event at offset {offset}; list the events with `bft journal show`")
             break
-    raise MissingBatches(f"the archive lacks the batch with offset {offset}: sync it")
+    raise MissingBatches(f"the archive is missing the batch with offset {offset}; sync the archive")
 
 
 def tlog_proof(archive: Archive, path: JournalPath) -> bytes:
-    """The `.tlog-proof` of a receipt's entry, which is its extra data.  Raises OSError.
+    """Build the `.tlog-proof` for a receipt's journal entry, with the entry as its extra data.
 
-    Under the public checkpoint the proof has the archive's own line and the cosignatures.
+    If the receipt uses the archive's public checkpoint, the proof also includes the archive's own signature and the
+    cosignatures.  Raises OSError.
     """
     public = read_bounded(archive.path / PUBLIC / CHECKPOINT, NOTE_BYTES_MAX)
     note = public if public.startswith(path.note) else path.note
@@ -67,15 +68,17 @@ def tlog_proof(archive: Archive, path: JournalPath) -> bytes:
 
 def _batch(archive: Archive, seq: Seq) -> JournalBatch:
     if not any(seq in kept for kept in archive.ranges):
-        raise MissingBatches(f"the archive lacks batch {seq}: sync it")
+        raise MissingBatches(f"the archive is missing batch {seq}; sync the archive")
     return next(archive.batches(seq, seq))
 
 
 def _signed(archive: Archive, entry: JournalEntry) -> tuple[Provenance, SignedEntry]:
-    """Under the latest checkpoint to which the archive has the hashes."""
+    """Prove an entry against the latest checkpoint for which the archive has the necessary hashes."""
     for checkpoint in [each.proof.checkpoint for each in reversed(archive.stretches) if each.end.size >= entry.seq]:
         proof = archive.segments.inclusion_proof(entry.seq, checkpoint)
         if proof is not None:
             signed = SignedEntry(checkpoint.note, entry.encode(), proof)
             return archive.epochs.provenance(checkpoint.config.epoch), signed
-    raise VerificationFailed(f"the archive lacks the hashes from batch {entry.seq} to a signed checkpoint: sync it")
+    raise VerificationFailed(
+        f"the archive is missing the hashes that link batch {entry.seq} to a signed checkpoint; sync the archive"
+    )

@@ -1,4 +1,4 @@
-"""The releases of the service that an archive contains, and what it says about them.  None of them is executed here."""
+"""Finds the service's releases in an archive, and their history.  This module never executes them."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,18 +23,18 @@ from bft_crypto import files
 
 
 class Correction(NamedTuple):
-    """More than f replicas have stated that their operators had them execute with a release that was not approved."""
+    """An override with an unapproved release, which more than f replicas have declared."""
 
     code: str
-    since: Seq  # the batches after this one
+    since: Seq  # the override applies to the batches after this one
     stated_at: Seq
 
 
 @dataclass
 class ReleaseHistory:
-    """All by the releases' digests."""
+    """When each release was approved and published.  The dictionaries are keyed by the releases' digests."""
 
-    approved_at: dict[str, Seq] = field(default_factory=dict)  # 0: by the founding, or before a restore
+    approved_at: dict[str, Seq] = field(default_factory=dict)  # 0 if approved at founding or before a restore
     last_approved_at: dict[str, Seq] = field(default_factory=dict)
     published_at: dict[str, Seq] = field(default_factory=dict)
     corrections: list[Correction] = field(default_factory=list)
@@ -52,11 +52,11 @@ def overrides_in(batch: JournalBatch, config: ClusterConfig) -> list[tuple[int, 
 
 
 def history_of(archive: Archive, progress: Callable[[int, int], None] = ignore) -> ReleaseHistory:
-    """Read the whole archive, without the batches that are damaged.  Raises BftError."""
+    """Read the history of releases from the whole archive, skipping damaged batches.  Raises BftError."""
     history = ReleaseHistory()
     if archive.epochs.current.release:
         history.approved_at[archive.epochs.current.release] = 0
-    claims: dict[str, dict[bytes, Seq]] = {}  # by release and replica: since when it overrides
+    claims: dict[str, dict[bytes, Seq]] = {}  # by release and replica: the batch after which its override applies
     for kept in archive.ranges:
         for batch in archive.read(kept.start, kept.stop - 1):
             if isinstance(batch, range):
@@ -70,9 +70,8 @@ def history_of(archive: Archive, progress: Callable[[int, int], None] = ignore) 
                     continue  # a statement may be ordered more than once
                 since = claims.setdefault(override.code, {})
                 since[config.replica_keys[replica]] = min(override.since, seq)
-                if (
-                    len(since) == Quorums.of(len(config.replicas)).weak
-                ):  # one is correct, so the latest is not too early
+                # One of f + 1 replicas is correct, so the latest of their claims is not too early.
+                if len(since) == Quorums.of(len(config.replicas)).weak:
                     history.corrections.append(Correction(override.code, max(since.values()), seq))
             progress(seq, archive.size)
     return history
@@ -109,7 +108,7 @@ def _note_decision(history: ReleaseHistory, done: JournalOperation) -> None:
 
 
 def extract(archive: Archive, code: str, seq: Seq, folder: Path) -> Path:
-    """Write the release that batch `seq` has published as `DIGEST.zip`.  Raises VerificationFailed, or OSError."""
+    """Extract the release that batch `seq` published to `DIGEST.zip`.  Raises VerificationFailed or OSError."""
     for done in _decisions(next(archive.batches(seq, seq))):
         match decode_decision(done.operation):
             case ["publish", bytes(encoded)]:
@@ -119,4 +118,4 @@ def extract(archive: Archive, code: str, seq: Seq, folder: Path) -> Path:
                         folder.mkdir(parents=True, exist_ok=True)
                         files.replace(folder / f"{code}.zip", release.as_zip(), mode=0o644)
                         return folder / f"{code}.zip"
-    raise VerificationFailed(f"what batch {seq} has published as the release {code} cannot be a package of Python")
+    raise VerificationFailed(f"the release {code} that batch {seq} published is not a valid Python package")

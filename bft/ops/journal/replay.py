@@ -1,8 +1,8 @@
-"""Executes an archive again, and so finds a false result even if all replicas lied together.
+"""Re-executes an archive, which detects a false result even if all replicas colluded.
 
-An entry binds the batch, every result, every event and, after a checkpoint, the state's root.  So the whole check is
-that the clients signed their requests, and that executing them gives the very same entry.  The records only serve to
-say what differs.
+A journal entry commits to the batch, every result, every event and, after a checkpoint, the state root.  It is
+therefore enough to check that the clients signed their requests, and that executing them produces exactly the same
+entry.  The journal records are only used to explain what differs.
 """
 
 import tempfile
@@ -49,36 +49,39 @@ _KEY_SHOWN: Final = 120  # bytes
 
 
 class JournalDiffers(BftError):
-    """The replicas signed a journal that executing its batches does not give; all batches before `seq` are right."""
+    """Executing the batches does not reproduce the journal that the replicas signed.
+
+    All batches before `seq` are correct.
+    """
 
     exit_code = ExitCode.DIVERGED
 
     def __init__(self, text: str, seq: Seq, details: list[str]) -> None:
         super().__init__(text)
         self.seq = seq
-        self.details = details  #: lines for people, escaped
+        self.details = details  #: human-readable lines, already escaped
 
 
 class MissingBatches(BftError):
-    """The archive lacks batches that have to be executed."""
+    """Batches that have to be executed are missing from the archive."""
 
     exit_code = ExitCode.GAP
 
 
 class Replayed(NamedTuple):
-    """A replay that found no difference."""
+    """The result of a replay that found no difference."""
 
-    first: Seq  #: the checkpoint that it began with
+    first: Seq  #: the checkpoint at which the replay began
     last: Seq
-    time_ns: int  #: of the last batch
+    time_ns: int  #: the time of the last batch
     requests: int
-    compared: Seq  #: the last checkpoint whose root the archive has; `first` if there is no later one
-    runtime: Runtime | None  #: None: the built-in service
-    in_force: Versions  #: after the last batch
-    known: Versions  #: by the code
-    stretches: tuple[Stretch, ...] = ()  #: which code executed which batches; none for the built-in service
-    fingerprint: str = ""  #: of the cluster's first cluster.toml
-    began_with: Path | None = None  #: the file with the first state; None: the empty state
+    compared: Seq  #: the last checkpoint whose root is in the archive, or `first` if there is no later one
+    runtime: Runtime | None  #: None for the built-in service
+    in_force: Versions  #: the versions in force after the last batch
+    known: Versions  #: the versions that the code supports
+    stretches: tuple[Stretch, ...] = ()  #: which code executed which batches; empty for the built-in service
+    fingerprint: str = ""  #: the fingerprint of the cluster's original cluster.toml
+    began_with: Path | None = None  #: the file with the initial state, or None for the empty state
     from_backups: int = 0  #: how many of the last batches came from backups, and so have no recorded results
     prepared: int = 0  #: how many of those are not known to have committed
     archive: Path | None = None
@@ -86,10 +89,10 @@ class Replayed(NamedTuple):
 
 
 class Code(NamedTuple):
-    """What executes the batches of a service of one's own.  No code is ever taken from the archive."""
+    """The code that executes the batches of a user-defined service.  Code is never taken from the archive itself."""
 
-    service: str = ""  #: to try in place of the cluster's own
-    releases: Path | None = None  #: a folder with approved releases, besides the installed one
+    service: str = ""  #: a service to try instead of the cluster's own
+    releases: Path | None = None  #: a folder with approved releases, in addition to the installed one
 
 
 def replay_archive(
@@ -103,19 +106,19 @@ def replay_archive(
     compare: Path | None = None,
     progress: Callable[[int, int], None] = ignore,
 ) -> Replayed:
-    """Execute the archive from the beginning, or from the checkpoint in `backup`, on a state in TMPDIR.
+    """Execute the archive from the beginning, or from the checkpoint in `backup`, keeping the state in TMPDIR.
 
-    Each stretch is executed by its approved release if that is installed or in the folder `releases`, and otherwise by
-    the installed code.  The state has to be that of the backup `compare` at its checkpoint.  `progress` gets the
-    batches done and wanted.  Raises JournalDiffers, or another BftError.
+    Each stretch of batches is executed with its approved release if that is installed or in the folder `releases`, and
+    otherwise with the installed code.  If `compare` is given, the state must match that backup at its checkpoint.
+    `progress` is called with the number of batches done and the total.  Raises JournalDiffers or another BftError.
     """
     last = last_before(archive, until) if isinstance(until, datetime) else until
     last = archive.size if last is None else min(last, archive.size)
     with replaying(archive, backup, genesis, Code(service, releases), progress) as replay:
         if last <= replay.run.first:
             raise InvalidArgument(
-                f"nothing to replay: the state is that after batch {replay.run.first}, and the archive or --until ends "
-                f"with batch {last}"
+                f"nothing to replay: the replay would start after batch {replay.run.first}, but the archive or --until "
+                f"ends with batch {last}"
             )
         replay.require_batches(last)
         if compare is not None:
@@ -128,7 +131,7 @@ def replay_archive(
 def replaying(
     archive: Archive, backup: Path | None, genesis: Path | None, code: Code, progress: Callable[[int, int], None]
 ) -> Iterator["Replay"]:
-    """A replay that has executed nothing yet, with its state in TMPDIR.  Raises BftError."""
+    """Set up a replay that has not executed anything yet, keeping its state in TMPDIR.  Raises BftError."""
     with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
         first, base = _beginning(archive, blocks, backup, genesis)
         with closing(Reexecution(archive.epochs, blocks, base, first, code.service)) as run:
@@ -136,7 +139,7 @@ def replaying(
 
 
 class Replay:
-    """Executes and checks the batches of one cluster.  Methods raise JournalDiffers, or another BftError."""
+    """Executes and checks the batches of one cluster.  Methods may raise JournalDiffers or another BftError."""
 
     def __init__(
         self,
@@ -159,18 +162,18 @@ class Replay:
         self._prepared = 0
 
     def require_batches(self, last: Seq) -> None:
-        """Raises MissingBatches if the archive has a gap on the way to `last`."""
+        """Raise MissingBatches if the archive has a gap between the current batch and `last`."""
         first = self.run.seq + 1
         gaps = without([range(first, last + 1)], self._archive.ranges)
         if gaps:
             until = f"--until {gaps[0].start - 1}, or " if gaps[0].start > first else ""
             raise MissingBatches(
-                f"the archive lacks the batches {gaps[0][0]} to {gaps[0][-1]}: sync it from a replica that has them, "
-                f"or give {until}--backup with a checkpoint from {gaps[0][-1]} on"
+                f"the archive is missing batches {gaps[0][0]} to {gaps[0][-1]}; sync it from a replica that has them, "
+                f"or pass {until}--backup with a checkpoint at batch {gaps[0][-1]} or later"
             )
 
     def advance(self, seq: Seq, last: Seq) -> None:
-        """Execute the archive's batches up to `seq`.  `last` is only for the progress."""
+        """Execute the archive's batches up to `seq`.  `last` is used only for reporting progress."""
         run = self.run
         for batch in self._archive.batches(run.seq + 1, seq):
             self._choice.prepare(run)
@@ -193,28 +196,31 @@ class Replay:
             self._prepared += 1
 
     def compare_with(self, backup: Path, last: Seq) -> None:
-        """Advance to the checkpoint of a backup, where the states have to be equal."""
+        """Advance to the checkpoint of a backup, and check that the two states are equal."""
         found = backups.verify(backup, self._archive.epochs)
         seq = found.certificate.seq
         if found.root is None:
-            raise InvalidArgument(f"{backup} has batches, but no state to compare: name another backup")
+            raise InvalidArgument(f"{backup} contains batches but no state to compare; specify another backup")
         if seq <= self.run.first:
-            raise InvalidArgument(f"{backup} has checkpoint {seq}, and the replay begins after that: name a later one")
+            raise InvalidArgument(
+                f"{backup} contains checkpoint {seq}, but the replay begins after that; specify a later backup"
+            )
         if seq > last:
             raise MissingBatches(
-                f"{backup} has checkpoint {seq}, and the archive or --until ends with batch {last}: sync the archive"
+                f"{backup} contains checkpoint {seq}, but the archive or --until ends with batch {last}; sync the "
+                "archive"
             )
         self.advance(seq, last)
         own = self.run.state.checkpoints.snapshot_at(seq)
         if own is None:
-            raise VerificationFailed(f"{backup} has a state after batch {seq}, where no checkpoint is taken")
+            raise VerificationFailed(f"{backup} contains a state after batch {seq}, where no checkpoint is taken")
         if own.root != found.root:
             with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
                 raise self.differs_from(f"the state in {backup}", first_difference(own, found.load(blocks)))
         self._compared = seq
 
     def differs_from(self, what: str, key: bytes | None) -> JournalDiffers:
-        """The finding that another state, which differs under `key`, is not the one after the last batch."""
+        """Return the error for a state, described by `what`, that differs at `key` from the replayed state."""
         run = self.run
         details = [f"the first difference is under the key {key[:_KEY_SHOWN]!r} of the state's tree"] if key else []
         if self._compared > run.first:
@@ -250,8 +256,9 @@ def _beginning(
     if backup is not None:
         found = backups.verify(backup, archive.epochs)
         if found.root is None:
-            raise InvalidArgument(f"{backup} has batches, but no state: name another backup, or none")
-        require_same_journal(archive, found.certificate.seq, state := found.load(blocks))
+            raise InvalidArgument(f"{backup} contains batches but no state; specify another backup, or omit the option")
+        state = found.load(blocks)
+        require_same_journal(archive, found.certificate.seq, state)
         return found.certificate.seq, state
     if genesis is None and archive.epochs.configs[0].genesis_root is None:
         return 0, None
@@ -259,31 +266,31 @@ def _beginning(
 
 
 def load_genesis(archive: Archive, genesis: Path | None, blocks: Blocks) -> Snapshot:
-    """The first state of a restored cluster.  Raises BftError."""
+    """Load and verify the initial state of a restored cluster.  Raises BftError."""
     root = archive.epochs.configs[0].genesis_root
     if root is None:
         raise InvalidArgument(
-            f"the cluster of {archive.path} was not restored, and began with an empty state: it takes no --genesis, "
-            "and has no --earlier archive"
+            f"the cluster of {archive.path} was not restored and began with an empty state, so --genesis and --earlier "
+            "do not apply"
         )
     if genesis is None:
         raise InvalidArgument(
-            f"the cluster of {archive.path} began with a restored state: give --genesis with the file `genesis` from "
-            "a replica's directory, or --backup"
+            f"the cluster of {archive.path} began with a restored state; pass --genesis with the file `genesis` from "
+            "a replica's directory, or pass --backup"
         )
     try:
         state = Snapshot.from_export(blocks, backups.read_genesis(genesis))
     except ValueError as error:
-        raise VerificationFailed(f"{genesis}: the file is damaged: {error}: copy it again") from error
+        raise VerificationFailed(f"{genesis}: the file is damaged: {error}; copy it again") from error
     if state.root != root:
         raise VerificationFailed(
-            f"{genesis}: not the state whose genesis_root the cluster.toml of {archive.path} names: copy it again"
+            f"{genesis} does not match the genesis_root in the cluster.toml of {archive.path}; copy the file again"
         )
     return state
 
 
 def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
-    """Raises VerificationFailed if the archive has a journal or state at `seq` other than a backup certifies."""
+    """Raise VerificationFailed if the archive's journal or state at `seq` differs from what a backup certifies."""
     has_last, has_next = [any(each in kept for kept in archive.ranges) for each in (seq, seq + 1)]
     if (has_last or has_next) and archive.root_at(seq) != edge_in(state).root:
         difference = "journals up to"
@@ -293,7 +300,7 @@ def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
         return
     raise VerificationFailed(
         f"the backup and the archive have different {difference} batch {seq}: more than f replicas have signed two "
-        "histories, or their keys were stolen: keep both as the proof"
+        "histories, or their keys were stolen; keep both as proof"
     )
 
 
@@ -301,7 +308,7 @@ def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
 
 
 def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseChoice | None = None) -> None:
-    """Execute the next batch.  Raises JournalDiffers unless it is signed, and gives the entry that the archive has."""
+    """Execute the next batch.  Raise JournalDiffers unless it is properly signed and reproduces the archive's entry."""
     entry = recorded.entry
     config = run.epochs.config_at(run.seq + 1)
     where = f"batch {entry.seq}, of {moment(entry.time_ns)}"
@@ -327,16 +334,19 @@ def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseCho
 
 
 def load_signed(stored: StoredBatch) -> Batch:
-    """Read a backup's batch.  Raises JournalDiffers if it has a request that its client did not sign."""
+    """Read a batch from a backup.  Raises JournalDiffers if it contains a request that its client did not sign."""
     batch = stored.load()
     if forged := list(_forgeries(batch, stored.config)):
         text = f"the replicas ordered a forgery in batch {stored.seq} of {stored.path}: {forged[0]}"
-        raise JournalDiffers(f"{text}; --until {stored.seq - 1} ends before that", stored.seq, [])
+        raise JournalDiffers(f"{text}; pass --until {stored.seq - 1} to stop before it", stored.seq, [])
     return batch
 
 
 def _forgeries(batch: Batch, config: ClusterConfig, recorded: JournalBatch | None = None) -> Iterator[str]:
-    """Also of requests that were not executed, because a correct replica votes for no batch that has a forgery."""
+    """Describe the forgeries in a batch.
+
+    Requests that were not executed are checked too, because a correct replica never votes for a batch with a forgery.
+    """
     domain = config.domain  # a client signs a waiting request again when an epoch begins
     for place, signed in enumerate(batch.requests):
         key = signed.message.client
@@ -349,7 +359,7 @@ def _forgeries(batch: Batch, config: ClusterConfig, recorded: JournalBatch | Non
         try:
             open_evidence(encode_body(evidence)[1], config)
         except VerificationFailed as error:
-            yield f"the evidence against replica {evidence.accused} proves nothing: {error}"
+            yield f"the evidence against replica {evidence.accused} is invalid: {error}"
 
 
 def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], about_code: list[str]) -> JournalDiffers:
@@ -360,7 +370,7 @@ def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], about
         f"all results and events are equal; `bft journal show --since {first} --until {seq}` lists the operations",
         *about_code,
     ]
-    text = f"the replay differs from the journal in the state, which went wrong in the batches {first} to {seq}"
+    text = f"the replay differs from the journal in the state, which diverged in the batches {first} to {seq}"
     return JournalDiffers(text, min(first, run.seq), details)
 
 
@@ -374,9 +384,8 @@ def _first_difference(recorded: JournalBatch, recomputed: JournalBatch, config: 
                 *[f"{side:12}{line}" for side, line in zip(both, lines, strict=True)],
             ]
     for place in range(len(recorded.batch.requests)):
-        if recorded.outcomes[place] == recomputed.outcomes[place] and _emitted(recorded, place) == _emitted(
-            recomputed, place
-        ):
+        is_same_outcome = recorded.outcomes[place] == recomputed.outcomes[place]
+        if is_same_outcome and _emitted(recorded, place) == _emitted(recomputed, place):
             continue
         for pair in zip_longest(*[_operations(batch, place) for batch in both.values()]):
             if pair[0] != pair[1]:
@@ -395,7 +404,7 @@ def _emitted(batch: JournalBatch, place: int) -> list[bytes]:
 
 
 def _operations(batch: JournalBatch, place: int) -> list[JournalOperation]:
-    """None if the record has a result that cannot be read, which is a difference like any other."""
+    """Return a request's operations.  An unreadable result gives an empty list, which then shows as a difference."""
     try:
         return [done for done in operations_of(batch) if done.place == place]
     except VerificationFailed:
@@ -423,7 +432,7 @@ def _fate(outcome: Outcome | bytes | None) -> str:
 
 
 def _about_bug(bug: BaseException | None) -> list[str]:
-    """A result says only that the service failed."""
+    """Describe the exception that the service raised, because the result only says that the service failed."""
     if bug is None:
         return []
     where = "".join([f", in line {each.lineno} of {each.filename}" for each in extract_tb(bug.__traceback__)[-1:]])
@@ -431,9 +440,10 @@ def _about_bug(bug: BaseException | None) -> list[str]:
 
 
 def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correction | None) -> list[str]:
-    """The possible causes of a difference.  `approved` are the release in force and its successors.
+    """List the possible causes of a difference.  `approved` contains the release in force and its successors.
 
-    Only the built-in service gives the same results on every machine, so only there no other cause is left.
+    Only the built-in service is known to give the same results on every machine, so only then are faulty replicas the
+    sole explanation.
     """
     runtime = runtime_of(None if run.code is None else run.code.release)
     if runtime is None:
@@ -443,13 +453,14 @@ def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correct
     causes = []
     if not in_force:
         ran += "; the members had not approved any release"
-        causes.append("the replicas ran other code")
+        causes.append("the replicas ran different code")
     elif in_force == runtime.code:
         ran += ", which is the approved release"
     else:
         ran += f", but the members had approved {in_force}"
         causes.append(
-            "the replay ran other code: extract the approved releases with `bft journal releases`, and give --releases"
+            "the replay ran different code: extract the approved releases with `bft journal releases` and pass "
+            "--releases"
         )
     if correction is not None and correction.code != runtime.code:
         causes.append(
@@ -458,8 +469,8 @@ def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correct
         )
     causes += [f"the replicas already ran the approved successor {code}" for code in successors if code != runtime.code]
     causes += [
-        "this machine has another Python, or other releases of the service's libraries, than the replicas had",
+        "this machine has a different Python, or different versions of the service's libraries, than the replicas had",
         "the service is not deterministic",
-        "if none of that is so: more than f replicas were faulty",
+        "if none of these applies, more than f replicas were faulty",
     ]
     return [ran, "possible causes:", *[f"- {cause}" for cause in causes]]

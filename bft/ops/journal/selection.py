@@ -1,7 +1,7 @@
-"""Finds what happened at a time, by a client, to a key or under a topic, as a stream, in bounded memory.
+"""Searches an archive by time, client, key or topic, streaming the results in bounded memory.
 
-The times are the primaries' wall clocks, which may step back a little when the primary changes.  So a search never
-bisects: it reads the entries, which are small, and then only the records that it needs.
+The times come from the primaries' wall clocks, which may step back a little when the primary changes.  A search
+therefore cannot bisect.  It reads all entries, which are small, and then only the journal records that it needs.
 """
 
 from collections.abc import Iterator
@@ -23,18 +23,18 @@ from bft.protocol.messages import Seq
 from bft.service.loader import KEY_VALUE
 from bft.storage.archive import Archive
 
-Moment: TypeAlias = Seq | datetime  # as an end: with that batch, or before that time
+Moment: TypeAlias = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive
 
 
 class Selection(NamedTuple):
-    """What a reader wants; every given field has to fit."""
+    """The criteria of a search.  An item must match every field that is set."""
 
     since: Moment | None = None
     until: Moment | None = None
-    client: bytes | None = None  #: a name, or the beginning of names and then `*`
-    key: bytes | None = None  #: likewise
-    topic: bytes | None = None  #: the beginning of topics
-    everything: bool = False  #: also the operations that cannot change anything
+    client: bytes | None = None  #: a client's name, or a prefix followed by `*`
+    key: bytes | None = None  #: a key, or a prefix followed by `*`
+    topic: bytes | None = None  #: a prefix of the topic
+    everything: bool = False  #: also select operations that cannot change anything
 
 
 class SelectedOperation(NamedTuple):
@@ -45,7 +45,7 @@ class SelectedOperation(NamedTuple):
 
 
 class TimerEvent(NamedTuple):
-    """An event that no operation caused."""
+    """An event that was emitted by a timer rather than by an operation."""
 
     entry: JournalEntry
     event: JournalEvent
@@ -59,16 +59,18 @@ class Note(NamedTuple):
     text: str
 
 
-Item: TypeAlias = SelectedOperation | TimerEvent | Note | range  # a range: batches that the archive lacks
+Item: TypeAlias = SelectedOperation | TimerEvent | Note | range  # a range stands for batches missing from the archive
 
 
 def select(archive: Archive, wanted: Selection) -> Iterator[Item]:
-    """What fits, in the order of execution, and every gap that could hide more.  Raises BftError.
+    """Yield the matching items in execution order, along with every gap that could hide more.
 
-    Damaged batches count as a gap, and `archive.damage` lists them afterwards.
+    Damaged batches are treated as a gap, and are listed in `archive.damage` afterwards.  Raises BftError.
     """
     if wanted.key is not None and archive.epochs.current.service != KEY_VALUE:
-        raise InvalidArgument("the journal names keys only for the key-value service: select by --topic or --client")
+        raise InvalidArgument(
+            "selecting by key is only supported for the key-value service; select by --topic or --client instead"
+        )
     first = max(1, wanted.since) if isinstance(wanted.since, int) else 1
     last = min(wanted.until, archive.size) if isinstance(wanted.until, int) else archive.size
     for kept in archive.ranges:
@@ -92,7 +94,7 @@ def _selected(archive: Archive, part: range, wanted: Selection) -> Iterator[Item
 
 
 def items_of(batch: JournalBatch, config: ClusterConfig) -> Iterator[SelectedOperation | TimerEvent | Note]:
-    """All that happened in a batch of the epoch in `config`."""
+    """Yield everything that happened in a batch.  `config` is the configuration of the batch's epoch."""
     entry = batch.entry
     old = entry.follows
     if old is not None:
@@ -160,14 +162,15 @@ def _named(pattern: bytes) -> Keys:
 
 
 def ns_of(time: datetime) -> int:
-    """Since 1970."""
+    """Convert a time to nanoseconds since 1970."""
     return (time - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1) * 1000
 
 
 def last_before(archive: Archive, time: datetime) -> Seq | None:
-    """The batch before the first one of that time or later; None if the archive has no such batch.
+    """Return the batch that precedes the first batch at or after `time`, or None if the archive ends before that time.
 
-    So every archive that reaches the time gives the same answer.  Raises BftError if the time may lie in a gap.
+    With this definition, every archive that reaches the time gives the same answer.  Raises BftError if the time may
+    fall within a gap.
     """
     until_ns = ns_of(time)
     previous = 0
@@ -181,7 +184,7 @@ def last_before(archive: Archive, time: datetime) -> Seq | None:
                 return previous
             else:
                 raise InvalidArgument(
-                    f"the archive lacks the batches before {entry.seq}, which is already later than --until: give a "
-                    "later time, or a batch's number"
+                    f"the archive is missing the batches before {entry.seq}, which is already later than --until; pass "
+                    "a later time or a batch number"
                 )
     return None

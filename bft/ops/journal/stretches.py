@@ -1,4 +1,4 @@
-"""Chooses the release with which a replay executes each stretch of batches, and says whether it was approved."""
+"""Chooses the release with which a replay executes each stretch of batches, and reports whether it was approved."""
 
 from collections import Counter
 from enum import StrEnum
@@ -26,11 +26,11 @@ class Standing(StrEnum):
 
 
 class Stretch(NamedTuple):
-    """Consecutive batches with one release in force, which a replay executed with one release."""
+    """A run of consecutive batches that had the same release in force and were replayed with the same code."""
 
     first: Seq
     last: Seq
-    in_force: str  #: "" if neither the founding nor an upgrade has named a release
+    in_force: str  #: "" if no release was set at founding or by an upgrade
     code: str
     standing: Standing
 
@@ -53,9 +53,10 @@ class Stretch(NamedTuple):
 
 
 class ReleaseChoice:
-    """Prefers the release that was to run, from `folder` or as installed, and otherwise takes the installed code.
+    """Chooses the code for each batch of a replay.
 
-    With `is_trial` it always takes the installed code.
+    It prefers the release that was supposed to run, whether installed or in `folder`, and falls back to the installed
+    code.  With `is_trial`, it always uses the installed code.
     """
 
     def __init__(self, service: str, history: ReleaseHistory, folder: Path | None, *, is_trial: bool) -> None:
@@ -68,7 +69,7 @@ class ReleaseChoice:
         self.stretches: Final[list[Stretch]] = []
 
     def prepare(self, run: Reexecution) -> None:
-        """Give `run` the code for its next batch.  Raises ConfigurationError if there is none."""
+        """Load the code for the next batch into `run`.  Raises ConfigurationError if no code is available."""
         seq = run.seq + 1
         in_force = run.state.in_force.approved_code
         correction = self.correction_for(run)
@@ -76,15 +77,18 @@ class ReleaseChoice:
         release = self._find(wanted) or self._find(in_force) or self._installed
         if release is None and wanted and not self._is_trial:
             raise ConfigurationError(
-                f"batch {seq} requires the release {wanted}, and {self._service} is not installed: extract the "
-                "releases with `bft journal releases --out DIR`, review them, and give --releases DIR"
+                f"batch {seq} requires the release {wanted}, but {self._service} is not installed; extract the "
+                "releases with `bft journal releases --out DIR`, review them, and pass --releases DIR"
             )
         run.use_release(None if release is self._installed else release)
         if release is not None:
             self._note(seq, in_force, release, correction, is_bound=run.state.in_force.rules.binds_release)
 
     def correction_for(self, run: Reexecution) -> Correction | None:
-        """The latest override that covers the next batch.  Once it is stated, the state tells how long it lasts."""
+        """Return the latest override that covers the next batch, or None.
+
+        Once an override has been declared, the replicated state determines how long it lasts.
+        """
         seq = run.seq + 1
         stated = Counter(run.state.in_force.releases.overrides.values())
         weak = Quorums.of(len(run.config.replicas)).weak
@@ -104,7 +108,7 @@ class ReleaseChoice:
     def _note(
         self, seq: Seq, in_force: str, release: Release, correction: Correction | None, *, is_bound: bool
     ) -> None:
-        """Unless `is_bound`, the release in force is named by its source alone."""
+        """Record which code executed a batch.  Unless `is_bound`, the release in force is identified by source only."""
         code = release.digest or release.source_digest
         is_approved = code in self._history.approved_at
         if not in_force:

@@ -28,29 +28,29 @@ from bft.storage.archive_files import PRIVATE, PUBLIC
 from bft.storage.archive_writer import ArchiveWriter
 from bft.storage.directory import DirectoryLock
 
-_COMMIT_S: Final = 5.0  # so much work is lost in a crash
-_GAPS_S: Final = 60.0  # between two attempts of a follower to fill the gaps
-_FRESH_S: Final = 20.0  # until the replicas have signed a checkpoint that is due
-_REFUSALS_MAX: Final = 5  # in a row, that a follower waits out: a renewed certificate may be half written
+_COMMIT_S: Final = 5.0  # at most this much work is lost in a crash
+_GAPS_S: Final = 60.0  # the interval at which a follower tries to fill the gaps
+_FRESH_S: Final = 20.0  # how long to wait for the replicas to sign a checkpoint that is due
+_REFUSALS_MAX: Final = 5  # consecutive refusals that a follower tolerates, as a renewed certificate may be half written
 _NO_ADDRESS: Final = (
-    "if all replicas have moved since epoch {}, put a member's cluster.epochs beside your cluster.toml, and sync again"
+    "if all replicas have moved since epoch {}, put a member's cluster.epochs beside your cluster.toml and sync again"
 )
 
 
 class Synced(NamedTuple):
-    """What a sync has done."""
+    """The result of a sync."""
 
     added: int  # batches
     healed: int  # segments
-    coverage: ArchiveExtent | None  # None: the archive has no checkpoint yet
+    coverage: ArchiveExtent | None  # None if the archive has no checkpoint yet
     signed: int  # the size of the source's highest checkpoint
-    failures: str  # of replicas
+    failures: str  # a description of the replicas that failed
     not_cosigned: tuple[BftError, ...] = ()  # why a witness has not cosigned the public checkpoint
     trouble: str = ""  # damage that did not stop the sync
 
 
 def drive_to_checkpoint(cluster: Path, identity: str, timeout_s: float) -> Seq:
-    """Have the cluster order requests without effect until a checkpoint is due; returns it.  Raises BftError."""
+    """Send no-op requests until a checkpoint is due, and return its sequence number.  Raises BftError."""
 
     async def drive() -> Seq:
         async with connect(cluster, identity=identity, timeout=timeout_s) as client:
@@ -70,11 +70,11 @@ def sync_archive(
     progress: Progress = ignore,
     report: Report = ignore,
 ) -> Synced:
-    """Add what the archive lacks, with checkpoint `at_least` or a later one.  Raises BftError.
+    """Add the missing batches to the archive, up to checkpoint `at_least` or a later one.
 
-    With `follow`, which is told each change and otherwise once a minute, the sync goes on until SIGTERM or SIGINT.
-    With `repair` it also checks all segments, fetches the damaged ones again or gives them up, and writes all public
-    files again.
+    With `follow`, the sync continues until SIGTERM or SIGINT, and calls `follow` after each change and at least once a
+    minute.  With `repair`, it also checks all segments, fetches damaged ones again or marks them as lost, and rewrites
+    all public files.  Raises BftError.
     """
 
     async def run(writer: ArchiveWriter) -> Synced:
@@ -88,32 +88,34 @@ def sync_archive(
 
     with _locked(path):
         try:
-            with _naming_the_repair():
+            with _suggesting_repair_option():
                 writer = ArchiveWriter(path, origin.epochs, origin.cluster_file, repair=repair)
             try:
                 return asyncio.run(run(writer))
             except TwoHistories as error:
                 saved = writer.save_proof(error)
                 raise VerificationFailed(
-                    f"{error}; the archive is unchanged, and {saved} is a proof for `bft journal verify`"
+                    f"{error}; the archive is unchanged, and the proof in {saved} can be checked with "
+                    "`bft journal verify`"
                 ) from error
         except OSError as error:
             if error.strerror is None:
                 raise
             kind = EnvironmentFailure if isinstance(error, PermissionError) else StorageFailure
-            raise kind(f"{error.filename or path}: {error.strerror}: the next sync goes on from here") from error
+            raise kind(f"{error.filename or path}: {error.strerror}; the next sync will resume from here") from error
 
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
     if path.exists() and not (path / PRIVATE).is_dir() and {each.name for each in path.iterdir()} - {"lost+found"}:
-        kind = "has only the public part of an archive" if (path / PUBLIC).is_dir() else "is not empty, and no archive"
-        raise EnvironmentFailure(f"{path} {kind}: name a new directory")
+        if (path / PUBLIC).is_dir():
+            raise EnvironmentFailure(f"{path} contains only the public part of an archive; specify a new directory")
+        raise EnvironmentFailure(f"{path} is neither empty nor an archive; specify a new directory")
     with suppress(FileExistsError):
         path.mkdir()
         path.chmod(0o755)  # a web server must reach the public part, whatever the umask is
     files.sync_directory(path.absolute().parent)
-    lock = DirectoryLock.acquire(path / PRIVATE, rule="an archive takes one sync at a time")
+    lock = DirectoryLock.acquire(path / PRIVATE, rule="only one sync can run on an archive at a time")
     try:
         yield
     finally:
@@ -121,14 +123,14 @@ def _locked(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _naming_the_repair() -> Iterator[None]:
+def _suggesting_repair_option() -> Iterator[None]:
     try:
         yield
     except TwoHistories:
         raise
     except VerificationFailed as error:
         raise VerificationFailed(
-            f"{error}; if this is the cluster's archive, `bft journal sync DIR --repair` heals it"
+            f"{error}; if this is the cluster's archive, fix it with `bft journal sync DIR --repair`"
         ) from error
 
 
@@ -142,7 +144,7 @@ async def _until_signal(work: Awaitable[None]) -> None:
 
 
 class _Sync:
-    """A segment enters the archive only if both of its ends agree with the roots that the archive has there."""
+    """One running sync.  A segment is added only if both of its ends agree with the roots already in the archive."""
 
     def __init__(
         self, writer: ArchiveWriter, reader: JournalReader, witnesses: WitnessClient, progress: Progress
@@ -153,7 +155,7 @@ class _Sync:
         self._mender = Mender(writer, reader, progress)
         self._progress = progress
         self._added = 0
-        self._reported = 0  # the size that the replicas were told last
+        self._reported = 0  # the size that was last reported to the replicas
         self._committed_at = time.monotonic()
         self._compared: set[tuple[int, bytes]] = set()  # checkpoints of the latest survey that agree with the archive
 
@@ -176,7 +178,7 @@ class _Sync:
         return self._writer.stretches[-1].end.size if self._writer.stretches else 0
 
     async def once(self, at_least: Seq, *, repair: bool = False, gaps: bool = True) -> None:
-        """Sync up to the highest checkpoint that the replicas show now."""
+        """Sync up to the highest checkpoint that the replicas currently report."""
         await self._survey()
         deadline = time.monotonic() + _FRESH_S
         while self._signed < at_least and time.monotonic() < deadline:
@@ -188,7 +190,7 @@ class _Sync:
         if repair:
             self._commit()
         await self._fill(gaps=gaps)
-        # Again after a new gap, or short of the end: a replica may have lagged, or the members may have changed.
+        # Retry after a new gap or an incomplete fetch: a replica may have lagged, or the membership may have changed.
         while (self._starts() - ranges - {0} or self._end < until) and self._added > before:
             ranges = self._starts()
             before = self._added
@@ -207,7 +209,7 @@ class _Sync:
         reader = self._reader
         if not reader.sources.are_present:
             if reader.failures and not reader.answered:
-                raise VerificationFailed(f"the directory is of no use to this archive: {reader.failures}")
+                raise VerificationFailed(f"cannot sync this archive from the directory: {reader.failures}")
         elif not reader.answered:
             advice = _NO_ADDRESS.format(reader.epochs.current.epoch)
             raise NoQuorum(f"no replica answers: {reader.failures}; {advice}")
@@ -215,8 +217,8 @@ class _Sync:
             reader.require_correct_answer()
         await reader.require_reached(self._end)
         if self._end < until:
-            why = reader.failures or "`journal_size` in replica.toml says how much a replica keeps"
-            raise NoQuorum(f"no replica gives the batches {self._end + 1} to {until} of the journal: {why}")
+            why = reader.failures or "`journal_size` in replica.toml limits how much a replica keeps"
+            raise NoQuorum(f"no replica provided batches {self._end + 1} to {until} of the journal: {why}")
         if self._end < at_least:
             raise NoQuorum(f"the replicas have not signed checkpoint {at_least} of the journal in time")
 
@@ -224,7 +226,7 @@ class _Sync:
         return {each.start for each in self._writer.stretches}
 
     async def follow(self, at_least: Seq, tell: Callable[[Synced], None], report: Report, *, repair: bool) -> None:
-        """Sync until cancelled, and wait through outages.  A lasting refusal ends it, so that a supervisor notices."""
+        """Sync until cancelled, waiting out outages.  A persistent refusal ends it, so that a supervisor notices."""
         told: object = None
         is_troubled = False
         refusals = 0
@@ -258,7 +260,7 @@ class _Sync:
         self._writer.epochs = self._reader.epochs
 
     def _checkpoints(self) -> list[ProvenRoot]:
-        """All signed checkpoints that the replicas show or the archive keeps."""
+        """Return all signed checkpoints that the replicas report or the archive contains."""
         kept = [self._writer.checkpoint, *[each.proof.checkpoint for each in self._writer.stretches]]
         return [*self._reader.checkpoints, *[ProvenRoot(each) for each in kept if each is not None]]
 
@@ -273,7 +275,8 @@ class _Sync:
         wanted_gaps = self._writer.gaps if gaps else []
         try:
             for gap in wanted_gaps:
-                if (known := self._writer.root_at(gap[-1])) is not None:  # otherwise nothing could join the range
+                known = self._writer.root_at(gap[-1])
+                if known is not None:  # otherwise nothing could be linked to the following range
                     await self._fetch(gap[0], gap[-1], checkpoints, known)
             await self._fetch(end + 1, self._signed, checkpoints)
         except (asyncio.CancelledError, NotAuthorised):
@@ -282,7 +285,7 @@ class _Sync:
         self._commit()
 
     async def _fetch(self, seq: Seq, last: Seq, checkpoints: list[ProvenRoot], known: ProvenRoot | None = None) -> None:
-        """The next head is asked for while the records of this one come."""
+        """Fetch the segments from `seq` to `last`, requesting each head while the previous segment is downloading."""
         if seq > last:
             return
         ask = partial(self._reader.head, known=[known] if known else [])
@@ -315,7 +318,7 @@ class _Sync:
         with suppress(NotServed):
             async with aclosing(self._reader.records(found)) as records:
                 await self._writer.store(head, records)
-            # The proof without steps, if there is one: only then can that checkpoint be published.
+            # Prefer a proof without steps, because only then can that checkpoint be published.
             self._writer.add(head, next((each for each in checkpoints if each.size == proof.size), proof))
             self._added += len(head.leaves)
 
@@ -331,7 +334,7 @@ class _Sync:
 
     def _commit(self) -> None:
         if self._writer.has_news:
-            with _naming_the_repair():
+            with _suggesting_repair_option():
                 self._writer.commit()
         self._committed_at = time.monotonic()
 
@@ -345,7 +348,7 @@ class _Sync:
             self._writer.publish(checkpoint, note)
 
     def _prove(self, checkpoint: ProvenCheckpoint, size: int) -> bytes | None:
-        """The consistency proof from an earlier size to the checkpoint; None if the archive lacks the hashes."""
+        """Return the consistency proof from an earlier size to the checkpoint, or None if hashes are missing."""
         if size in (0, checkpoint.size):
             return b""
         segments = self._writer.segments

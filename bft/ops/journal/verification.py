@@ -1,7 +1,7 @@
-"""Verifies all of an archive offline, or a copy of its folder `public`.
+"""Verifies a whole archive, or a copy of its `public` folder, offline.
 
-The segments, or else the bundles, are proven by the signed end of their range.  Their hashes go into a tree in a
-temporary file, and so do the proven hashes over the gaps.  The upper tiles are then compared with that tree.
+The segments (or, for the public folder, the bundles) are proven by the signed end of their range.  Their hashes and the
+proven hashes across the gaps are added to a tree in a temporary file, and the upper tiles are compared with that tree.
 """
 
 import json
@@ -60,11 +60,11 @@ class VerifiedArchive(NamedTuple):
     """An archive that has passed verification."""
 
     coverage: ArchiveExtent
-    has_records: bool  # False: only the public part was there
+    has_records: bool  # False if only the public part was present
     retired: list[tuple[ProvenCheckpoint, tuple[ReplicaId, ...]]]  # the signers whose keys have left the cluster
-    uncovered: int  # files among the tiles that nothing proves, and so were not checked
-    is_linked: bool  # the latest checkpoint proves every range, also across the gaps
-    own_key: NoteKey | None  # with which the archive has signed the checkpoint; None in an archive of 0.1
+    uncovered: int  # the number of tile files that nothing proves, and that were therefore not checked
+    is_linked: bool  # whether the latest checkpoint proves every range, even across the gaps
+    own_key: NoteKey | None  # the key with which the archive signed the checkpoint; None for archives of release 0.1
 
 
 def verify_archive(
@@ -75,10 +75,11 @@ def verify_archive(
     witnesses: Sequence[NoteKey] = (),
     checkpoints: Sequence[Path] = (),
 ) -> VerifiedArchive:
-    """Verify an archive, a copy of its folder `public`, or a proof of two histories.  Raises BftError.
+    """Verify an archive, a copy of its `public` folder, or a proof of two histories.
 
-    Each of the `witnesses` has to have cosigned the archive's checkpoint, and the archive has to continue the signed
-    notes in the files `checkpoints`.  A valid proof of two histories is raised as TwoHistories.
+    Each of the `witnesses` must have cosigned the archive's checkpoint, and the archive must be consistent with the
+    signed notes in the files `checkpoints`.  Raises TwoHistories for a valid proof of two histories, and another
+    BftError if verification fails.
     """
     is_whole = (path / PUBLIC).is_dir() or (path / PRIVATE).is_dir()
     public = path / PUBLIC if is_whole else path
@@ -91,7 +92,9 @@ def verify_archive(
         if proof.is_file():
             raise _two_histories(proof, epochs)
         if is_whole and not (path / PRIVATE).is_dir():
-            raise VerificationFailed(f"{path / PRIVATE}, with all records, is missing: name {public} to check the rest")
+            raise VerificationFailed(
+                f"{path / PRIVATE}, which holds all records, is missing; specify {public} to verify only the rest"
+            )
         _require_epochs(public, epochs)
         readable = _readable(path, epochs) if is_whole else []  # first, because a sync only adds
         published = Published.load(public, epochs, proofs)
@@ -104,7 +107,7 @@ def verify_archive(
                 verdict = verifier.run(own_key)
             except VerificationFailed as error:
                 if is_whole and type(error) is VerificationFailed:
-                    error.args = (f"{error}; `bft journal sync DIR --repair` heals damage",)
+                    error.args = (f"{error}; you can fix damage with `bft journal sync DIR --repair`",)
                 raise
             for each in checkpoints:
                 verifier.verify_continues(each)
@@ -114,7 +117,7 @@ def verify_archive(
 
 
 def _readable(path: Path, epochs: Epochs) -> list[range]:
-    """The batches that a reader would take from the archive."""
+    """Return the batches that a reader would accept from the archive."""
     try:
         return Archive.open(path, epochs).ranges
     except TwoHistories:
@@ -124,15 +127,17 @@ def _readable(path: Path, epochs: Epochs) -> list[range]:
 
 
 def _require_covered(path: Path, published: Published, readable: list[range], *, needs_witness: bool) -> None:
-    """The verdict has to hold for all that a reader would take."""
+    """Check that the verification covers everything that a reader would accept."""
     if extra := without(readable, [each.batches for each in published.stretches]):
-        raise VerificationFailed(f"{path} has the batches {extra[0][0]} to {extra[0][-1]}, which its public part omits")
+        raise VerificationFailed(
+            f"{path} contains batches {extra[0][0]} to {extra[0][-1]}, which its public part omits"
+        )
     size = published.checkpoint.size
     end = published.stretches[-1].end.size
     if needs_witness and end > size:
         raise VerificationFailed(
-            f"{path} has the batches {size + 1} to {end} after its checkpoint, so no witness has cosigned them: let a "
-            "sync with --witness end, and verify again"
+            f"{path} contains batches {size + 1} to {end} after its checkpoint, so no witness has cosigned them; let a "
+            "sync with --witness finish, and then verify again"
         )
 
 
@@ -145,20 +150,24 @@ def _two_histories(path: Path, epochs: Epochs) -> TwoHistories:
 
 
 def _require_epochs(public: Path, epochs: Epochs) -> None:
-    """The folder has no proofs, so say what is missing before the signatures fail for that reason."""
+    """Report missing epoch-change proofs explicitly, before their absence makes a signature check fail."""
     try:
         listed = json.loads(read_bounded(public / KEYS, FILE_BYTES_MAX))["epochs"][-1]["epoch"]
     except (ValueError, LookupError, TypeError, RecursionError):
         return
     if type(listed) is int and listed > epochs.current.epoch:
         raise VerificationFailed(
-            f"{public / KEYS} has keys of a later epoch than {epochs.current.epoch}, which nothing proves: "
+            f"{public / KEYS} lists keys of a later epoch than {epochs.current.epoch}, for which there is no proof; "
             f"{_EPOCHS_ADVICE}"
         )
 
 
 def _verify_keys(public: Path, epochs: Epochs, size: int) -> None:
-    """The file may lack the epochs after batch `size`: the verifier may know more, and a sync writes it second."""
+    """Verify the published list of keys.
+
+    It may omit epochs after batch `size`, because the verifier may know more of them, and a sync writes this file
+    after the proofs.
+    """
     found = read_bounded(public / KEYS, FILE_BYTES_MAX)
     configs = epochs.configs
     counts = range(len(configs), epochs.config_at(size).epoch - configs[0].epoch, -1)
@@ -167,22 +176,22 @@ def _verify_keys(public: Path, epochs: Epochs, size: int) -> None:
 
 
 def _verify_lines(public: Path, published: Published, witnesses: Sequence[NoteKey]) -> NoteKey | None:
-    """Returns the archive's own key."""
+    """Verify the signatures of the archive and of the witnesses, and return the archive's own key."""
     text, lines = split_note(published.note)
     own = load_own_key(public)
     if own is not None and not own.signed_line(text, lines):
-        raise VerificationFailed(f"the key in {public / OWN_KEY} has not signed {public / CHECKPOINT}: sync again")
+        raise VerificationFailed(f"the key in {public / OWN_KEY} has not signed {public / CHECKPOINT}; sync again")
     for witness in witnesses:
         if not witness.signed_line(text, lines):
             raise VerificationFailed(
                 f"the witness {witness.name} has not cosigned {public / CHECKPOINT} with the given key, so other "
-                "auditors may have another history: sync with --witness"
+                "auditors may have a different history; sync with --witness"
             )
     return own
 
 
 class _Verifier:
-    """`archive` is None for a copy of the public folder."""
+    """Verifies the segments and tiles of an archive.  `archive` is None for a copy of the public folder."""
 
     def __init__(
         self, archive: Path | None, public: Path, published: Published, scratch: Path, progress: Progress
@@ -198,7 +207,8 @@ class _Verifier:
         self._proven = HashTree(SparseFile(scratch / HASHES), self._segments.interval)
         self._times: dict[Seq, int] = {}  # at the ends of the ranges, without records
         self._progress = progress
-        self._done = self._files = 0
+        self._done = 0
+        self._files = 0
         self._total = sum([len(each.batches) for each in self._stretches])
 
     def run(self, own_key: NoteKey | None) -> VerifiedArchive:
@@ -217,20 +227,27 @@ class _Verifier:
         return VerifiedArchive(coverage, self._has_records, retired, uncovered, not apart, own_key)
 
     def verify_continues(self, path: Path) -> None:
-        """Raises TwoHistories, or VerificationFailed if the archive cannot tell."""
+        """Check that the archive is consistent with the checkpoint in `path`.
+
+        Raises TwoHistories if it is not, and VerificationFailed if the archive is insufficient to tell.
+        """
         with naming(path):
             held = ProvenRoot(verify_checkpoint(read_bounded(path, NOTE_BYTES_MAX), self._epochs))
         if held.size > self._checkpoint.size:
-            raise VerificationFailed(f"{path} has {held.size} batches, and the archive only {self._checkpoint.size}")
+            raise VerificationFailed(
+                f"{path} covers {held.size} batches, but the archive covers only {self._checkpoint.size}"
+            )
         found = self._segments.edge_at(held.size, by=ProvenRoot(self._checkpoint))
         if found is None:
-            raise VerificationFailed(f"the archive lacks the hashes that lead from the {held.size} batches of {path}")
+            raise VerificationFailed(
+                f"the archive is missing the hashes that link it to the {held.size} batches of {path}"
+            )
         compare(found[1], held)
 
     # --- with the records
 
     def _verify_whole(self) -> tuple[ArchiveExtent, list[Stretch]]:
-        """Also returns the ranges that the next one does not prove."""
+        """Verify an archive with its records.  Return its extent, and the ranges that the next range does not prove."""
         for stretch in self._stretches:
             for first in stretch.batches[:: self._segments.interval]:
                 self._verify_segment(first)
@@ -242,7 +259,8 @@ class _Verifier:
             self._verify_gap(0 if before is None else before.end.size, stretch.start)
             if before is not None:
                 later = self._segments.edge_at(before.end.size, by=stretch.proof)
-                apart += [before] if later is None else []
+                if later is None:
+                    apart.append(before)
                 compare(before.proof, later and later[1])
             with suppress(NotKept):
                 self._require_tiled(stretch, self._proven.edge_at(stretch.tiled.size))
@@ -267,7 +285,7 @@ class _Verifier:
             raise
         if not is_given_up and segments.unproven_head(first) != head:
             raise VerificationFailed(
-                f"{segments.path(first)} does not have the entries {first} to {batches[-1]} that the replicas signed"
+                f"{segments.path(first)} does not contain the entries {first} to {batches[-1]} that the replicas signed"
             )
         for seq, batch in segments.batches(head, first, batches[-1]):
             if isinstance(batch, VerificationFailed) and any(seq in each for each in self._archive.ranges):
@@ -275,7 +293,7 @@ class _Verifier:
         self._take(Run.of(head))
 
     def _verify_gap(self, since: int, size: int) -> None:
-        """Backwards, as far as the archive has the hashes."""
+        """Verify the hashes across a gap, working backwards for as long as the archive has them."""
         found = self._segments.edge_at(size)
         end = Edge() if found is None else found[0]
         with suppress(NotKept):
@@ -292,19 +310,22 @@ class _Verifier:
         self._proven.add(run)
 
     def _damaged_hashes(self) -> VerificationFailed:
-        return VerificationFailed(f"{self._archive.path / PRIVATE / HASHES} does not fit the signed checkpoints")
+        return VerificationFailed(f"{self._archive.path / PRIVATE / HASHES} does not match the signed checkpoints")
 
     # --- without the records
 
     def _verify_public(self) -> tuple[ArchiveExtent, list[Stretch]]:
-        """As `_verify_whole`.  A range begins with its first tile."""
+        """Verify the public folder.  Return its extent, and the ranges that the latest range does not prove.
+
+        Without records, a range begins at its first tile.
+        """
         for stretch in self._stretches:
             self._verify_bundles(stretch)
         ranges = [range(each.tiled.size + 1, each.end.size + 1) for each in self._stretches]
         if not any(self._checkpoint.size in each for each in ranges):
             raise VerificationFailed(
-                f"no tile has batch {self._checkpoint.size}: after a gap the tiles begin at a multiple of {WIDTH}, and "
-                "until then only the whole archive can be verified"
+                f"no tile contains batch {self._checkpoint.size}: after a gap, tiles resume at a multiple of {WIDTH}, "
+                "and until then only the whole archive can be verified"
             )
         self._verify_level_one(self._stretches[-1].tiled)
         latest = self._stretches[-1].proof
@@ -318,7 +339,7 @@ class _Verifier:
             bundle = Tile(BUNDLES, edge.size // WIDTH, min(WIDTH, stretch.end.size - edge.size))
             leaves = bundle.split(read_tile(self._public, bundle))
             if len(leaves) != bundle.width:
-                raise VerificationFailed(f"{self._public / bundle.path} is missing, or lacks entries")
+                raise VerificationFailed(f"{self._public / bundle.path} is missing or incomplete")
             for leaf in leaves:
                 edge = edge.extended(leaf)
                 self._verify_entry(leaf, edge, stretch)
@@ -335,21 +356,22 @@ class _Verifier:
         if edge.size == checkpoint.size and edge.root != checkpoint.root:
             raise VerificationFailed(f"{self._public / CHECKPOINT} is not the checkpoint of the archive's entries")
         try:
-            validate_entry(entry := JournalEntry.decode(leaf), edge.size, self._epochs)
+            entry = JournalEntry.decode(leaf)
+            validate_entry(entry, edge.size, self._epochs)
         except ValueError as error:
             raise VerificationFailed(f"{self._public}: batch {edge.size}: {error}") from error
         if edge.size in (stretch.tiled.size + 1, stretch.end.size, checkpoint.size):
             self._times[edge.size] = entry.time_ns
 
     def _verify_level_one(self, end: Edge) -> None:
-        """Take the hashes over the gaps from the tiles, if those are all there.  `end` is trusted."""
+        """Take the hashes across the gaps from the level-1 tiles, if they are all present.  `end` is trusted."""
         if not end.size or end.size % WIDTH:
             return
         runs = list(self._level_one(end.size))
         if sum([len(run.hashes) for run in runs]) * WIDTH < end.size:
             return
         if runs[-1].after != end:
-            raise VerificationFailed(f"{self._public / 'tile/1'} does not fit the entries")
+            raise VerificationFailed(f"{self._public / 'tile/1'} does not match the entries")
         for run in runs:
             self._proven.add(run)
 
@@ -363,17 +385,18 @@ class _Verifier:
             )
             if len(b"".join(hashes)) < tile.width * len(edge.root):
                 return
-            yield (run := Run(edge, WIDTH, tuple(hashes)))
+            run = Run(edge, WIDTH, tuple(hashes))
+            yield run
             edge = run.after
 
     # --- tiles
 
     def _require_tiled(self, stretch: Stretch, edge: Edge) -> None:
         if edge != stretch.tiled:
-            raise VerificationFailed(f"{self._public}: the list of ranges has a wrong tree at {edge.size}")
+            raise VerificationFailed(f"{self._public}: the list of ranges contains an incorrect tree at {edge.size}")
 
     def _verify_upper_tile(self, tile: Tile) -> None:
-        """A tile over a gap need not be there: release 0.1 made none."""
+        """Verify a tile above level 0.  A tile that spans a gap is optional, because release 0.1 wrote none."""
         known, hashes = known_hashes(tile, self._proven)
         end = known.start + known.width * known.span
         is_due = any(each.start <= known.start and end <= each.end.size for each in self._stretches)
@@ -381,17 +404,20 @@ class _Verifier:
             self._verify_tile(known, hashes, is_due=is_due)
 
     def _verify_tile(self, tile: Tile, items: list[bytes], *, is_due: bool = True) -> None:
-        """The tile, and the narrower ones of earlier checkpoints."""
+        """Verify a tile, and the partial versions of it that were written for earlier checkpoints."""
         path = self._public / tile.path
         found = read_tile(self._public, tile)
         if found != tile.join(items) and (found or is_due):
-            raise VerificationFailed(f"{path} {'does not fit the entries' if found else 'is missing'}")
-        self._files += path.exists()
+            problem = "does not match the entries" if found else "is missing"
+            raise VerificationFailed(f"{path} {problem}")
+        if path.exists():
+            self._files += 1
         for narrower in [tile._replace(width=each) for each in partial_widths(self._public, tile) if each < tile.width]:
             found = read_bounded(self._public / narrower.path, TILE_BYTES_MAX)
             if found and found != narrower.join(items):
-                raise VerificationFailed(f"{self._public / narrower.path} does not fit the entries")
-            self._files += bool(found)
+                raise VerificationFailed(f"{self._public / narrower.path} does not match the entries")
+            if found:
+                self._files += 1
 
     def _advance(self, batches: int) -> None:
         self._done += batches

@@ -1,7 +1,7 @@
-"""Asks witnesses to cosign an archive's checkpoints (C2SP `tlog-witness`).  Needs the extra `witness`.
+"""Asks witnesses to cosign an archive's checkpoints (C2SP `tlog-witness`).  Requires the `witness` extra.
 
-A witness cosigns a checkpoint only if it continues the last one that it has cosigned for the journal.  So two auditors
-that require the same honest witness have the same history, whatever the replicas do.
+A witness cosigns a checkpoint only if it is consistent with the last one that it cosigned for the journal.  Two
+auditors that require the same honest witness therefore see the same history, whatever the replicas do.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from bft_crypto import merkle
 _ANSWER_S: Final = 5.0
 _RETRY_S: Final = 30.0  # after a failure, so that a silent witness does not hold a follower up
 _ANSWER_BYTES_MAX: Final = 1 << 16
-_ATTEMPTS_MAX: Final = 3  # another archive of the cluster may have moved the witness on
+_ATTEMPTS_MAX: Final = 3  # another archive of the cluster may have advanced the witness
 _SIZE: Final = re.compile(rb"(0|[1-9][0-9]{0,18})\n")
 _SHOWN_BYTES: Final = 100
 
@@ -33,26 +33,26 @@ class Witness(NamedTuple):
     """A witness that an archive sends its checkpoints to."""
 
     key: NoteKey
-    url: str  # the prefix of its add-checkpoint
+    url: str  # the URL prefix of its add-checkpoint endpoint
 
 
 class NotCosigned(BftError):
-    """A witness did not cosign the archive's checkpoint, and may do so later."""
+    """A witness did not cosign the archive's checkpoint, but may do so later."""
 
     exit_code = ExitCode.UNAVAILABLE
 
 
 class WitnessClient:
-    """The witnesses of one sync."""
+    """Collects cosignatures from the witnesses during one sync."""
 
     def __init__(self, witnesses: Sequence[Witness]) -> None:
         self._witnesses = witnesses
-        self._sizes: dict[Witness, int] = {}  # that each has cosigned last, as far as is known
+        self._sizes: dict[Witness, int] = {}  # the last size that each witness is known to have cosigned
         self._retry_at: dict[Witness, float] = {}
-        self.failures: Final[dict[Witness, BftError]] = {}  # of those whose line the latest note lacks
+        self.failures: Final[dict[Witness, BftError]] = {}  # for the witnesses missing from the latest note
 
     async def cosign(self, checkpoint: ProvenCheckpoint, note: bytes, own: NoteKey, prove: Prover) -> bytes:
-        """The note, which has the line of the archive's key `own`, with the cosignatures that it can get."""
+        """Add all cosignatures that can be obtained to the note, which must be signed by the archive's key `own`."""
         text, lines = split_note(note)
         submitted = text + b"\n" + own.signed_line(text, lines)
 
@@ -70,35 +70,41 @@ class WitnessClient:
         return note + b"".join(dict.fromkeys(await asyncio.gather(*map(line_of, self._witnesses))))
 
     async def _ask(self, witness: Witness, size: int, note: bytes, own: NoteKey, prove: Prover) -> bytes:
-        """Raises NotCosigned, or VerificationFailed if the witness says that it knows another history."""
+        """Request a cosignature.  Raises NotCosigned, or VerificationFailed if the witness reports another history."""
         name = f"the witness {witness.key.name}"
         for _ in range(_ATTEMPTS_MAX):
             old = self._sizes.get(witness, 0)
             if old > size:
                 del self._sizes[witness]
-                raise NotCosigned(f"{name} has cosigned {old} batches already, and the archive has {size}: sync again")
+                raise NotCosigned(
+                    f"{name} has already cosigned {old} batches, but the archive has only {size}; sync again"
+                )
             proof = prove(old)
             if proof is None:
                 del self._sizes[witness]
                 self._retry_at[witness] = time.monotonic() + _RETRY_S
-                raise NotCosigned(f"{name} needs a proof from batch {old}, and the archive lacks the hashes for it")
+                raise NotCosigned(
+                    f"{name} needs a proof from batch {old}, but the archive is missing the hashes for it"
+                )
             hashes = b"".join([b64encode(each) + b"\n" for each in merkle.split(proof)])
             self._retry_at[witness] = time.monotonic() + _RETRY_S
             status, answer = await _post(witness, b"old %d\n%s\n%s" % (old, hashes, note))
             known = int(answer) if status == HTTPStatus.CONFLICT and _SIZE.fullmatch(answer) else None
-            if status == HTTPStatus.OK and (line := witness.key.signed_line(split_note(note)[0], answer)):
-                self._sizes[witness] = size
-                del self._retry_at[witness]
-                return line
+            if status == HTTPStatus.OK:
+                line = witness.key.signed_line(split_note(note)[0], answer)
+                if line:
+                    self._sizes[witness] = size
+                    del self._retry_at[witness]
+                    return line
             if known is None or known == old:
                 raise _refusal(name, status, answer, own, old)
             self._sizes[witness] = known
             del self._retry_at[witness]
-        raise NotCosigned(f"{name} names another size each time: sync again")
+        raise NotCosigned(f"{name} reported a different size on each attempt; sync again")
 
 
 async def _post(witness: Witness, body: bytes) -> tuple[int, bytes]:
-    """Raises NotCosigned."""
+    """Send an add-checkpoint request, and return the response's status and body.  Raises NotCosigned."""
     import aiohttp  # noqa: PLC0415 (an extra)
 
     answer = b""
@@ -119,11 +125,11 @@ async def _post(witness: Witness, body: bytes) -> tuple[int, bytes]:
 def _refusal(name: str, status: int, answer: bytes, own: NoteKey, old: int) -> BftError:
     if status in (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY):
         return VerificationFailed(
-            f"{name} says that it has cosigned another history of the first {old} batches: ask its operator which "
-            "archive sent that, and give that archive's public/checkpoint to `bft journal verify --checkpoint`"
+            f"{name} reports that it has cosigned a different history of the first {old} batches; ask its operator "
+            "which archive submitted it, and pass that archive's public/checkpoint to `bft journal verify --checkpoint`"
         )
     if status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
-        return NotCosigned(f"{name} does not know this archive ({status}): give its operator the key {own}")
+        return NotCosigned(f"{name} does not know this archive ({status}); give its operator the key {own}")
     if status == HTTPStatus.OK:
-        return NotCosigned(f"{name} has answered without a cosignature by the given key: check the key")
-    return NotCosigned(f"{name} has answered {status}: {plain(answer[:_SHOWN_BYTES].decode(errors='replace'))}")
+        return NotCosigned(f"{name} answered without a cosignature by the given key; check the key")
+    return NotCosigned(f"{name} answered with status {status}: {plain(answer[:_SHOWN_BYTES].decode(errors='replace'))}")

@@ -1,6 +1,7 @@
-"""The journal's operations and events as JSON values and in words.  Needs no code of the service.
+"""Describes the journal's operations and events as JSON values and as text, without needing the service's code.
 
-A client chooses the bytes of an operation, so any bytes get a description, and all text for people is escaped.
+A client chooses the bytes of an operation, so this module can describe arbitrary bytes, and escapes all text that is
+displayed.
 """
 
 import json
@@ -35,19 +36,19 @@ _UNREADABLE: Final = (ValueError, InvalidMessage, ApplicationError)
 
 
 class Described(NamedTuple):
-    """An operation; `arguments` and `result` are JSON values."""
+    """A description of an operation.  `arguments` and `result` are JSON values."""
 
-    kind: Literal["call", "query", "admin", "other"]  #: other: it opens a session, or asks about governance
-    name: str | None  #: None: bytes that only the service can read, which `arguments` has
+    kind: Literal["call", "query", "admin", "other"]  #: "other" opens a session or asks about governance
+    name: str | None  #: None if only the service can parse the operation, whose bytes are then in `arguments`
     arguments: Any
     result: Any  #: None after a refusal
-    keys: tuple[Keys, ...] = ()  #: that an operation of the key-value service names
-    writes: tuple[KeyChange, ...] = ()  #: likewise, that it made
-    user: str = ""  #: of the client's member, for whom a typed call was made
+    keys: tuple[Keys, ...] = ()  #: the keys that an operation of the key-value service refers to
+    writes: tuple[KeyChange, ...] = ()  #: the changes that an operation of the key-value service made
+    user: str = ""  #: the user of the client's member on whose behalf a typed call was made
 
 
 def describe(done: JournalOperation, config: ClusterConfig) -> Described:
-    """`config` is that of the operation's epoch."""
+    """Describe an executed operation.  `config` is the configuration of the operation's epoch."""
     kind = done.request.kind
     value = done.result.value if isinstance(done.result, Ok) else None
     if kind not in SERVICE_KINDS:
@@ -58,15 +59,18 @@ def describe(done: JournalOperation, config: ClusterConfig) -> Described:
             found = summary_of(done.operation, value)
             arguments = _fields(found.operation)
             return Described(how, name_of(found.operation), arguments, as_json(found.result), found.keys, found.writes)
-    elif (call := call_in(done.operation)) is not None:
-        return Described(how, call.name, call.arguments, None if value is None else typed_value(value), user=call.user)
+    else:
+        call = call_in(done.operation)
+        if call is not None:
+            result = None if value is None else typed_value(value)
+            return Described(how, call.name, call.arguments, result, user=call.user)
     return Described(how, None, as_json(done.operation), as_json(value))
 
 
 def _about_governance(done: JournalOperation, value: bytes | None, config: ClusterConfig) -> Described:
     kind = done.request.kind
     word = next(iter(decode_decision(done.operation)), None) if kind is RequestKind.PROPOSAL else None
-    # `Admin.end_epoch` fills the batches with empty lists, and no administrator has tried to revoke anything then.
+    # `Admin.end_epoch` fills batches with empty revocation lists, which are not attempts to revoke anything.
     is_revocation = kind is RequestKind.REVOKE and bool(done.operation)
     if word == "publish" and value is not None:
         with suppress(*_UNREADABLE):
@@ -85,12 +89,14 @@ def _about_governance(done: JournalOperation, value: bytes | None, config: Clust
 
 
 def _about_proposal(name: str, proposal: PendingCommand) -> Described:
-    """The answer to a vote is the proposal as the vote has left it."""
+    """Describe a vote, whose result is the proposal in its state after the vote."""
     what = describe_command(proposal.kind, proposal.command)
-    what += describe_command(CommandKind.POLICY, proposal.policy) if proposal.policy else []
+    if proposal.policy:
+        what += describe_command(CommandKind.POLICY, proposal.policy)
     state = "open" if proposal.roll_call is None else "approved"
     if proposal.outcome:
-        state = outcome.code if isinstance(outcome := decode_result(proposal.outcome), NotOk) else "applied"
+        outcome = decode_result(proposal.outcome)
+        state = outcome.code if isinstance(outcome, NotOk) else "applied"
     reason = {"reason": as_json(proposal.reason)} if proposal.reason else {}
     return Described("admin", name, {"proposal": identifier(proposal), **reason, "what": what}, state)
 
@@ -99,7 +105,10 @@ def _about_proposal(name: str, proposal: PendingCommand) -> Described:
 
 
 def as_json(value: object) -> Any:
-    """Bytes become a string if they are UTF-8, and otherwise `{"base64": ...}`; a struct becomes an object."""
+    """Convert a value to JSON.
+
+    Bytes become a string if they are valid UTF-8, and `{"base64": ...}` otherwise.  A struct becomes an object.
+    """
     if isinstance(value, bytes):
         try:
             return value.decode()
@@ -113,7 +122,7 @@ def as_json(value: object) -> Any:
 
 
 def _fields(struct: Struct) -> dict[str, Any]:
-    """Without the fields that have their default."""
+    """Convert a struct's fields to JSON, omitting those that have their default value."""
     names = struct.__struct_fields__
     defaults = dict(zip(reversed(names), reversed(struct.__struct_defaults__), strict=False))
     values = {name: getattr(struct, name) for name in names}
@@ -121,7 +130,7 @@ def _fields(struct: Struct) -> dict[str, Any]:
 
 
 def typed_value(data: bytes) -> Any:
-    """The result or the event of a typed service; any other bytes as `as_json` has them."""
+    """Decode a result or event of a typed service.  Any other bytes are converted with `as_json`."""
     try:
         return loads(data)
     except ValueError:
@@ -132,7 +141,7 @@ def typed_value(data: bytes) -> Any:
 
 
 def operation_lines(done: JournalOperation, described: Described) -> Iterator[str]:
-    """What was asked and answered, and then what an admin command is about."""
+    """Yield a line with the request and its result, followed, for an admin command, by its description."""
     arguments = described.arguments
     what = []
     if described.kind == "admin":
@@ -144,7 +153,9 @@ def operation_lines(done: JournalOperation, described: Described) -> Iterator[st
         asked = f"{described.name}({', '.join([f'{name}={value!a}' for name, value in arguments.items()])})"
         if described.user:
             asked = f"for its user {described.user}: {asked}"
-    asked = "query " * (described.kind == "query") + _cut(asked)
+    asked = _cut(asked)
+    if described.kind == "query":
+        asked = f"query {asked}"
     if isinstance(done.result, NotOk):
         yield f"{asked} -> error {plain(done.result.code)}: {_cut(plain(done.result.message))}"
     else:
@@ -153,12 +164,12 @@ def operation_lines(done: JournalOperation, described: Described) -> Iterator[st
 
 
 def event_line(event: JournalEvent) -> str:
-    """An event with its offset."""
+    """Format an event and its offset as one line."""
     return f"event {event.offset} {as_json(event.topic)!a} {_json_text(typed_value(event.data))}"
 
 
 def _json_text(value: object) -> str:
-    """In printable ASCII, for the reason that `readable_call` gives."""
+    """Format a value as JSON in printable ASCII.  See `readable_call` for the reason."""
     return _cut(plain(json.dumps(value, separators=(",", ":"))))
 
 

@@ -1,1 +1,1 @@
-"""Runs a member's replicas on Kubernetes: the objects, their namespace, and restarts of the pods."""
+"""Runs a member's replicas on Kubernetes: generates the objects, chooses their namespace, and restarts pods."""

@@ -1,4 +1,4 @@
-"""The Kubernetes objects of the programs that run beside a cluster: gateways, an archive, and regular backups."""
+"""Generates the Kubernetes objects for the programs that accompany a cluster: gateways, an archive, and backups."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -47,7 +47,7 @@ for old in $(ls ./*.bft | head -n "-$KEEP"); do rm "$old"; done
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayFiles:
-    """The files of `bft ca gateway` with which the gateways serve TLS."""
+    """The files from `bft ca gateway` that the gateways use to serve TLS."""
 
     certificate: Path
     key: Path
@@ -56,14 +56,17 @@ class GatewayFiles:
 
 @dataclass(frozen=True, slots=True)
 class ClientObjects:
-    """Makes the objects for one cluster.  The methods raise ConfigurationError or EnvironmentFailure."""
+    """Generates the client objects for one cluster.  The methods may raise ConfigurationError or EnvironmentFailure."""
 
-    cluster: str  #: the id
+    cluster: str  #: the cluster's id
     image: str
     shared: Mapping[str, bytes]  #: cluster.toml and cluster.epochs
 
     def gateway(self, kind: str, identity: Path, tls: GatewayFiles, namespace: str) -> list[Manifest]:
-        """A Deployment behind a Service.  `kind` is "etcd" or "http"; `identity` is the directory of a client."""
+        """Return the objects for a gateway, which runs as a Deployment behind a Service.
+
+        `kind` is "etcd" or "http", and `identity` is the directory of a client.
+        """
         name = self._name(kind)
         labels = labels_of(self.cluster, f"bft-{kind}")
         port = GATEWAY_PORTS[kind]
@@ -102,7 +105,7 @@ class ClientObjects:
         ]
 
     def archive(self, identity: Path, storage: str) -> list[Manifest]:
-        """A pod that follows the journal into a volume of the size `storage`."""
+        """Return the objects for a pod that continuously archives the journal to a volume of size `storage`."""
         name = self._name("archive")
         labels = labels_of(self.cluster, "bft-archive")
         arguments = ["journal", "sync", f"{VOLUME}/archive", f"--cluster={_FILES}", f"--as={_FILES}", "--follow"]
@@ -111,13 +114,17 @@ class ClientObjects:
         return [*files.objects(name, labels), stateful_set(name, labels, pod(name, only), storage)]
 
     def backups(self, identity: Path, schedule: str, *, keep: int, storage: str) -> list[Manifest]:
-        """A CronJob that keeps the latest `keep` backups in a volume of the size `storage`."""
+        """Return the objects for a CronJob that keeps the latest `keep` backups in a volume of size `storage`."""
         name = self._name("backups")
         labels = labels_of(self.cluster, "bft-backups")
         if not schedule.startswith("@") and len(schedule.split()) != _SCHEDULE_FIELDS:
-            raise ConfigurationError(f'invalid schedule "{schedule}": expected one such as "0 3 * * *" or "@daily"')
+            raise ConfigurationError(
+                f'invalid schedule "{schedule}": expected a cron schedule such as "0 3 * * *" or "@daily"'
+            )
         if load_identity(identity).subject.role is not Role.ADMIN:
-            raise ConfigurationError(f"{identity} is a client, and a backup requires an administrator: see --admin")
+            raise ConfigurationError(
+                f"a backup requires an administrator, but {identity} is an ordinary client; specify one with --admin"
+            )
         only = container(
             "backup",
             self.image,
@@ -141,7 +148,7 @@ class ClientObjects:
         ]
 
     def _name(self, component: str) -> str:
-        """The cluster's name and the component, as in `prod-etcd`."""
+        """Combine the cluster's name and the component into an object name, such as `prod-etcd`."""
         name = to_label(f"{self.cluster.rpartition('-')[0] or self.cluster}-{component}")
         return name if is_dns_label(name) else f"bft-{name}"
 

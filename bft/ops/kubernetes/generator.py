@@ -1,4 +1,4 @@
-"""`bft cluster kubernetes`: all objects of a member's directory."""
+"""Implements `bft cluster kubernetes`, which generates all Kubernetes objects for a member's directory."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -22,7 +22,7 @@ from bft.proofs.epochs import KNOWN_EPOCHS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientOptions:
-    """The programs that run beside the replicas."""
+    """Options for the programs that run alongside the replicas."""
 
     gateways: Sequence[str] = ()  #: "etcd" and "http"
     gateway_files: GatewayFiles | None = None  #: required with gateways
@@ -50,7 +50,7 @@ def generate(
     base: Path | None = None,
     anyway: bool = False,
 ) -> Generated:
-    """Make the objects, and note in `directory` that its replicas run in pods.  Raises BftError or OSError.
+    """Generate the objects, and record in `directory` that its replicas run in pods.  Raises BftError or OSError.
 
     With `base`, all objects except the Secrets are written to that directory.
     """
@@ -83,7 +83,7 @@ def generate(
 
 
 def _lasting_options(replicas: ReplicaOptions, clients: ClientOptions) -> tuple[str, ...]:
-    """The options that do harm if they are forgotten: `kubectl apply` leaves the objects of an earlier call behind."""
+    """Return the options that are harmful to forget, because `kubectl apply` leaves earlier objects behind."""
     is_given = {
         "--public": replicas.public,
         "--monitor": replicas.monitor,
@@ -97,11 +97,14 @@ def _lasting_options(replicas: ReplicaOptions, clients: ClientOptions) -> tuple[
 def _warnings(before: Placement, now: Placement) -> list[str]:
     warnings = []
     if missing := [option for option in before.options if option not in now.options]:
-        warnings.append(f"the objects were last generated with {', '.join(missing)}; repeat that unless you mean it")
+        warnings.append(
+            f"the objects were last generated with {', '.join(missing)}; pass these options again unless the change is "
+            "intended"
+        )
     if now.old_namespace and not before.in_pods:
         warnings.append(f"the restored cluster goes into the namespace {now.namespace}, which must exist")
     if not now.namespace:
-        warnings.append("the objects go wherever kubectl's context points; --namespace ties them to one namespace")
+        warnings.append("the objects go wherever kubectl's context points; pass --namespace to tie them to a namespace")
     return warnings
 
 

@@ -1,4 +1,4 @@
-"""Asks Kubernetes through the user's kubectl, with its context and its credentials."""
+"""Talks to Kubernetes through the user's kubectl, using its current context and credentials."""
 
 import json
 import subprocess
@@ -32,14 +32,14 @@ class Pod:
 
 
 class Service(NamedTuple):
-    """A Service that exists."""
+    """An existing Kubernetes Service."""
 
     namespace: str
-    instance: str  #: the label that names its cluster; empty if it has none
+    instance: str  #: the label that identifies its cluster, or empty if it has none
 
 
 class Kubectl:
-    """The pods of one cluster, through the user's kubectl and its context.  The methods raise EnvironmentFailure."""
+    """Manages the pods of one cluster through the user's kubectl.  The methods may raise EnvironmentFailure."""
 
     def __init__(self, cluster: str, namespace: str) -> None:
         self._selector = ",".join(f"{key}={value}" for key, value in labels_of(cluster).items())
@@ -50,13 +50,13 @@ class Kubectl:
         return {pod.name: pod for pod in map(Pod.of, listed["items"])}
 
     def services(self) -> dict[str, Service]:
-        """All Services of the namespace, by name."""
+        """Return all Services in the namespace, by name."""
         listed = json.loads(self._run("get", "services", "--output=json", timeout_s=_LOOK_S))
         found = [item["metadata"] for item in listed["items"]]
         return {each["name"]: Service(each["namespace"], each.get("labels", {}).get(INSTANCE, "")) for each in found}
 
     def evict(self, pod: Pod) -> bool:
-        """False if the disruption budget does not allow that now."""
+        """Evict a pod.  Return False if the disruption budget does not currently allow it."""
         eviction = {
             "apiVersion": "policy/v1",
             "kind": "Eviction",
@@ -84,7 +84,7 @@ class Kubectl:
         except subprocess.TimeoutExpired as error:
             raise EnvironmentFailure(f"kubectl {arguments[0]} did not answer in time") from error
         except FileNotFoundError as error:
-            raise EnvironmentFailure("the replicas run on Kubernetes, and kubectl is not installed") from error
+            raise EnvironmentFailure("the replicas run on Kubernetes, but kubectl is not installed") from error
         if done.returncode:
             reason = done.stderr.strip().rpartition("\n")[2]
             raise EnvironmentFailure(f"kubectl {arguments[0]} failed: {plain(reason)}")

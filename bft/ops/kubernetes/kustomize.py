@@ -13,7 +13,7 @@ from bft.ops.kubernetes.objects import Manifest
 from bft_crypto import files
 
 _HEADER: Final = b"# Written by `bft cluster kubernetes`, which replaces this file.  Make your changes in an overlay.\n"
-# So that an overlay's `images` also changes the places from which a replica learns its image and the wanted one.
+# These make an overlay's `images` also update the fields from which a replica learns its running and wanted images.
 _IMAGE_FIELDS: Final = [
     {"kind": "ConfigMap", "path": f"data/{WANTED_IMAGE}"},
     {"kind": "StatefulSet", "path": "spec/template/spec/containers[]/env[]/value"},
@@ -22,13 +22,13 @@ _IMAGE_FIELDS_FILE: Final = "image.fields.yaml"  # no object's name contains a d
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes for people: no aliases, and the text of a file as it is."""
+    """Writes readable YAML, without aliases and with file contents as literal blocks."""
 
     def ignore_aliases(self, data: Any) -> bool:
         return True
 
     def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
-        """Text that begins with a digit is quoted, because Go reads more forms as numbers than PyYAML does."""
+        """Quote strings that begin with a digit, because Go parses more forms as numbers than PyYAML does."""
         if tag.endswith(":str") and "\n" in value:
             style = "|"
         elif tag.endswith(":str") and (value[:1].isdigit() or value.lower() in ("y", "n")):
@@ -37,9 +37,9 @@ class _Dumper(yaml.SafeDumper):
 
 
 def write_base(directory: Path, items: Sequence[Manifest]) -> None:
-    """Write a file for each name among the objects, and remove the other files of an earlier call.
+    """Write one file for each object name, and remove any other files left by an earlier call.
 
-    Raises EnvironmentFailure rather than overwrite somebody else's file, or OSError.
+    Raises EnvironmentFailure rather than overwrite a file that this command did not write.  May also raise OSError.
     """
     by_file: defaultdict[str, list[Manifest]] = defaultdict(list)
     for item in items:
@@ -55,7 +55,10 @@ def write_base(directory: Path, items: Sequence[Manifest]) -> None:
     ours = {path.name for path in directory.glob("*.yaml") if path.read_bytes().startswith(_HEADER)}
     for name in documents:
         if name not in ours and (directory / name).exists():
-            raise EnvironmentFailure(f"{directory / name} was not written by this command: name another directory")
+            raise EnvironmentFailure(
+                f"{directory / name} was not written by this command and will not be overwritten; specify another "
+                "directory"
+            )
     for name, content in documents.items():
         text = yaml.dump_all(content, Dumper=_Dumper, sort_keys=False, width=120)
         files.replace(directory / name, _HEADER + text.encode(), mode=0o644)

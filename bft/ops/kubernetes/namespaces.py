@@ -1,8 +1,8 @@
-"""Chooses the namespace of a cluster's objects, so that applying them cannot hurt pods that already run.
+"""Chooses the namespace for a cluster's objects so that applying them cannot harm pods that are already running.
 
-Two mistakes are prevented.  A cluster with the names of another one, such as a restored cluster, would replace that
-one's Secrets and Services.  A cluster in a second namespace would run each replica twice.  The member's directory
-reveals most such cases, and kubectl is asked about the rest if it can be.
+This prevents two mistakes.  A cluster that uses the same names as another, such as a restored cluster, would replace
+the other's Secrets and Services.  A cluster applied to a second namespace would run each replica twice.  The member's
+directory reveals most such cases, and kubectl is consulted about the rest if it is available.
 """
 
 from collections.abc import Iterable
@@ -27,21 +27,24 @@ def note_restore(directory: Path, old_directory: Path, old: ClusterConfig) -> No
 def choose_namespace(
     cluster: str, replicas: Iterable[ReplicaEntry], placement: Placement, asked: str | None, *, anyway: bool
 ) -> str:
-    """The namespace for the objects of `replicas`; empty for that of kubectl's context.  Raises ConfigurationError."""
+    """Choose the namespace for the objects of `replicas`.
+
+    An empty result stands for the namespace of kubectl's context.  Raises ConfigurationError.
+    """
     if asked is not None:
         check_namespace(asked)
     named = _named_by(replicas) | ({asked} if asked else set())
     if len(named) > 1:
         raise ConfigurationError(
-            f"the replicas' hosts and --namespace name different namespaces ({', '.join(sorted(named))}): expected one"
+            f"the replicas' hosts and --namespace refer to different namespaces ({', '.join(sorted(named))}); "
+            "they must all use the same one"
         )
     if placement.in_pods:
         namespace = min(named, default=placement.namespace)
         if placement.namespace not in ("", namespace) and not anyway:
             raise ConfigurationError(
-                f"the objects were generated for the namespace {placement.namespace}, and each replica could run a "
-                f"second time in {namespace}: "
-                "leave out --namespace, or give --anyway if no pod of this cluster exists"
+                f"the objects were generated for the namespace {placement.namespace}, so each replica could run a "
+                f"second time in {namespace}; omit --namespace, or pass --anyway if no pod of this cluster exists"
             )
         return namespace
     if not placement.old_namespace:
@@ -50,16 +53,17 @@ def choose_namespace(
     if namespace == placement.old_namespace and not anyway:
         raise ConfigurationError(
             f"this cluster was restored from one in the namespace {namespace}, whose Secrets and Services it would "
-            "replace: use a new namespace, by restoring again with `--host bft-0.NEW.svc ...` if the hosts name it; "
-            "give --anyway only if the old cluster's objects and volumes are gone"
+            "replace; use a new namespace (if the hosts contain it, restore again with `--host bft-0.NEW.svc ...`), "
+            "and pass --anyway only if the old cluster's objects and volumes are gone"
         )
     return namespace
 
 
 def confirm_namespace(cluster: str, namespace: str, names: Iterable[str], *, anyway: bool) -> str:
-    """Look at the Services that exist, if kubectl can.  Raises ConfigurationError if any of `names` is another's.
+    """Check with kubectl, if possible, that none of the Services in `names` belongs to something else.
 
-    Returns the namespace.  If it was empty and the cluster runs in that of kubectl's context, it is now known.
+    Returns the namespace.  If it was empty and the cluster already runs in the namespace of kubectl's context, that
+    namespace is returned.  Raises ConfigurationError if there is a conflict.
     """
     try:
         existing = Kubectl(cluster, namespace).services()
@@ -72,13 +76,13 @@ def confirm_namespace(cluster: str, namespace: str, names: Iterable[str], *, any
         elif not anyway:
             raise ConfigurationError(
                 f"the Service {name} in the namespace {service.namespace} belongs to "
-                f"{service.instance or 'something else'}, and applying these objects would replace it: use a namespace "
-                "of its own for each cluster, or give --anyway if kubectl's context is not where they will go"
+                f"{service.instance or 'something else'}, and applying these objects would replace it; use a separate "
+                "namespace for each cluster, or pass --anyway if you will apply them in a different kubectl context"
             )
     return namespace
 
 
 def _named_by(replicas: Iterable[ReplicaEntry]) -> set[str]:
-    """The namespaces in hosts such as bft-0.prod.svc."""
+    """Return the namespaces that appear in host names such as bft-0.prod.svc."""
     hosts = [entry.peer.host.split(".") for entry in replicas]
     return {labels[1] for labels in hosts if labels[2:3] == ["svc"]}

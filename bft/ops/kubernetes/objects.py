@@ -1,4 +1,4 @@
-"""The parts that all Kubernetes objects of a cluster share."""
+"""Building blocks shared by all Kubernetes objects of a cluster."""
 
 import re
 from base64 import b64encode
@@ -45,35 +45,37 @@ def _base64(files: Mapping[str, bytes]) -> dict[str, str]:
 
 
 def make_object(version: str, kind: str, name: str, labels: dict[str, str], **content: Any) -> Manifest:
-    """An object without a namespace."""
+    """Build a Kubernetes object without a namespace."""
     return {"apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": labels}, **content}
 
 
 def to_label(text: str) -> str:
-    """The text as part of a name or a label: at most 63 of a-z 0-9 -."""
+    """Convert text for use in a name or label, which allows at most 63 characters from a-z 0-9 -."""
     return re.sub(r"[^-a-z0-9]", "-", text.lower())[-63:].strip("-")
 
 
 def is_dns_label(name: str) -> bool:
-    """Whether a Service can have this name."""
+    """Check whether the name is valid for a Service."""
     return _DNS_LABEL.fullmatch(name) is not None
 
 
 def check_namespace(name: str) -> None:
-    """Raises ConfigurationError unless a namespace can have this name."""
+    """Raise ConfigurationError unless the name is valid for a namespace."""
     if not re.fullmatch(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?", name):
-        raise ConfigurationError(f'invalid namespace "{name}": expected at most 63 of a-z 0-9 -')
+        raise ConfigurationError(
+            f'invalid namespace "{name}": expected at most 63 characters from a-z 0-9 -, with no "-" at either end'
+        )
 
 
 def labels_of(cluster: str, component: str = "bft") -> dict[str, str]:
-    """The labels of a component's objects.  Only replicas are named `bft`, which the disruption budget relies on."""
+    """Return the labels of a component's objects.  The disruption budget relies on only replicas being named `bft`."""
     return {NAME: component, INSTANCE: to_label(cluster)}
 
 
 def container(name: str, image: str, *, files_at: str, has_volume: bool, **fields: Any) -> Manifest:
-    """A container without privileges, which can write only to /tmp and to its volume.  Raises ConfigurationError."""
+    """Build an unprivileged container that can write only to /tmp and to its volume.  Raises ConfigurationError."""
     if not re.fullmatch(r"\S+", image):
-        raise ConfigurationError(f'invalid image "{image}": expected one such as registry.example/bft:1')
+        raise ConfigurationError(f'invalid image "{image}": expected an image name such as registry.example/bft:1')
     mounts: list[Manifest] = [
         {"name": "files", "mountPath": files_at, "readOnly": True},
         {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108 (the pod's own)
@@ -85,9 +87,9 @@ def container(name: str, image: str, *, files_at: str, has_volume: bool, **field
 
 
 def pod(name: str, only: Manifest, *, volumes: Sequence[Manifest] = (), **fields: Any) -> Manifest:
-    """The specification of a pod with the `Files` called `name`.
+    """Build the specification of a pod that uses the `Files` called `name`.
 
-    The files are mounted and not copied, so that the kubelet replaces them in a running pod.
+    The files are mounted rather than copied, so that the kubelet can update them in a running pod.
     """
     sources = [{"configMap": {"name": name}}, {"secret": {"name": name}}]
     return {
@@ -113,7 +115,7 @@ def pod(name: str, only: Manifest, *, volumes: Sequence[Manifest] = (), **fields
 
 
 def spread(labels: dict[str, str]) -> list[Manifest]:
-    """Spread the pods with these labels over zones and nodes, as far as there are any."""
+    """Return constraints that spread the pods with these labels across zones and nodes where possible."""
     return [
         {
             "maxSkew": 1,
@@ -126,19 +128,19 @@ def spread(labels: dict[str, str]) -> list[Manifest]:
 
 
 def probe(path: str, **timing: int) -> Manifest:
-    """A probe of the container's port `admin`."""
+    """Build an HTTP probe for the container's `admin` port."""
     return {"httpGet": {"path": path, "port": "admin"}, **timing}
 
 
 def claim(storage: str) -> Manifest:
-    """The specification of a volume's claim.  Raises ConfigurationError."""
+    """Build the specification of a persistent volume claim.  Raises ConfigurationError if the size is invalid."""
     if not re.fullmatch(r"[1-9][0-9]*(\.[0-9]+)?[MGTP]i?", storage):
-        raise ConfigurationError(f'invalid size "{storage}": expected one such as 16Gi')
+        raise ConfigurationError(f'invalid size "{storage}": expected a quantity such as 16Gi')
     return {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": storage}}}
 
 
 def stateful_set(name: str, labels: dict[str, str], specification: Manifest, storage: str, **fields: Any) -> Manifest:
-    """A single pod with a volume.  Unlike a Deployment, a StatefulSet never runs a pod twice."""
+    """Build a StatefulSet with one pod and a volume.  Unlike a Deployment, a StatefulSet never runs a pod twice."""
     spec = {
         "serviceName": name,
         "replicas": 1,

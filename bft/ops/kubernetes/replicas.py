@@ -1,11 +1,11 @@
-"""The Kubernetes objects that run a member's replicas.
+"""Generates the Kubernetes objects that run a member's replicas.
 
-Every replica has its own Secret, Service and StatefulSet, so that no pod can read the key of another replica. The
-Services have the host names of the replicas (`bft cluster init --host bft-0.prod.svc ...`).  No name or label holds a
-replica's number, because the number may change, and the selector of a StatefulSet may not.
+Every replica has its own Secret, Service and StatefulSet, so that no pod can read the key of another replica.  The
+Services are named after the replicas' hosts (`bft cluster init --host bft-0.prod.svc ...`).  No name or label contains
+a replica's number, because the number may change, whereas the selector of a StatefulSet cannot.
 
-Nothing in the objects says that a replica is new, because they would say it again after a lost volume.  The markers
-stay in the member's directory, for `bft cluster begin`.
+Nothing in the objects marks a replica as new, because the mark would still be there after a volume was lost.  The
+first-start markers stay in the member's directory, where `bft cluster begin` uses them.
 """
 
 from collections.abc import Collection, Mapping
@@ -42,12 +42,12 @@ _RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"m
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaOptions:
-    """How the replicas run."""
+    """Options that determine how the replicas run."""
 
     image: str
     storage: str  #: the size of each replica's volume, as in "16Gi"
     public: bool = False  #: each replica gets a load balancer
-    listen: str | None = None  #: None: all addresses, or all of IPv4 if the peers dial an IPv4 address
+    listen: str | None = None  #: defaults to all addresses, or all IPv4 addresses if the peers dial an IPv4 address
     monitor: str | None = None  #: the namespace of the Prometheus that gets a PodMonitor
 
 
@@ -57,9 +57,11 @@ def replica_objects(
     shared: Mapping[str, bytes],
     options: ReplicaOptions,
 ) -> list[Manifest]:
-    """The objects of the replicas in `directories`, each with the `shared` files.  Raises BftError."""
+    """Return the objects for the replicas in `directories`, giving each the `shared` files.  Raises BftError."""
     if not directories:
-        raise ConfigurationError("no replica's files are here: do this in the directory that has your replica-N")
+        raise ConfigurationError(
+            "no replica's files were found; run this command on the directory that contains your replica-N directories"
+        )
     labels = labels_of(config.cluster)
     are_all_here = {entry.id for entry in directories} >= set(range(len(config.replicas)))
     has_outside_peers = options.public or len(config.members) > 1 or not are_all_here
@@ -75,7 +77,8 @@ def replica_objects(
         is_reachable = options.public or _ip_address(entry) is None
         if not (is_reachable and is_dns_label(name)) or names.count(name) > 1:
             raise ConfigurationError(
-                f"replica {entry.id} is reached at {entry.peer.host}, and Kubernetes needs a name of its own for each: "
+                f"replica {entry.id} has the host {entry.peer.host}, but on Kubernetes each replica needs its own "
+                "DNS name; "
                 "give the replicas hosts such as `--host bft-0.prod.svc --host bft-1.prod.svc ...`; a public address "
                 "requires --public"
             )
@@ -94,7 +97,7 @@ def replica_objects(
 
 
 def pod_name(entry: ReplicaEntry) -> str:
-    """The name of the replica's pod."""
+    """Return the name of the replica's pod."""
     return f"{_service_name(entry)}-0"
 
 
@@ -106,7 +109,7 @@ def _ip_address(entry: ReplicaEntry) -> IPv4Address | IPv6Address | None:
 
 
 def _service_name(entry: ReplicaEntry) -> str:
-    """The first label of the host name that the peers dial.  An address can only be a load balancer's."""
+    """Return the first label of the host name that the peers dial.  An IP address must belong to a load balancer."""
     address = _ip_address(entry)
     if address is None:
         return entry.peer.host.partition(".")[0]
@@ -139,7 +142,7 @@ def _container(entry: ReplicaEntry, options: ReplicaOptions) -> Manifest:
 
 
 def _service(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
-    """Resolves to the pod's address even before the replica is ready, because replicas need each other to get ready."""
+    """Build a Service that resolves even before the pod is ready, because replicas need each other to become ready."""
     spec = {
         "clusterIP": "None",
         "ipFamilyPolicy": "PreferDualStack",
@@ -151,7 +154,7 @@ def _service(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest
 
 
 def _load_balancer(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
-    """For other members and their clients.  The admin port stays inside, because it has no authentication."""
+    """Build a Service for other members and their clients.  The unauthenticated admin port is not exposed."""
     spec = {
         "type": "LoadBalancer",
         "publishNotReadyAddresses": True,
@@ -162,9 +165,9 @@ def _load_balancer(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Ma
 
 
 def _disruption_budget(available: int, labels: dict[str, str]) -> Manifest:
-    """At most one replica is drained at a time, and none if the cluster tolerates no fault.
+    """Allow at most one replica to be drained at a time, and none if the cluster tolerates no fault.
 
-    Kubernetes counts `maxUnavailable` from the StatefulSets of the pods that exist, and so would forget a missing pod.
+    Kubernetes computes `maxUnavailable` from the StatefulSets of existing pods, so it would overlook a missing pod.
     """
     spec = {"minAvailable": available, "selector": {"matchLabels": labels}}
     return make_object("policy/v1", "PodDisruptionBudget", labels[INSTANCE], labels, spec=spec)
@@ -173,9 +176,10 @@ def _disruption_budget(available: int, labels: dict[str, str]) -> Manifest:
 def _network_policy(
     entries: Collection[ReplicaEntry], labels: dict[str, str], *, has_outside_peers: bool, monitor: str | None
 ) -> Manifest:
-    """Opens the peer port to replicas, the client port to all, and the admin port to this namespace and `monitor`.
+    """Open the peer port to replicas, the client port to all, and the admin port to this namespace and `monitor`.
 
-    A policy cannot name the hosts of outside replicas, so then only TLS and the pinned keys guard the peer port.
+    A policy cannot refer to outside replicas by host name.  If there are any, only TLS and the pinned keys protect the
+    peer port.
     """
 
     def ports(kind: str) -> list[dict[str, int]]:
@@ -198,7 +202,7 @@ def _network_policy(
 
 
 def _pod_monitor(cluster: str, labels: dict[str, str]) -> Manifest:
-    """The alerts tell clusters apart by `job`, and need an `instance` that outlasts the pod's address."""
+    """Build a PodMonitor.  Alerts tell clusters apart by `job`, and need an `instance` that survives a new pod IP."""
     relabelings = [
         {"action": "replace", "targetLabel": "job", "replacement": f"bft/{short_id(cluster)}"},
         {"action": "replace", "targetLabel": "instance", "sourceLabels": ["__meta_kubernetes_pod_name"]},

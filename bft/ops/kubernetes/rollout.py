@@ -1,6 +1,6 @@
-"""`bft cluster restart` for replicas in pods: the way to roll out a new image or a new replica.toml.
+"""Implements `bft cluster restart` for replicas in pods, which is how a new image or replica.toml is rolled out.
 
-The pods are evicted and not deleted, so Kubernetes itself refuses to stop a second replica while the first is not
+The pods are evicted rather than deleted, so Kubernetes itself refuses to stop a second replica while the first is not
 ready, even if somebody drains a node at the same time.
 """
 
@@ -26,12 +26,12 @@ _BUDGET_REFUSES: Final = (
 
 
 class Rollout:
-    """Restarts the pods of the replicas in a member's directory.  The methods raise BftError."""
+    """Restarts the pods of the replicas in a member's directory.  The methods may raise BftError."""
 
     def __init__(
         self, cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore, kubectl: Kubectl | None = None
     ) -> None:
-        """`timeout_s` bounds each wait."""
+        """`timeout_s` limits each individual wait."""
         self._cluster = cluster
         self._timeout_s = timeout_s
         self._report = report
@@ -40,14 +40,20 @@ class Rollout:
         self._names = {entry.id: pod_name(entry) for entry in own}
 
     def one_at_a_time(self, only: int | None = None) -> None:
-        """A pod that is not ready comes first, because a new image may be its cure.  The primary comes last."""
+        """Restart the pods one at a time.
+
+        Pods that are not ready come first, because a new image may fix them.  The primary comes last.
+        """
         if not Quorums.of(len(self._cluster.config.replicas)).f:
-            raise InvalidArgument("this cluster tolerates no stopped replica: use --together, while clients wait")
+            raise InvalidArgument(
+                "this cluster cannot tolerate a stopped replica; use --together, which makes clients wait"
+            )
         left = self._select(only)
         primary = describe(self._cluster, observe(self._cluster))["primary"]
         while left:
             pods = self._kubectl.pods()
-            are_ready = {replica for replica in left if (pod := pods.get(self._names[replica])) and pod.is_ready}
+            ready_names = {name for name, pod in pods.items() if pod.is_ready}
+            are_ready = {replica for replica in left if self._names[replica] in ready_names}
             replica = min(left, key=lambda each: (each in are_ready, each == primary))
             began = time.monotonic()
             old = left.pop(replica)
@@ -57,10 +63,10 @@ class Rollout:
             self._report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
 
     def together(self, only: int | None = None) -> None:
-        """Delete the pods, whatever the disruption budget says."""
+        """Restart all pods at the same time by deleting them, regardless of the disruption budget."""
         old = list(self._select(only).values())
         self._kubectl.delete(old)
-        self._report("the replicas stop")
+        self._report("stopping the replicas")
         self._await_successors(old)
         self._report("the replicas vote again")
 
@@ -71,8 +77,8 @@ class Rollout:
         pods = self._kubectl.pods()
         if missing := [name for name in names.values() if name not in pods]:
             raise EnvironmentFailure(
-                f"nothing was restarted, because the pod {missing[0]} of this cluster was not found: check kubectl's "
-                "context and its namespace"
+                f"nothing was restarted because the pod {missing[0]} of this cluster was not found; check kubectl's "
+                "context and namespace"
             )
         return {replica: pods[name] for replica, name in names.items()}
 
@@ -81,16 +87,19 @@ class Rollout:
             pod = self._kubectl.pods().get(old.name)
             if pod is None or pod.uid != old.uid:  # somebody else has restarted it
                 return ""
-            if pod.is_ready and (trouble := self._trouble_elsewhere()):
-                return trouble
+            if pod.is_ready:
+                trouble = self._trouble_elsewhere()
+                if trouble:
+                    return trouble
             return "" if self._kubectl.evict(pod) else _BUDGET_REFUSES
 
-        self._wait(obstacle, f"replica {replica} is not restarted, because the cluster cannot do without it")
+        self._wait(obstacle, f"replica {replica} was not restarted because the cluster cannot do without it")
 
     def _trouble_elsewhere(self) -> str:
-        """The disruption budget knows nothing of other members' replicas, or of one that is proven faulty.
+        """Check for problems that the disruption budget cannot see, such as other members' or proven-faulty replicas.
 
-        If all pods are ours and some cannot be asked from here, a forward may have ended, and the budget has to do.
+        If all pods are ours and some are unreachable from here, a port forward may have ended, so we rely on the
+        budget alone.
         """
         condition = describe(self._cluster, observe(self._cluster))
         n = len(self._cluster.config.replicas)
@@ -107,7 +116,7 @@ class Rollout:
                     return f"{before.name} is not ready; see `kubectl describe pod {before.name}` and `bft doctor`"
             return ""
 
-        self._wait(obstacle, "no further replica is restarted")
+        self._wait(obstacle, "restart aborted")
 
     def _wait(self, obstacle: Callable[[], str], consequence: str) -> None:
         deadline = time.monotonic() + self._timeout_s

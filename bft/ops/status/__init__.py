@@ -1,1 +1,1 @@
-"""How a cluster is doing: `observation` asks the replicas, and `health` judges their answers."""
+"""The status of a cluster: `observation` queries the replicas, and `health` evaluates their answers."""

@@ -11,9 +11,9 @@ if TYPE_CHECKING:
 
 
 def verify_accusations(shown: Sequence[dict[str, Any]], config: "ClusterConfig") -> "tuple[tuple[Evidence, ...], str]":
-    """The valid proofs, and the reason why the first invalid one fails; "" if all are valid.
+    """Return the valid proofs, and the reason why the first invalid one failed verification ("" if all are valid).
 
-    `shown` is the `evidence` of a replica's status.  An invalid accusation says something about the accuser, and
+    `shown` is the `evidence` field of a replica's status.  An invalid accusation says something about the accuser, but
     nothing about the accused.
     """
     from bft.proofs.evidence import open_evidence

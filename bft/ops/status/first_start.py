@@ -1,4 +1,4 @@
-"""Recognises replicas that wait for `bft cluster begin`, which would otherwise look like replicas with lost disks."""
+"""Recognises replicas that are waiting for `bft cluster begin`, which otherwise look as if they lost their disks."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -9,13 +9,16 @@ from bft.storage.first_start import Marker
 
 
 def awaiting_first_start(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[int]:
-    """The replicas on blank volumes whose markers are still in the directory, unless the cluster has a checkpoint."""
+    """Return the replicas that are on blank volumes and whose first-start markers are still in the directory.
+
+    The list is empty once the cluster has a stable checkpoint.
+    """
     begins = cluster.config.parameters.begins.seq
     if any(o.reachable and o.get("stable_checkpoint")["seq"] > begins for o in observations):
         return []
     awaiting = []
     for o in observations:
-        with suppress(OSError):  # the user may not read the replica's directory
+        with suppress(OSError):  # the user may not be allowed to read the replica's directory
             if Marker.of(cluster.replica(o.id)).allows(o.get("blank_volume") or ""):
                 awaiting.append(o.id)
     return awaiting

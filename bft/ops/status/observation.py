@@ -1,8 +1,8 @@
 """Fetches the status of a cluster's replicas.
 
-A local replica is asked over plain HTTP at the admin port, which listens on this machine alone.  A remote replica is
-asked at the client port, with an administrator's certificate from DIR/clients.  Without such a certificate it is asked
-at the admin port that cluster.toml names, which only some clusters open.
+A local replica is queried over plain HTTP on its admin port, which accepts only local connections.  A remote
+replica is queried on its client port, using an administrator's certificate from DIR/clients.  If there is no such
+certificate, it is queried on the admin port listed in cluster.toml, which only some clusters expose.
 """
 
 import asyncio
@@ -45,16 +45,16 @@ _REFUSED: Final = "connection refused"
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The answer of one replica, or why there is none."""
+    """The status that one replica reported, or the reason why it could not be obtained."""
 
     id: int
-    address: Address  # advertised, for replicas
+    address: Address  # the address advertised to other replicas
     asked: Address
     status: dict[str, Any] | None
     trouble: str  # empty if there is a status
-    proofs: "tuple[Evidence, ...]" = ()  # verified, so that a proof counts even from a faulty replica
-    invalid_evidence: str = ""  # why an accusation in the status proves nothing
-    denies_access: bool = False  # the administrator's certificate is at fault, and not the replica
+    proofs: "tuple[Evidence, ...]" = ()  # verified, so they can be trusted even if this replica is faulty
+    invalid_evidence: str = ""  # why an accusation in the status failed verification
+    denies_access: bool = False  # the problem is the administrator's certificate, not the replica
 
     @property
     def reachable(self) -> bool:
@@ -62,15 +62,15 @@ class Observation:
 
     @property
     def disk_hangs(self) -> bool:
-        """Whether the replica says that it has long waited for a write, and so sends no vote."""
+        """Whether the replica reports a long-pending disk write, which prevents it from voting."""
         return bool((self.get("disk") or {}).get("waiting_ms", 0) >= DISK_HANGS_MS)
 
     def get(self, key: str) -> Any:
-        """A part of the status; None if there is none."""
+        """Return a field of the status, or None if the field or the whole status is missing."""
         return None if self.status is None else self.status.get(key)
 
     def row(self, quorums: Quorums) -> dict[str, Any]:
-        """The replica's row in `bft cluster status --json`."""
+        """Return the replica's row in `bft cluster status --json`."""
         stable = self.get("stable_checkpoint") or {}
         view = self.get("view")
         return {
@@ -111,13 +111,14 @@ class Observation:
 
 
 class _Denied(BftError):
-    """A replica refuses the administrator's certificate, or would."""
+    """A replica refused the administrator's certificate, or would refuse it."""
 
 
 def open_present(directory: Path, identity: str | Path | None = None) -> ClusterDirectory:
-    """The directory with the present members, however old the files are.  Raises BftError.
+    """Open a member's directory with the cluster's current membership, even if the local files are out of date.
 
-    Asks the replicas as `identity`, by default as an administrator, and saves their epoch-change proofs.
+    Queries the replicas as `identity` (by default as an administrator) and saves their epoch-change proofs.
+    Raises BftError.
     """
     cluster = ClusterDirectory.open(directory)
     if identity is not None:
@@ -125,10 +126,10 @@ def open_present(directory: Path, identity: str | Path | None = None) -> Cluster
 
         cluster = replace(cluster, administrator=identity_directory(directory, identity))
     if all(launcher.find(cluster.replica(entry.id)) for entry in cluster.config.replicas):
-        return cluster  # all replicas run from this directory, and so their files have told
+        return cluster  # all replicas run from this directory, so their files are up to date
     try:
         asking = _Administrator(cluster).identity
-    except BftError:  # `observe` gives the reason for each replica that cannot be asked without a certificate
+    except BftError:  # `observe` reports the reason for each replica that cannot be queried without a certificate
         return cluster
     from bft.client.admin import discover
 
@@ -136,21 +137,21 @@ def open_present(directory: Path, identity: str | Path | None = None) -> Cluster
     with ThreadPoolExecutor(max_workers=1) as pool:  # as in `observe`: the caller's thread may run an event loop
         epochs = pool.submit(asyncio.run, discover(known, asking)).result()
     if epochs is not known:
-        with suppress(OSError):  # the user may not write there
+        with suppress(OSError):  # the user may not have write permission
             epochs.save(store_beside(directory))
     return replace(cluster, config=epochs.current)
 
 
 class Observer:
-    """As `observe`, for a process that outlives changes of the members and of the administrator's certificate."""
+    """Queries the replicas repeatedly, following changes of the membership and of the administrator's certificate."""
 
     def __init__(self, cluster: ClusterDirectory) -> None:
-        self.cluster = cluster  # of the last observations
+        self.cluster = cluster  # as of the latest observations
         self._administrator = _Administrator(cluster)
 
     def observe(self) -> list[Observation]:
         observations = _observe(self.cluster, None, self._administrator)
-        if not all(o.reachable for o in observations):  # a replica of a later epoch counts as unreachable
+        if not all(o.reachable for o in observations):  # a replica in a later epoch appears unreachable
             with suppress(BftError):
                 present = open_present(self.cluster.directory, self.cluster.administrator)
                 if present.config.epoch > self.cluster.config.epoch:
@@ -160,7 +161,7 @@ class Observer:
 
 
 def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
-    """Ask the given replicas, or all, at the same time."""
+    """Query the status of the given replicas concurrently.  By default, all replicas are queried."""
     return _observe(cluster, replicas, _Administrator(cluster))
 
 
@@ -173,37 +174,40 @@ def _observe(
 
 
 def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observation]) -> None:
-    """Do not report a cluster as down when the replicas could not even be asked.
+    """Check that the replicas could be queried, so that a certificate problem is not reported as an outage.
 
-    Raises ConfigurationError if f+1 replicas refuse the certificate.  Likewise if no replica answered, all replicas are
-    remote, and no administrator's certificate is here.
+    Raises ConfigurationError if f+1 replicas refused the certificate, or if no replica answered, all replicas are
+    remote, and the directory contains no administrator's certificate.
     """
     if why := denial(observations):
         raise ConfigurationError(
-            f"{_Administrator(cluster).directory} cannot see how the cluster is: {why}; name another administrator "
-            "with --as, or make one with `bft ca issue DIR NAME --admin`"
+            f"{_Administrator(cluster).directory} is not allowed to read the cluster's status: {why}; specify another "
+            "administrator with --as, or create one with `bft ca issue DIR NAME --admin`"
         )
     if any(o.reachable for o in observations) or cluster.local or _Administrator(cluster).directory is not None:
         return
     raise ConfigurationError(
-        f"only an administrator sees how a cluster is, and {cluster.directory / CLIENTS} has no administrator's "
-        "certificate: `bft ca issue DIR NAME --admin` makes one where the CA's key is"
+        f"reading the cluster's status requires an administrator's certificate, but {cluster.directory / CLIENTS} "
+        "contains none; create one with `bft ca issue DIR NAME --admin` on the machine that has the CA's key"
     )
 
 
 def administrator_of(cluster: ClusterDirectory) -> "ClientIdentity":
-    """The identity as which the replicas are asked.  Raises BftError."""
+    """Return the identity that is used to query the replicas.  Raises BftError if there is no usable one."""
     return _Administrator(cluster).identity
 
 
 def denial(observations: Sequence[Observation]) -> str:
-    """Why f+1 replicas, and so a correct one, refuse the administrator's certificate; "" if fewer do."""
+    """Return the reason why the replicas refuse the administrator's certificate, or "" if fewer than f+1 refuse it.
+
+    Any f+1 replicas include a correct one.
+    """
     reasons = Counter(o.trouble for o in observations if o.denies_access)
     return reasons.most_common(1)[0][0] if reasons.total() >= Quorums.of(len(observations)).weak else ""
 
 
 class _Administrator:
-    """The administrator that the user named, or the first one with a certificate in the cluster's directory."""
+    """The administrator that the user specified, or the first one with a certificate in the cluster's directory."""
 
     def __init__(self, cluster: ClusterDirectory) -> None:
         self._clients = cluster.directory / CLIENTS
@@ -213,7 +217,7 @@ class _Administrator:
 
     @property
     def directory(self) -> Path | None:
-        """Where the key and the certificate are; None if no administrator's are here."""
+        """The directory with the key and the certificate, or None if there is no administrator's certificate."""
         from bft.client.identity import CERTIFICATE_FILE
         from bft_crypto.certificates import Certificate, InvalidCertificate, Role
 
@@ -229,7 +233,7 @@ class _Administrator:
         return None
 
     def ask(self, config: ClusterConfig, replica: int) -> Any:
-        """The status of a replica.  Raises BftError or ValueError."""
+        """Fetch the status of a replica.  Raises BftError or ValueError."""
         from bft.client.admin import AccessDenied, BadResponse, inspect
         from bft.net.tcp import explain
 
@@ -244,19 +248,19 @@ class _Administrator:
         except (BadResponse, InvalidMessage) as error:
             raise BftError(plain(str(error))) from error
         except TimeoutError as error:
-            unknown = "timed out; `bft doctor` on the replica's machine tells whether the disk hangs"
+            unknown = "timed out; run `bft doctor` on the replica's machine to check whether its disk hangs"
             raise BftError(unanswered(config.replicas[replica].client) or unknown) from error
         except OSError as error:
             raise BftError(explain(error).lower()) from error
 
     @property
     def identity(self) -> "ClientIdentity":
-        """Raises BftError."""
+        """The administrator's current key and certificate.  Raises BftError if they are missing or unusable."""
         from bft.client.identity import load_identity, watch_identity
 
         directory = self.directory
         if directory is None:
-            raise EnvironmentFailure("no administrator's certificate is here")
+            raise EnvironmentFailure("no administrator's certificate was found")
         with self._loading:
             try:
                 self._files = self._files or watch_identity(load_identity(directory))
@@ -287,7 +291,7 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
     found = over_http()
     if is_remote and not found.reachable:
         return replace(
-            found, trouble=f"{found.trouble}; without an administrator's certificate only this port is asked"
+            found, trouble=f"{found.trouble}; without an administrator's certificate, only this port can be queried"
         )
     if found.trouble != _REFUSED or administrator.directory is None:
         return found
@@ -296,7 +300,7 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
 
 
 def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Callable[[], Any]) -> Observation:
-    """Ask a replica at an address, and validate the answer."""
+    """Query a replica at an address and validate its answer."""
     config = cluster.config
 
     def unreachable(trouble: str) -> Observation:
@@ -308,13 +312,13 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
         if (who["id"], who["cluster"], who["epoch"]) != (replica, config.cluster, config.epoch):
             epoch = "" if who["epoch"] == config.epoch else f"epoch {who['epoch']} of "
             return unreachable(
-                f"replica {who['id']} of {epoch}cluster {who['cluster']}, process {who['pid']}, answers there"
+                f"the address is in use by replica {who['id']} of {epoch}cluster {who['cluster']}, process {who['pid']}"
             )
         status = read_status(document, n=len(config.replicas))
     except OSError as error:
         return unreachable((error.strerror or "").lower() or str(error) or "no answer")
     except ValueError as error:
-        return unreachable(f"what answers there is no replica's status: {error}")
+        return unreachable(f"the response is not a valid replica status: {error}")
     except BftError as error:
         return replace(unreachable(str(error)), denies_access=isinstance(error, _Denied))
     proofs, invalid_evidence = verify_accusations(status.pop("evidence") or [], config)
@@ -322,7 +326,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
 
 
 def why_not_ready(listen_admin: Address) -> str:
-    """Empty if the replica of this machine that listens there is ready; otherwise the reason."""
+    """Return the reason why the local replica listening on `listen_admin` is not ready, or "" if it is ready."""
     if listen_admin.host in (ALL_ADDRESSES, ALL_IPV4_ADDRESSES):
         listen_admin = Address("127.0.0.1", listen_admin.port)
     try:
@@ -335,11 +339,11 @@ def why_not_ready(listen_admin: Address) -> str:
 
 
 def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> Any:
-    """The JSON document at an admin port. Raises OSError or ValueError."""
+    """Fetch a JSON document from an admin port.  Raises OSError or ValueError."""
     try:
         return json.loads(_fetch_body(address, path, timeout_s))
     except RecursionError:
-        raise ValueError("JSON nested too deeply") from None
+        raise ValueError("the JSON document is nested too deeply") from None
 
 
 def _fetch_body(address: Address, path: str, timeout_s: float) -> bytes:
@@ -348,12 +352,12 @@ def _fetch_body(address: Address, path: str, timeout_s: float) -> bytes:
     if version.startswith(b"HTTP/") and status.startswith(b"503"):  # the body says why
         raise OSError(plain(body[:_REASON_BYTES_MAX].decode(errors="replace").strip()))
     if not version.startswith(b"HTTP/") or not status.startswith(b"200"):
-        raise ValueError("no HTTP, or no document there")
+        raise ValueError("expected an HTTP response with status 200")
     return body
 
 
 def _fetch(address: Address, path: str, until: float) -> bytes:
-    """The whole response, within a deadline. The timeout of http.client would restart with each byte."""
+    """Read the whole response within a deadline.  The timeout of http.client would restart with each byte."""
     received = bytearray()
     with _connect(address, until) as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
@@ -363,7 +367,7 @@ def _fetch(address: Address, path: str, until: float) -> bytes:
             if not data:
                 return bytes(received)
             received += data
-    raise ValueError("an answer longer than any")
+    raise ValueError(f"the response exceeds the limit of {_ANSWER_BYTES_MAX} bytes")
 
 
 def _connect(address: Address, until: float) -> socket.socket:

@@ -1,4 +1,4 @@
-"""What the replicas report about the releases of a service of one's own."""
+"""Interprets what the replicas report about the releases of a user-defined service."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from bft.ops.status.observation import Observation
 
 
 class Approved(NamedTuple):
-    """What f + 1 replicas report, and so at least one correct replica."""
+    """The approved releases, as reported by f + 1 replicas and therefore by at least one correct replica."""
 
     in_force: str
     successors: tuple[str, ...]
@@ -17,7 +17,7 @@ class Approved(NamedTuple):
 
 
 def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> Approved | None:
-    """None if the cluster binds no release, or too few replicas answer alike."""
+    """Return the approved releases, or None if the cluster is not bound to a release or too few replicas agree."""
     bound = [o for o in observations if (o.get("release") or {}).get("is_bound")]
     said = Counter([o.get("approved_code") for o in bound]).most_common(1)
     if not said or said[0][1] < quorums.weak:
@@ -30,12 +30,12 @@ def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> 
 
 
 def is_idle_for_release(observation: Observation) -> bool:
-    """Whether the replica says that it executes nothing, because its release is not approved."""
+    """Check whether the replica reports that it is not executing requests because its release is not approved."""
     return not (observation.get("release") or {}).get("may_execute", True)
 
 
 def release_findings(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
-    """The problems with releases, each with its remedy."""
+    """Return the problems with releases, each with its remedy."""
     replicas_by_finding: dict[str, list[str]] = {}
     for o in reachable:
         if finding := _of_replica(o):
@@ -50,11 +50,14 @@ def release_findings(reachable: Sequence[Observation], quorums: Quorums) -> list
     for code in approved.successors:
         running = sum([(o.get("release") or {}).get("code") == code for o in reachable])
         found.append(
-            f"the release {code[:12]} is approved, and takes effect once {quorums.quorum} replicas run it; {running} "
-            "do so far: install it, and restart the replicas one after another"
+            f"the release {code[:12]} is approved and takes effect once {quorums.quorum} replicas run it ({running} so "
+            "far); install it and restart the replicas one at a time"
         )
     if not approved.is_published:
-        found.append("the journal lacks the release in force, which an auditor needs: `bft cluster upgrade` adds it")
+        found.append(
+            "the release in force is missing from the journal, where auditors need it; run `bft cluster upgrade` to "
+            "add it"
+        )
     return found
 
 
@@ -73,12 +76,12 @@ def _of_replica(observation: Observation) -> str:
     in_force = (observation.get("approved_code") or "")[:12]
     if release["is_overridden"]:
         return (
-            f"the operator has overridden the approval, so the release {code} executes in place of {in_force}: have "
+            f"the operator has overridden the approval, so the release {code} is running instead of {in_force}; get "
             "it approved with `bft cluster upgrade`"
         )
     if not release["may_execute"]:
         return (
-            f"nothing is executed, because the release {code} is not approved and {in_force} is in force: install an "
-            "approved release and restart, or have this one approved with `bft cluster upgrade`"
+            f"nothing is executed because the release {code} is not approved ({in_force} is in force); install an "
+            "approved release and restart, or get this one approved with `bft cluster upgrade`"
         )
     return ""

@@ -1,4 +1,4 @@
-"""What the replicas report about a typed service: its version, its calls and its migrations."""
+"""Combines what the replicas report about a typed service: its version, its calls and its migrations."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -9,7 +9,10 @@ from bft.ops.status.observation import Observation
 
 
 def service_report(observations: Sequence[Observation], quorums: Quorums) -> dict[str, Any] | None:
-    """Combine the reports; None unless f + 1 replicas have one.  Each figure is one that f + 1 replicas reach."""
+    """Combine the replicas' reports about the service, or return None if fewer than f + 1 replicas sent one.
+
+    Each number in the result is the highest value that f + 1 replicas reach.
+    """
     reports = [o.get("service") for o in observations if o.get("service")]
     if len(reports) < quorums.weak:
         return None
@@ -47,18 +50,18 @@ def _migration(version: int, reports: Sequence[dict[str, Any]], quorums: Quorums
 
 
 def migration_findings(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
-    """A finding for each migration that cannot continue, with its remedy."""
+    """Return a finding for each migration that cannot continue, with its remedy."""
     migrations = (service_report(observations, quorums) or {}).get("migrations", {})
     return [
-        f"the migration of the table {table} fails at the row {each['failing_key']}, and the replicas' logs say why: "
-        "the row is unchanged, so correct the migration in a new version"
+        f"the migration of the table {table} fails at the row {each['failing_key']}, which was left unchanged; see the "
+        "replicas' logs for the cause, and fix the migration in a new version"
         for table, each in migrations.items()
         if each["failing_key"]
     ]
 
 
 def migration_notes(report: dict[str, Any] | None) -> list[str]:
-    """A line for each migration that is in progress or has met duplicates, from a `service_report`."""
+    """Return a line for each migration in a `service_report` that is in progress or has found duplicates."""
     notes = []
     for table, each in (report or {}).get("migrations", {}).items():
         if not each["is_complete"]:
@@ -68,7 +71,7 @@ def migration_notes(report: dict[str, Any] | None) -> list[str]:
             )
         if each["duplicates"]:
             notes.append(
-                f"when version {each['version']} filled a unique index of the table {table}, {each['duplicates']:,} "
-                "rows had the value of another row, and were kept"
+                f"when version {each['version']} built a unique index on the table {table}, {each['duplicates']:,} "
+                "rows had duplicate values; these rows were kept"
             )
     return notes

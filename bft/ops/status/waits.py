@@ -1,7 +1,7 @@
-"""Tells from the replicas' reports whether requests wait longer than the request timeout, and for which tenants.
+"""Determines from the replicas' reports whether requests wait longer than the request timeout, and for which tenants.
 
-A wait counts when f+1 replicas report one at least that long.  So f faulty replicas can neither invent nor hide a wait,
-and every name that is shown comes from a correct replica.
+A wait is accepted only if f+1 replicas report one at least that long.  As a result, f faulty replicas can neither
+invent nor hide a wait, and every tenant name that is shown comes from a correct replica.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,18 +17,21 @@ class Overdue:
     """Waits that are longer than the request timeout."""
 
     longest_ms: int
-    # The longest wait first.  May be empty, because each replica reports only a few tenants.
+    # Sorted with the longest wait first.  May be empty, because each replica reports only a few tenants.
     tenants_ms: dict[str, int]
 
 
 def request_timeout_ms(observations: Sequence[Observation], parameters: Parameters) -> int:
-    """The timeout in force, according to f+1 replicas; one that says nothing counts with the first value."""
+    """Return the request timeout in force, according to f+1 replicas.
+
+    A replica that does not report a timeout is assumed to use the initial value.
+    """
     claims: list[int] = [o.get("request_timeout_ms") or parameters.request_timeout_ns // MS for o in observations]
     return sorted(claims, reverse=True)[Quorums.of(parameters.n).f]
 
 
 def find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
-    """None if no more than f replicas hold a request that has waited longer than the request timeout."""
+    """Return the waits that exceed the request timeout, or None if at most f replicas report such a wait."""
     reports: list[dict[str, int]] = [o.get("waits_ms") or {} for o in observations]
     f = Quorums.of(parameters.n).f
     timeout_ms = request_timeout_ms(observations, parameters)

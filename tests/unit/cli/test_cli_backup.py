@@ -97,7 +97,7 @@ def test_all_members_begin_with_the_list_that_one_of_them_sent_whether_it_is_nam
 def test_a_list_that_no_member_signed_is_refused(bft, new_cards):
     CertificateRegistry(Path("fifth")).revoke([77])
     done = bft("restore", "backup", "fifth/ca/revoked.crl", *new_cards, "--cluster", "south", "--out", "south-2")
-    assert (done.code, "no CA on the cards signed" in done.err) == (ExitCode.CONFIGURATION, True)
+    assert (done.code, "not signed by any CA" in done.err) == (ExitCode.CONFIGURATION, True)
 
 
 def test_a_restore_leaves_a_line_in_the_audit_trail_with_the_old_fingerprint(bft, cluster, tmp_path):
@@ -109,7 +109,7 @@ def test_a_restore_leaves_a_line_in_the_audit_trail_with_the_old_fingerprint(bft
 
 def test_a_replica_without_data_makes_no_backup(bft, cluster, tmp_path):
     done = bft("backup", cluster / "replica-0", "--out", tmp_path / "backup")
-    assert (done.code, "make the backup from another replica" in done.err) == (ExitCode.DATA_DIRECTORY, True)
+    assert (done.code, "take the backup from another replica" in done.err) == (ExitCode.DATA_DIRECTORY, True)
     assert list(tmp_path.iterdir()) == [cluster]
 
 

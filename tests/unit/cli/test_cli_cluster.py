@@ -138,7 +138,7 @@ def test_init_refuses_to_overwrite(bft, cluster):
     before = files(cluster)
     result = bft("cluster", "init", cluster, "--replicas", "4")
     assert result.code == ExitCode.ENVIRONMENT
-    assert "never overwritten" in result.err
+    assert "will not be overwritten" in result.err
     assert files(cluster) == before
 
 
@@ -223,7 +223,7 @@ def test_replicas_of_several_hosts_listen_elsewhere_than_they_advertise(bft, tmp
 def test_hosts_are_given_once_or_once_for_each_replica(bft, tmp_path):
     result = bft("cluster", "init", tmp_path / "c", "--replicas", "4", "--host", "a", "--host", "b")
     assert result.code == ExitCode.USAGE
-    assert result.err.startswith("error: --host is given once")
+    assert result.err.startswith("error: --host must be given once")
 
 
 # --- what goes wrong
@@ -350,7 +350,7 @@ def test_a_comparison_refuses_wrong_options_of_its_runs_before_it_makes_anything
 
 def test_a_replica_that_is_not_here_cannot_be_started(bft, cluster):
     shutil.rmtree(cluster / "replica-1")
-    assert_one_line(bft("cluster", "up", cluster, "--replica", "1"), ExitCode.ENVIRONMENT, "replica 1 is not here")
+    assert_one_line(bft("cluster", "up", cluster, "--replica", "1"), ExitCode.ENVIRONMENT, "replica 1 is not on this machine")
 
 
 @pytest.mark.parametrize(
@@ -377,7 +377,7 @@ def test_the_status_of_a_cluster_that_does_not_run(bft, cluster):
     assert result.code == ExitCode.UNAVAILABLE
     document = json.loads(result.out)
     assert document["progress"] is False
-    assert document["summary"] == "makes no progress: 0 of 4 replicas answer, 3 are needed"
+    assert document["summary"] == "makes no progress: 0 of 4 replicas answer, but 3 are required"
     wanted = (
         "id",
         "address",
@@ -416,14 +416,14 @@ def test_the_status_names_every_replica_that_does_not_answer(bft, cluster):
 def test_the_status_names_the_process_of_a_removed_cluster_that_still_has_the_ports(bft, cluster, monkeypatch):
     monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": "removed", "epoch": 0, "pid": 559})
     out = bft("doctor", cluster).out
-    assert "replica 2 does not answer at 127.0.0.1:203: replica 2 of cluster removed, process 559, answers there" in out
+    assert "replica 2 does not answer at 127.0.0.1:203: the address is in use by replica 2 of cluster removed" in out
 
 
 def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(bft, cluster, monkeypatch):
     """Other replicas may have the same addresses, and the same cluster id."""
     name = load_cluster(cluster).cluster
     monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": name, "epoch": 1, "pid": 559})
-    assert f"replica 2 of epoch 1 of cluster {name}, process 559, answers there" in bft("doctor", cluster).out
+    assert f"replica 2 of epoch 1 of cluster {name}, process 559" in bft("doctor", cluster).out
 
 
 @pytest.mark.parametrize(
@@ -445,12 +445,12 @@ def test_the_doctor_notes_a_python_that_was_built_without_optimisation(
 def test_the_doctor_notes_that_msgpack_lacks_its_compiled_part(bft, cluster, monkeypatch):
     monkeypatch.setattr(msgpack, "Packer", msgpack.fallback.Packer)
     notes = json.loads(bft("doctor", cluster, "--json").out)["notes"]
-    assert any(note.startswith("msgpack runs without its compiled part") for note in notes)
+    assert any(note.startswith("msgpack is running without its C extension") for note in notes)
 
 
 def test_the_doctor_notes_that_the_checksums_lack_their_compiled_part(bft, cluster, monkeypatch):
     monkeypatch.setattr(google_crc32c, "implementation", "python")
-    assert "google-crc32c runs without its compiled part" in bft("doctor", cluster).out
+    assert "google-crc32c is running without its C extension" in bft("doctor", cluster).out
 
 
 def test_a_client_without_an_answer_is_sent_to_the_doctor(bft, cluster):
@@ -467,7 +467,7 @@ def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, t
     try:
         os.kill(launch.process.pid, signal.SIGSTOP)
         os.waitid(os.P_PID, launch.process.pid, os.WSTOPPED | os.WNOWAIT)
-        assert f"replica 1 was stopped by a signal: `kill -CONT {launch.process.pid}`" in bft("doctor", cluster).out
+        assert f"replica 1 was stopped by a signal: resume it with `kill -CONT {launch.process.pid}`" in bft("doctor", cluster).out
     finally:
         os.kill(launch.process.pid, signal.SIGCONT)
         launcher.stop([directory], grace_s=5.0)
@@ -478,8 +478,8 @@ def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_
     (cluster / "replica-1" / "replica.log").write_text('{"event": "view entered"}\n')
     (cluster / "replica-2" / "replica.log").write_text("error: the disk is full\n")
     out = bft("doctor", cluster).out
-    assert f"replica 1 does not run: `bft cluster up {cluster} --replica 1` starts it; the last line" in out
-    assert "replica 2 does not run; the last line of its log: the disk is full" in out
+    assert f"replica 1 is not running: start it with `bft cluster up {cluster} --replica 1`; the last line" in out
+    assert "replica 2 is not running; the last line of its log: the disk is full" in out
 
 
 def test_down_without_anything_running_succeeds(bft, cluster):

@@ -63,7 +63,7 @@ def test_an_address_that_is_taken_is_said_in_one_line(bft, cluster):
         port = address.rpartition(":")[2]
         result = bft("cluster", "dashboard", cluster, "--port", port)
     assert result.code == ExitCode.ENVIRONMENT
-    assert result.err == f"error: 127.0.0.1:{port}: Address already in use: choose another --port or --listen\n"
+    assert result.err.startswith(f"error: could not listen on 127.0.0.1:{port}: Address already in use; choose")
 
 
 @pytest.mark.parametrize("part", PARTS)

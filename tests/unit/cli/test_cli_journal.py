@@ -64,12 +64,12 @@ def test_a_replica_without_a_signed_journal_says_so(bft, journal):
 def test_an_archive_whose_first_sync_failed_asks_for_a_sync_and_not_for_cluster_toml(bft, journal, command):
     (journal / "checkpoint").unlink()
     bft("journal", "sync", "archive", "--from", "replica")
-    assert "archive has no checkpoint yet: run `bft journal sync`" in bft("journal", command, "archive").err
+    assert "archive has no checkpoint yet; run `bft journal sync`" in bft("journal", command, "archive").err
 
 
 def test_a_sync_from_the_data_directory_says_which_directory_to_name(bft, journal):
     code, _, err = bft("journal", "sync", "archive", "--from", "replica/data")
-    assert (code, "name a replica's directory" in err) == (ExitCode.ENVIRONMENT, True)
+    assert (code, "specify a replica's directory" in err) == (ExitCode.ENVIRONMENT, True)
 
 
 def test_an_old_checkpoint_is_pointed_out(bft, journal, monkeypatch):

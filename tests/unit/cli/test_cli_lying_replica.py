@@ -76,7 +76,7 @@ def test_an_accusation_that_proves_nothing_accuses_only_who_makes_it(bft, cluste
     monkeypatch.setattr(observation, "fetch_json", answer)
     monkeypatch.setattr("time.sleep", lambda _: None)
     result = bft(*command, cluster)
-    assert "replica 3 shows evidence that proves nothing" in result.out + result.err
+    assert "replica 3 presented invalid evidence" in result.out + result.err
     assert "replica 0 is proven faulty" not in result.out
     if command != ("doctor",):
         document = json.loads(bft(*command, cluster, "--json").out)
@@ -112,7 +112,7 @@ def test_the_doctor_names_a_quota_that_is_nearly_used_up_when_a_correct_replica_
     monkeypatch.setattr("time.sleep", lambda _: None)
     told = bft("doctor", cluster).out
     assert ("the quota of keys under 'north/' is nearly used up" in told) == (full == 2)
-    assert ("south has nearly all the leases" in told) == (full == 2)
+    assert ("south has nearly reached its limit of leases" in told) == (full == 2)
 
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("doctor",)], ids=" ".join)

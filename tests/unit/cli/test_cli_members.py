@@ -41,8 +41,8 @@ def found(bft, directory: str, *arguments: str) -> str:
     [
         (["Upland"], ExitCode.USAGE, "a-z 0-9 -"),
         (["owner"], ExitCode.USAGE, "a different --name"),
-        (["north"], ExitCode.ENVIRONMENT, "never overwritten"),
-        (["upland", "--host", "a", "--host", "b"], ExitCode.USAGE, "--host is given once"),
+        (["north"], ExitCode.ENVIRONMENT, "will not be overwritten"),
+        (["upland", "--host", "a", "--host", "b"], ExitCode.USAGE, "--host must be given once"),
         (["upland", "--host", "a:1"], ExitCode.CONFIGURATION, "--host"),
         (["upland", "--keep", "north"], ExitCode.USAGE, "the keys of north"),
         (["upland", "--keep", "nowhere"], ExitCode.ENVIRONMENT, "nowhere"),
@@ -106,7 +106,7 @@ def test_a_card_that_was_altered_on_its_way_is_refused(bft, cards):
 def test_a_member_notices_a_well_signed_card_of_somebody_else_under_its_name(bft, cards):
     bft("member", "init", "impostor", "--name", "north", "--base-port", "1")
     result = bft("cluster", "found", "north", "impostor/north.card", *cards[1:])
-    assert "no altered copy" in refused(result, ExitCode.CONFIGURATION)
+    assert "or was modified" in refused(result, ExitCode.CONFIGURATION)
     result = bft("cluster", "found", "south", "impostor/north.card", *cards)
     assert "the same name" in refused(result, ExitCode.CONFIGURATION)
 
@@ -133,7 +133,7 @@ def test_founding_can_be_repeated_until_the_replica_has_run(bft, cards):
     assert (replica.name, load_replica(replica, {}).id) == ("replica-2", 2)
     (replica / "first-start").unlink()
     before = Path("north/cluster.toml").read_bytes()
-    assert "has run" in refused(bft("cluster", "found", "north", *cards), ExitCode.ENVIRONMENT)
+    assert "has already run" in refused(bft("cluster", "found", "north", *cards), ExitCode.ENVIRONMENT)
     assert Path("north/cluster.toml").read_bytes() == before
 
 
@@ -172,7 +172,7 @@ def test_a_members_ca_certifies_its_own_names_with_or_without_the_prefix(bft, ca
 @pytest.mark.parametrize("command", ["issue", "renew", "revoke"])
 def test_a_members_ca_does_nothing_about_the_name_of_another_member(bft, cards, command):
     found(bft, "north", *cards)
-    assert "only the names of north" in refused(bft("ca", command, "north", "south/default"), ExitCode.USAGE)
+    assert "only certifies names of north" in refused(bft("ca", command, "north", "south/default"), ExitCode.USAGE)
 
 
 def test_a_member_sees_all_cas_and_only_its_own_certificates(bft, cards):

@@ -61,12 +61,12 @@ def test_another_key_or_threshold_does_not_hide_in_a_card(bft, trade):
     change = MemberChange(1, card=Card.load(Path("impostor/south.card")))
     shown = summary(proposal(CommandKind.MEMBERS, change.encode()), 0, trade, Policy())
     assert "ANOTHER KEY VOTES for south" in shown
-    assert "it takes 1 members to decide, and not 3" in shown
+    assert "require 1 members instead of 3" in shown
     assert "RISK: with a threshold of 1" in shown
 
 
 def test_a_threshold_that_needs_everybody_is_pointed_out(trade):
-    assert "one lost key ends all changes" in summary(
+    assert "lost key would block" in summary(
         proposal(CommandKind.MEMBERS, MemberChange(4).encode()), 0, trade, Policy()
     )
 

@@ -149,7 +149,7 @@ def test_damage_is_named_never_cut_away_and_repaired_on_demand(
     (damaged,) = [line for line in repaired.out.splitlines() if ": damaged: " in line]
     assert damaged.startswith(f"{part}: damaged: ")
     assert says in damaged
-    assert f"is in {replica_dir / 'data' / 'discarded-1'}" in repaired.out
+    assert f"was moved to {replica_dir / 'data' / 'discarded-1'}" in repaired.out
     assert not FileWal.exists(replica_dir / "data")
 
 

@@ -60,7 +60,7 @@ def content_of(directory: Path) -> dict[str, bytes]:
 def test_a_replica_that_never_ran_needs_no_repair(bft, cluster):
     result = bft("replica", "repair", cluster / "replica-1")
     assert result.code == ExitCode.OK
-    assert "nothing that could be damaged" in result.out
+    assert "no data that could be damaged" in result.out
     assert (cluster / "replica-1" / "first-start").exists()
 
 
@@ -83,7 +83,7 @@ def test_a_damaged_wal_is_named_and_set_aside(bft, replica_dir, name):
     assert result.code == ExitCode.OK
     assert f"wal: damaged: {replica_dir / 'data' / name}: damaged at byte 0" in result.out
     assert "state: sound: no state has been saved yet" in result.out
-    assert f"is in {replica_dir / 'data' / 'discarded-1'}" in result.out
+    assert f"was moved to {replica_dir / 'data' / 'discarded-1'}" in result.out
     assert (replica_dir / "data" / "discarded-1" / name).exists()
     assert sorted(path.name for path in (replica_dir / "data").iterdir()) == ["LOCK", "discarded-1"]
 

@@ -38,7 +38,7 @@ def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothi
             others,
             ["change revision 0 of the policy:", "+ role orders", '+ role orders may read and write "order/*"'],
         ),
-        ("east", others, ["execute by version 2.2 from now on"]),
+        ("east", others, ["use execution version 2.2 from now on"]),
         ("west/alice", (), ["revoke the certificates a"]),
         ("west/alice", (), ["revoke the certificates b, c"]),
         ("east", others, ["the threshold is 2", "replica 0 leads first"]),

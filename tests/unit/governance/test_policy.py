@@ -271,10 +271,10 @@ def test_an_approver_is_told_of_each_key_and_number_that_a_card_changes():
     assert effects(change, replace(founded(*FOUR, "centre", threshold=3), epoch=1)) == [
         "ANOTHER KEY VOTES for south: ask south for the card's fingerprint",
         "south gets a new CA",
-        "south gives up a CA",
+        "south retires a CA",
         "replica 1 of south at r1:1 is removed",
         "replica 4 gets the number 1",
-        "it takes 2 members to decide, and not 3",
+        "decisions require 2 members instead of 3",
     ]
 
 

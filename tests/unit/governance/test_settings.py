@@ -164,6 +164,6 @@ def test_the_audit_trail_has_the_change_and_says_that_history_goes():
     (line,) = cluster.trail().lines
     assert describe_command(line.kind, line.change) == [
         "change the settings:",
-        "history_seconds = 60: older history is REMOVED for good, unless the value is 0",
+        "history_seconds = 60: older history is REMOVED permanently, unless the value is 0",
         "request_timeout_ms = 4000",
     ]

@@ -119,15 +119,15 @@ def test_batches_that_miss_the_certified_end_of_their_epoch_are_refused(write: W
 
 
 def test_batches_without_the_state_before_them_restore_nothing(write: Write):
-    with pytest.raises(VerificationFailed, match="no backup has a state"):
+    with pytest.raises(VerificationFailed, match="none of the backups contains a state"):
         last(write(committed(9, 90)))
-    with pytest.raises(VerificationFailed, match="no backup has a state"):
+    with pytest.raises(VerificationFailed, match="none of the backups contains a state"):
         last(write(committed(1, 10)), epochs=Epochs((replace(CONFIG, genesis_root=STATE.root),)))
 
 
 def test_only_later_batches_need_the_service(write: Write):
     epochs, file = Epochs((replace(CONFIG, service="absent:Service"),)), write(committed(9, 90), checkpoint=8)
-    with pytest.raises(ConfigurationError, match=r"the batches after 8 have to be executed.*install it"):
+    with pytest.raises(ConfigurationError, match=r"could not execute the batches after 8.*install it"):
         last(file, epochs=epochs)
     assert last(file, epochs=epochs, until=8) == (8, 0)
 

@@ -118,5 +118,5 @@ def test_a_proposal_is_shown_once_while_half_of_the_replicas_have_a_new_approval
     ids=["too long", "between two intervals", "a field is missing", "no number", "text for a replica", "no sample"],
 )
 def test_a_malformed_history_is_refused(history):
-    with pytest.raises(ValueError, match="history makes no sense"):
+    with pytest.raises(ValueError, match="history has an invalid value"):
         read_status(json.loads(json.dumps(telling(0, history).status)), n=4)

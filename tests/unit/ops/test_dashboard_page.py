@@ -85,7 +85,7 @@ def test_what_goes_on_is_told_once_though_its_numbers_change():
         [
             answer(
                 second,
-                f"replica 2 is behind: executed {second}, stable is 256",
+                f"replica 2 is behind: it has executed batch {second}, but checkpoint 256 is already stable",
                 f"replica {second // 30} does not vote: {second} peers answered",
                 f"states differ after batch {second}: {second:012x} at 0, 1, aaaaaaaaaaaa at 2",
             )
@@ -96,7 +96,7 @@ def test_what_goes_on_is_told_once_though_its_numbers_change():
         "replica 1 does not vote: 30 peers answered",
         "states differ after batch 0: 000000000000 at 0, 1, aaaaaaaaaaaa at 2",
         "replica 0 does not vote: 0 peers answered",
-        "replica 2 is behind: executed 0, stable is 256",
+        "replica 2 is behind: it has executed batch 0, but checkpoint 256 is already stable",
         "Makes progress",
     ]
 

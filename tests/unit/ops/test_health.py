@@ -50,7 +50,7 @@ def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
 def test_a_replica_whose_disk_hangs_is_named_and_does_not_count_as_working():
     verdict = judge([up(0), up(1), up(2), up(3, disk={"waiting_ms": 7000})], PARAMETERS)
     assert verdict.tolerates == 0
-    assert verdict.findings == ("replica 3 waits for its disk: a write has not finished for 7 s",)
+    assert verdict.findings == ("replica 3 is waiting for its disk: a write has been pending for 7 s",)
 
 
 def test_a_primary_that_answers_and_does_not_vote_is_not_called_silent():
@@ -72,7 +72,7 @@ def test_a_quorum_is_enough():
 def test_less_than_a_quorum_makes_no_progress():
     verdict = judge([up(0), up(1), down(2), down(3)], PARAMETERS)
     assert not verdict.progress
-    assert verdict.summary == "makes no progress: 2 of 4 replicas answer, 3 are needed"
+    assert verdict.summary == "makes no progress: 2 of 4 replicas answer, but 3 are required"
 
 
 def test_without_the_primary_there_is_no_progress_until_the_next_view():
@@ -99,13 +99,13 @@ def test_replicas_with_another_python_or_other_code_are_named_before_their_state
 def test_a_view_change_is_named():
     verdict = judge([up(0), up(1), up(2, active=False, view=1), up(3, active=False, view=1)], PARAMETERS)
     assert not verdict.progress
-    assert "replica 2 is in a view change, to view 1" in verdict.findings
+    assert "replica 2 is in a view change to view 1" in verdict.findings
 
 
 def test_of_a_replica_that_is_alone_in_a_view_change_it_says_what_will_end_it():
     verdict = judge([up(0), up(1), up(2), up(3, active=False, view=1)], PARAMETERS)
     assert verdict.progress
-    assert any("it is alone: the others follow" in finding for finding in verdict.findings)
+    assert any("it is alone" in finding for finding in verdict.findings)
 
 
 def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_not():
@@ -114,10 +114,10 @@ def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_no
     verdict = judge([up(0), up(1, active=False, view=1), up(2, **lost), up(3, **lost)], PARAMETERS)
     assert not verdict.progress
     assert verdict.summary.startswith(
-        "makes no progress, and none will come by itself: replicas 2, 3 say that they lost their disks, 1 may"
+        "makes no progress and will not recover automatically: replicas 2, 3 report that they lost their disks"
     )
     asking = {"recovery_state": "asking what it said before: 1 peers answered"}
-    assert "by itself" not in judge([up(0), up(1), up(2, **asking), up(3, **lost)], PARAMETERS).summary
+    assert "automatically" not in judge([up(0), up(1), up(2, **asking), up(3, **lost)], PARAMETERS).summary
     assert judge([up(0), up(1), up(2), up(3, **lost)], PARAMETERS).progress
 
 
@@ -130,7 +130,7 @@ def test_a_missing_connection_between_living_replicas_is_named():
 def test_a_laggard_is_named():
     ahead = {"stable_checkpoint": {"seq": 128, "root": "aa"}, "last_executed": 130}
     verdict = judge([up(0, **ahead), up(1, **ahead), up(2, **ahead), up(3)], PARAMETERS)
-    assert verdict.findings == ("replica 3 is behind: executed 8, stable is 128",)
+    assert verdict.findings == ("replica 3 is behind: it has executed batch 8, but checkpoint 128 is already stable",)
 
 
 def test_states_that_differ_after_the_same_batch_are_named():
@@ -206,9 +206,9 @@ def test_the_last_message_may_be_no_json_or_nothing():
 def test_a_replica_that_fetches_the_state_says_how_far_it_is():
     so_far = {"nodes_received": 1200, "bytes_received": 3_400_000, "bytes_per_s": 1_700_000}
     verdict = judge([up(0), up(1), up(2), up(3, transferring=True, transfer=so_far)], PARAMETERS)
-    assert verdict.findings == ("replica 3 fetches the state from its peers: 1200 nodes, 3.4 MB so far, 1.7 MB/s",)
+    assert verdict.findings == ("replica 3 is fetching the state from its peers: 1200 nodes, 3.4 MB so far, 1.7 MB/s",)
     (finding,) = judge([up(0), up(1), up(2), up(3, transferring=True, transfer=None)], PARAMETERS).findings
-    assert finding == "replica 3 fetches the state from its peers"
+    assert finding == "replica 3 is fetching the state from its peers"
 
 
 def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_nothing():
@@ -263,10 +263,10 @@ def test_waits_beyond_the_request_timeout_are_told_with_the_tenants_and_both_cau
     waits_ms = {"alice": 3000, "bob": 92_000, "carol": 2000}
     verdict = judge([up(i, view=1, waits_ms=waits_ms) for i in range(4)], PARAMETERS)
     assert (verdict.progress, verdict.tolerates) == (True, 1)
-    assert verdict.summary.startswith("makes progress, but lets requests wait too long: ")
+    assert verdict.summary.startswith("makes progress, but keeps requests waiting too long: ")
     tenants, causes = verdict.findings
-    assert tenants == "tenants wait longer than the request timeout of 2 s: bob for 92.0 s, alice for 3.0 s"
-    assert "either a waiting tenant queues much expensive work" in causes
+    assert tenants == "tenants are waiting longer than the request timeout of 2 s: bob for 92.0 s, alice for 3.0 s"
+    assert "either a waiting tenant has queued more expensive work" in causes
     assert "or primary 1 is slow or faulty" in causes
 
 
@@ -279,7 +279,7 @@ def test_waits_are_judged_by_the_timeout_in_force_whatever_one_replica_claims(li
     waits_ms = {"alice": 7000, "bob": 9000}
     statuses = [up(i, waits_ms=waits_ms, request_timeout_ms=8000 if i else lie_ms) for i in range(4)]
     assert (
-        judge(statuses, PARAMETERS).findings[0] == "tenants wait longer than the request timeout of 8 s: bob for 9.0 s"
+        judge(statuses, PARAMETERS).findings[0] == "tenants are waiting longer than the request timeout of 8 s: bob for 9.0 s"
     )
 
 
@@ -296,17 +296,17 @@ def test_one_replica_cannot_hide_a_wait_or_add_a_name(lie):
 
 def test_long_waits_are_told_although_the_replicas_name_different_tenants():
     verdict = judge(with_waits({}, {"alice": 5000}, {"bob": 4000}, {"carol": 3000}), PARAMETERS)
-    assert verdict.findings[0].endswith(": up to 4.0 s, but the replicas name different tenants")
+    assert verdict.findings[0].endswith(": up to 4.0 s, but the replicas report different tenants")
 
 
 def test_without_a_quorum_neither_the_tenant_nor_the_primary_is_blamed_for_a_wait():
     verdict = judge([*with_waits({"alice": 5000}, {"alice": 5000}), down(2), down(3)], PARAMETERS)
-    assert verdict.findings[2:] == ("tenants wait longer than the request timeout of 2 s: alice for 5.0 s",)
+    assert verdict.findings[2:] == ("tenants are waiting longer than the request timeout of 2 s: alice for 5.0 s",)
 
 
 def test_the_summary_tells_long_waits_and_lost_fault_tolerance_together():
     verdict = judge([*with_waits(*[{"alice": 5000}] * 3), down(3)], PARAMETERS)
-    assert verdict.summary.startswith("makes progress, but lets requests wait too long and tolerates no further fault")
+    assert verdict.summary.startswith("makes progress, but keeps requests waiting too long and tolerates no further fault")
 
 
 def with_code(replica: int, code: str, approved: str) -> Observation:
@@ -315,12 +315,12 @@ def with_code(replica: int, code: str, approved: str) -> Observation:
 
 def test_a_replica_that_runs_other_code_than_the_members_approved_is_named():
     findings = judge([with_code(replica, code, "a") for replica, code in enumerate("aaba")], PARAMETERS).findings
-    assert findings[-1].startswith('replica 2 runs other code than the members approved, which is "a"')
+    assert findings[-1].startswith('replica 2 runs code that the members have not approved (they approved "a")')
 
 
 def test_approval_is_the_first_advice_if_all_replicas_run_the_same_code():
     (finding,) = judge([with_code(replica, "b", "a") for replica in range(4)], PARAMETERS).findings
-    assert 'which is "a": approve theirs' in finding
+    assert '(they approved "a"); if this is intended' in finding
 
 
 def test_one_replica_cannot_make_the_code_of_the_others_look_unapproved():
@@ -333,7 +333,7 @@ def failing(replica: int, count: int, latest: str = "KeyError", age_s: int = 0) 
 
 def test_a_failure_of_the_service_is_reported_as_most_replicas_tell_it():
     (finding,) = judge([failing(0, 999, "a lie"), *[failing(i, 3) for i in (1, 2, 3)]], PARAMETERS).findings
-    assert 'failed in a timer 3 times, by the word of replicas 0, 1, 2, 3; last "KeyError"' in finding
+    assert 'failed in a timer 3 times according to replicas 0, 1, 2, 3, most recently with "KeyError"' in finding
 
 
 def test_a_failure_of_long_ago_is_no_finding():

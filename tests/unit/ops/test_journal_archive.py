@@ -110,7 +110,7 @@ def test_partial_tiles_stay_until_the_full_tile_is_there(history, tmp_path):
 
 def test_a_directory_with_other_files_does_not_become_an_archive(history, tmp_path):
     (tmp_path / "cluster.toml").touch()
-    with pytest.raises(EnvironmentFailure, match="is not empty"):
+    with pytest.raises(EnvironmentFailure, match="neither empty nor an archive"):
         sync(tmp_path, history.replicas())
 
 
@@ -354,15 +354,15 @@ PRIVATE_DAMAGE = {
     **{f"a {edit} entry with its record": (in_segment(edit, entries=True), "segments/001") for edit in EDITS},
     "a missing segment": (remove("private/segments/005"), "161 to 192, is missing"),
     "a changed epoch-change proof": (flip("cluster.epochs", 99), "cluster.epochs"),
-    "a changed hash": (flip("private/hashes", 0), "hashes does not fit"),
+    "a changed hash": (flip("private/hashes", 0), "hashes does not match"),
     "a missing last segment": (remove("private/segments/018"), "577 to 608, is missing"),
     "a cut last segment": (cut("private/segments/018", 1), "577 to 608, is damaged"),
 }
 PUBLIC_DAMAGE = {
     **{f"a {edit} entry in a bundle": (in_bundle(edit), "entries|batch 25") for edit in EDITS},
-    "a changed tile": (flip("public/tile/0/001"), "tile/0/001 does not fit"),
-    "a changed upper tile": (flip("public/tile/1/000.p/2"), "tile/1/000.p/2 does not fit"),
-    "a changed earlier partial tile": (flip("public/tile/0/002.p/64"), "002.p/64 does not fit"),
+    "a changed tile": (flip("public/tile/0/001"), "tile/0/001 does not match"),
+    "a changed upper tile": (flip("public/tile/1/000.p/2"), "tile/1/000.p/2 does not match"),
+    "a changed earlier partial tile": (flip("public/tile/0/002.p/64"), "002.p/64 does not match"),
     "a missing tile": (remove("public/tile/0/000"), "tile/0/000 is missing"),
     "a cut last bundle": (cut("public/tile/entries/002.p/96", 175), "entries/002.p/96"),
     "a forged line": (forge_line, "replica 3 did not sign"),
@@ -396,7 +396,7 @@ def test_verify_finds_damage_in_a_copy_of_the_public_part(history, archive, name
 
 def test_an_archive_that_has_lost_all_records_is_not_valid(first, archive):
     shutil.rmtree(archive / "private")
-    with pytest.raises(VerificationFailed, match="private, with all records, is missing"):
+    with pytest.raises(VerificationFailed, match="private, which holds all records, is missing"):
         verify_archive(archive, first)
 
 

@@ -42,7 +42,7 @@ def test_only_the_reach_is_noted_while_each_replica_keeps_what_its_operator_chos
     [
         (EMPTY | {"last": 0}, "the journal begins with the first checkpoint"),
         (OFF, "the replicas that answer keep no journal"),
-        (EMPTY, "none of the replicas that answer has a part"),
+        (EMPTY, "none of the replicas that answer has any part"),
     ],
 )
 def test_a_cluster_without_a_journal_has_one_note_with_the_reason(journal, note):
@@ -75,7 +75,7 @@ def test_a_replica_that_keeps_less_than_it_should_is_named_with_the_reason(journ
 def test_one_replica_cannot_lengthen_the_reach_and_its_claim_is_shown_as_its_own():
     reach, rare = journal_notes(cluster(NEW, NEW, {}, NEW))
     assert reach.startswith("the journal reaches back to batch 641, of 1970-01-03")
-    assert rare.startswith("replica 2 says that it keeps the journal from batch 1, and fewer than 2 ")
+    assert rare.startswith("replica 2 reports that it keeps the journal from batch 1, but fewer than 2 ")
 
 
 def test_nothing_is_said_about_the_journal_on_the_word_of_one_replica():
@@ -139,7 +139,7 @@ async def test_a_replacement_waits_for_the_journal(monkeypatch, anyway, fetched,
 def test_a_status_with_nonsense_about_the_journal_is_refused(part, value):
     status = up(0, journal=WHOLE).status or {}
     assert read_status(status, n=4)["journal"] == WHOLE
-    with pytest.raises(ValueError, match="its journal makes no sense"):
+    with pytest.raises(ValueError, match="journal has an invalid value"):
         read_status(status | {"journal": WHOLE | {part: value}}, n=4)
 
 

@@ -288,9 +288,9 @@ def test_an_export_goes_on_after_a_kill_within_a_transaction(tmp_path):
 @pytest.mark.parametrize(
     ("config", "count", "reason"),
     [
-        (CONFIG, 24, "has another history up to batch 24"),
-        (CONFIG, 8, "has batch 24, which the archive lacks"),
-        (replace(CONFIG, cluster="other"), 24, "has the journal bft/trade, and the archive has bft/other"),
+        (CONFIG, 24, "different histories up to batch 24"),
+        (CONFIG, 8, "batch 24, which is missing from the archive"),
+        (replace(CONFIG, cluster="other"), 24, "journal bft/trade, but the archive contains bft/other"),
     ],
 )
 def test_a_file_of_another_journal_is_left_alone(config, count: int, reason: str, tmp_path):
@@ -308,5 +308,5 @@ def test_a_file_that_is_no_export_is_left_alone(tmp_path):
     rows(tmp_path / "db", "CREATE TABLE mine (a)")
     for file in (tmp_path / "db", tmp_path / "cluster.toml"):
         before = file.read_bytes()
-        assert "name a new file" in bft("journal", "export", archive, "--sqlite", file, code=3)
+        assert "specify a new file" in bft("journal", "export", archive, "--sqlite", file, code=3)
         assert file.read_bytes() == before

@@ -61,7 +61,7 @@ def test_a_theft_that_only_an_event_shows_is_named_with_the_event(patched: Patch
 def test_a_theft_that_only_the_state_shows_is_placed_between_two_checkpoints(patched: Patch, tmp_path):
     thief = patched("put(ctx, member, balance)", "put(ctx, member, balance - (member == 'south'))")
     said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
-    assert "in the state, which went wrong in the batches 9 to 16" in said
+    assert "in the state, which diverged in the batches 9 to 16" in said
     assert "all results and events are equal" in said
 
 
@@ -155,7 +155,7 @@ def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_pa
     upgraded, archive = cluster.seq, cluster.archive(tmp_path / "a")
     assert "equal: " in bft("journal", "replay", archive)
     said = bft("journal", "replay", archive, "--service", old, code=10)
-    assert f"the batches after {upgraded} need version 2.2, this machine knows 2.1" in said
+    assert f"the batches after {upgraded} require version 2.2, but this machine only supports 2.1" in said
     assert "add its directory to PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
 
 
@@ -165,7 +165,7 @@ def test_a_difference_names_other_code_as_its_first_possible_cause(patched: Patc
     cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 1), code_digest(honest)).encode())
     cluster.call("east/ada", typed("issue", to="north", amount=1))
     said = bft("journal", "replay", cluster.archive(tmp_path / "a"), "--service", other, code=CONVICTED)
-    assert f"but the members had approved {code_digest(honest)}\npossible causes:\n- the replay ran other code" in said
+    assert f"but the members had approved {code_digest(honest)}\npossible causes:\n- the replay ran different code" in said
 
 
 # --- where it begins and ends
@@ -175,8 +175,8 @@ def test_a_gap_is_refused_and_both_remedies_work(tmp_path):
     cluster = putting()
     archive = cluster.archive(tmp_path / "a", without=[9])
     said = bft("journal", "replay", archive, code=13)
-    assert "lacks the batches 9 to 16" in said
-    assert "--until 8, or --backup with a checkpoint from 16 on" in said
+    assert "is missing batches 9 to 16" in said
+    assert "--until 8, or --backup with a checkpoint at batch 16 or later" in said
     assert "the batches 1 to 8," in bft("journal", "replay", archive, "--until", 8)
     assert "the batches 17 to 24," in bft("journal", "replay", archive, "--backup", cluster.backup(tmp_path / "b", 16))
 
@@ -236,7 +236,7 @@ def test_a_restore_does_not_guess_beyond_the_archives_end_or_a_gap(tmp_path):
     cluster = putting()
     archive, file = cluster.archive(tmp_path / "a", without=[9]), cluster.backup(tmp_path / "b", 8)
     assert "the archive ends before the time" in verified(file, "--archive", archive, "--until", "2500-01-01", code=13)
-    assert "neither the archive nor a backup has batch 9" in verified(file, "--archive", archive, code=13)
+    assert "neither the archive nor a backup contains batch 9" in verified(file, "--archive", archive, code=13)
     assert "after batch 8," in verified(file, "--archive", archive, "--until", 8)
 
 
@@ -260,7 +260,7 @@ def test_a_backups_later_batches_go_on_where_the_archive_ends(tmp_path):
 def test_a_restore_ends_before_a_false_result_only_if_told_so(patched: Patch, tmp_path):
     thief = patched("ctx, to, amount, f", "ctx, to, amount - 1, f")
     archive = paying(patched(), thief).archive(tmp_path / "a")
-    assert "--until 9 ends before that" in verified("--archive", archive, code=CONVICTED)
+    assert "--until 9 to stop before it" in verified("--archive", archive, code=CONVICTED)
     assert "after batch 9," in verified("--archive", archive, "--until", 9)
 
 

@@ -118,7 +118,7 @@ def test_the_batches_after_the_old_archives_end_come_from_the_restored_backup(tm
     old.call("north/ada", kv.encode_put("k", "after the last checkpoint"))
     new, genesis = restored(old, backup := old.backup(tmp_path / "b", 16, until=17), "second")
     replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
-    assert "name the backups that were restored" in bft(*replay, code=13)
+    assert "list the restored backups" in bft(*replay, code=13)
     assert "the last 1 batches came from backups" in bft(*replay, "--earlier", backup)
 
 
@@ -135,7 +135,7 @@ def test_an_earlier_archive_does_not_choose_the_code_that_is_executed(tmp_path):
     archive = old.archive(tmp_path / "old")
     (archive / "cluster.toml").write_text(replace(old.config, service="handed:Over").dump())
     replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
-    assert "is of another service" in bft(*replay, code=8)
+    assert "belongs to a different service" in bft(*replay, code=8)
 
 
 def test_a_forged_request_after_a_backups_checkpoint_is_not_restored(tmp_path):
@@ -179,7 +179,7 @@ def test_a_card_with_a_retired_key_is_refused(tmp_path, seq):
     old = with_new_ca_of_north(founded(*FOUR, threshold=3))
     files = [old.backup(tmp_path / "early", 8), old.backup(tmp_path / "late", old.seq)]
     with open_backups(files, Epochs(old.epochs.configs[:1]), until=seq if seq > 0 else None) as found:
-        with pytest.raises(ConfigurationError, match="north has a key that the old cluster has retired"):
+        with pytest.raises(ConfigurationError, match="north contains a key that the old cluster has retired"):
             restore_together(found, tmp_path / "new", cards(), Terms())
         restore_together(found, tmp_path / "new", cards(north=1), Terms(anyway=True))
 

@@ -107,7 +107,7 @@ def test_an_old_cosignature_does_not_vouch_for_later_batches(history, witness, t
     sync(tmp_path, history.replicas())
     for name, content in cosigned.items():
         (tmp_path / "public" / name).write_bytes(content)
-    with pytest.raises(VerificationFailed, match="has the batches 33 to 192"):
+    with pytest.raises(VerificationFailed, match="contains batches 33 to 192"):
         verify_archive(tmp_path, history.epochs, witnesses=[KEY])
 
 
@@ -153,4 +153,4 @@ def test_a_receipt_and_a_tlog_proof_come_from_the_archive_alone(tmp_path: Path):
 
 def test_no_receipt_is_made_for_a_batch_that_the_archive_lacks(tmp_path: Path):
     archive = putting().archive(tmp_path / "archive", without=[9])
-    assert "lacks batch 11" in bft("receipt", "make", archive, "--seq", 11, "--out", tmp_path / "receipt", code=13)
+    assert "is missing batch 11" in bft("receipt", "make", archive, "--seq", 11, "--out", tmp_path / "receipt", code=13)

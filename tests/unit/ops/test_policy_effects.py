@@ -18,7 +18,7 @@ from tests.unit.governance.consortium import FOUR, card, founded
 MEMBERS = sorted(FOUR)
 DEFAULT = default_policy(MEMBERS)
 OPEN_RANGE = ("permit", "of-east", "readwrite", b"east/archive/", None)
-JOURNAL = "MAY READ THE WHOLE JOURNAL: all that ever happened, also deleted values and every member's requests"
+JOURNAL = "MAY READ THE WHOLE JOURNAL: every past change, including deleted values and every member's requests"
 EASTS_QUOTA = next(rule for rule in DEFAULT.rules if rule[:2] == ("quota", b"east/"))
 
 

@@ -38,7 +38,7 @@ def test_no_start_is_advised_that_would_end_in_the_same_request(
 ) -> None:
     finding = explained(tmp_path, monkeypatch, last, replicas)
     assert last.activity.describe() in finding
-    assert ("starts it" in finding) == is_advised
+    assert ("start it with" in finding) == is_advised
 
 
 @pytest.mark.parametrize(("writer", "signalled"), [(PID, [PID]), (PID - 1, [])])
@@ -57,4 +57,4 @@ def test_only_the_process_that_is_in_the_service_is_asked_for_its_stack(
 def test_a_query_that_hangs_takes_only_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launcher, "find", lambda _: launcher.ReplicaProcess(PID, 0))
     monkeypatch.setattr(stopped_replicas, "_hanging_at", lambda *_: "shop.py:1")
-    assert ": no start repeats a query, so" in explained(tmp_path, monkeypatch, LastActivity(QUERY, False, PID))
+    assert ": queries are not replayed at startup" in explained(tmp_path, monkeypatch, LastActivity(QUERY, False, PID))

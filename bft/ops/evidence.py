@@ -101,9 +101,8 @@ def describe(proof: Evidence) -> dict[str, Any]:
     def claim(statement: Any, digest: bytes) -> str:
         if isinstance(statement, ViewChange):
             return digest.hex()
-        if isinstance(statement, Checkpoint):
-            return statement.root.hex()
-        return statement.digest.hex()
+        claimed: bytes = statement.root if isinstance(statement, Checkpoint) else statement.digest
+        return claimed.hex()
 
     return {
         "accused": proof.accused,

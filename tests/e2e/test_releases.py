@@ -147,7 +147,10 @@ def test_a_misspelt_suspension_is_refused(found: Found, tmp_path: Path) -> None:
     told = shop.bft(
         "policy", "apply", tmp_path / "policy.toml", "--cluster", shop.directory, code=ExitCode.CONFIGURATION
     )
-    assert "no operation, query or timer 'sel' to suspend; expected one of order, parse, refund, remind, rules, sell" in told
+    assert (
+        "no operation, query or timer 'sel' to suspend; expected one of order, parse, refund, remind, rules, sell"
+        in told
+    )
 
 
 def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(found: Found, code: ShopCode) -> None:

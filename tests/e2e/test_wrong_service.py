@@ -67,7 +67,9 @@ def test_a_rolling_restart_ends_at_the_first_replica_that_differs_and_its_way_ba
     code.install(price=90)
     monkeypatch.setattr(rolling_restart, "start", sell_and_start)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
-    assert re.search(r"aborted: replica 1 computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told)
+    assert re.search(
+        r"aborted: replica 1 computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told
+    )
     assert "replica 2 stops" not in told
     assert "has replicas whose states differ" in doctor(shop, ExitCode.DIVERGED)
 
@@ -276,9 +278,7 @@ def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, cod
     code.install(remind="1 // 0")
     shop.up()
     call(shop, "order")
-    finding = (
-        f'in a timer .* replicas 0, 1, 2, 3, most recently with "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
-    )
+    finding = f'in a timer .* replicas 0, 1, 2, 3, most recently with "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
     wait_until(lambda: re.search(finding, "".join(shop.status()["findings"])) is not None)
     assert re.search(finding, shop.bft("cluster", "status", shop.directory))
     assert re.search(finding, doctor(shop, ExitCode.OK))

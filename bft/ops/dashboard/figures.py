@@ -13,11 +13,11 @@ from typing import Any, Final, TypeVar
 
 from bft.core.quorum import Quorums
 from bft.ops.descriptions import ID_BYTES
+from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 from bft.protocol.messages import ReplicaId, View
 from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
 
-_Number = TypeVar("_Number", int, float)
 _Fact = TypeVar("_Fact", bound=Hashable)
 
 _SHOWN_S: Final = SAMPLES_MAX * INTERVAL_S
@@ -25,15 +25,10 @@ _SETTLING_S: Final = 1  # some replicas may have been queried just before they t
 _EVENTS_MAX: Final = 50
 
 
-def _believed(reports: Iterable[_Number], f: int) -> _Number:
-    """Of at least f+1 reports."""
-    return sorted(reports, reverse=True)[f]
-
-
-def _agreed(reports: Iterable[Iterable[_Fact]], f: int) -> set[_Fact]:
+def _agreed(reports: Iterable[Iterable[_Fact]], quorums: Quorums) -> set[_Fact]:
     """Return the facts that appear in f+1 reports.  A report that repeats a fact counts once."""
     votes = Counter(fact for report in reports for fact in set(report))
-    return {fact for fact, count in votes.items() if count > f}
+    return {fact for fact, count in votes.items() if count >= quorums.weak}
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,20 +42,20 @@ class _Point:
     accused: set[tuple[int, ReplicaId]]
 
     @classmethod
-    def of(cls, samples: Sequence[Sample], f: int) -> "_Point":
+    def of(cls, samples: Sequence[Sample], quorums: Quorums) -> "_Point":
         figures = {
             "time": samples[0].time,
-            "confirmed": len(samples) > 2 * f,
-            "throughput": _believed([s.throughput for s in samples], f),
-            "mean_latency_us": _believed([s.mean_latency_us for s in samples], f),
-            "longest_latency_us": _believed([s.longest_latency_us for s in samples], f),
+            "confirmed": len(samples) > 2 * quorums.f,
+            "throughput": vouched_for([s.throughput for s in samples], quorums),
+            "mean_latency_us": vouched_for([s.mean_latency_us for s in samples], quorums),
+            "longest_latency_us": vouched_for([s.longest_latency_us for s in samples], quorums),
         }
         return cls(
             len(samples),
             figures,
-            _agreed([[(s.epoch, s.view)] for s in samples if s.view is not None], f),
-            _agreed([[(s.epoch, peer) for peer in s.disconnected] for s in samples], f),
-            _agreed([[(s.epoch, replica) for replica in s.accused] for s in samples], f),
+            _agreed([[(s.epoch, s.view)] for s in samples if s.view is not None], quorums),
+            _agreed([[(s.epoch, peer) for peer in s.disconnected] for s in samples], quorums),
+            _agreed([[(s.epoch, replica) for replica in s.accused] for s in samples], quorums),
         )
 
 
@@ -72,17 +67,18 @@ class Figures:
 
     def update(self, observations: Sequence[Observation]) -> dict[str, Any]:
         """Merge in one observation of each replica, and return the figures as a JSON-compatible document."""
-        f = Quorums.of(len(observations)).f
+        quorums = Quorums.of(len(observations))
         clocks: list[float] = _reports(observations, "time")
-        now = _believed(clocks, f) if len(clocks) > 2 * f else time.time()
+        now = vouched_for(clocks, quorums) if len(clocks) > 2 * quorums.f else time.time()
         reported: dict[int, list[Sample]] = defaultdict(list)
         for history in _reports(observations, "history"):
             for at, sample in {sample.time: sample for sample in history}.items():  # each replica counts once
                 reported[at].append(sample)
         for at, samples in reported.items():
             known = self._points.get(at)
-            if len(samples) > (f if known is None else max(f, known.reports)):
-                self._points[at] = _Point.of(samples, f)
+            known_reports = 0 if known is None else known.reports
+            if len(samples) > max(quorums.f, known_reports):
+                self._points[at] = _Point.of(samples, quorums)
         self._points = {at: self._points[at] for at in sorted(self._points) if _SETTLING_S <= now - at <= _SHOWN_S}
         points = list(self._points.values())
         return {
@@ -90,8 +86,8 @@ class Figures:
             "interval_s": INTERVAL_S,
             "points": [point.figures for point in points],
             "events": _events(points)[-_EVENTS_MAX:],
-            "store": _store(_reports(observations, "store"), f),
-            "proposals": _proposals(_reports(observations, "proposals"), f),
+            "store": _store(_reports(observations, "store"), quorums),
+            "proposals": _proposals(_reports(observations, "proposals"), quorums),
         }
 
 
@@ -132,23 +128,23 @@ def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
     return found
 
 
-def _store(reports: Sequence[dict[str, int]], f: int) -> dict[str, Any] | None:
-    if len(reports) <= f:
+def _store(reports: Sequence[dict[str, int]], quorums: Quorums) -> dict[str, Any] | None:
+    if len(reports) <= quorums.f:
         return None
-    sizes = {name: _believed([report[name] for report in reports], f) for name in ("bytes", "bytes_max")}
-    return sizes | {"confirmed": len(reports) > 2 * f}
+    sizes = {name: vouched_for([report[name] for report in reports], quorums) for name in ("bytes", "bytes_max")}
+    return sizes | {"confirmed": len(reports) > 2 * quorums.f}
 
 
-def _proposals(reports: Sequence[list[dict[str, Any]]], f: int) -> list[dict[str, Any]] | None:
+def _proposals(reports: Sequence[list[dict[str, Any]]], quorums: Quorums) -> list[dict[str, Any]] | None:
     """Return the open proposals that f+1 replicas agree on, sorted by deadline, or None if too few replicas answer."""
-    if len(reports) <= f:
+    if len(reports) <= quorums.f:
         return None
     described = _agreed(
         [
             [(p["until"], p["digest"], p["kind"], p["proposer"], tuple(p["approvals"])) for p in each]
             for each in reports
         ],
-        f,
+        quorums,
     )
     latest = {  # while an approval is executed, f+1 replicas may have the approval and f+1 not yet
         digest: {

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from shlex import quote
-from typing import Final, TypeVar
+from typing import Final
 
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode, ServiceError
@@ -16,13 +16,13 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
+from bft.ops.status.claims import vouched_for
 from bft.ops.status.health import approved_code
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import approved_releases
 from bft.rules.versions import NEWEST, RULES
 
 _POLL_S: Final = 0.2
-T = TypeVar("T", int, Versions)
 
 
 class NotYet(BftError):
@@ -143,8 +143,8 @@ def next_versions(
             f"only {len(claims)} of {quorums.n} replicas answer, but {quorums.quorum} are required; start the others"
         )
     in_force = versions_in_force(observations, quorums)
-    bft = _vouched_for([known.bft for _, known in claims.values()], quorums)
-    service = _vouched_for([known.service for _, known in claims.values()], quorums)
+    bft = vouched_for([known.bft for _, known in claims.values()], quorums)
+    service = vouched_for([known.service for _, known in claims.values()], quorums)
     wanted = Versions(
         in_force.bft + 1 if bft > in_force.bft else in_force.bft,
         in_force.service + 1 if service > in_force.service else in_force.service,
@@ -164,12 +164,7 @@ def next_versions(
 
 def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
     """Return the highest versions that f + 1 replicas, and therefore at least one correct replica, have reached."""
-    return _vouched_for([claimed_versions(o)[0] for o in observations], quorums)
-
-
-def _vouched_for(claims: Sequence[T], quorums: Quorums) -> T:
-    """The highest value that f+1 replicas reach, and so at least one correct replica."""
-    return sorted(claims, reverse=True)[quorums.f]
+    return vouched_for([claimed_versions(o)[0] for o in observations], quorums)
 
 
 def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:

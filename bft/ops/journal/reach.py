@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 from bft.core.quorum import Quorums
 from bft.ops.descriptions import moment
+from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
 
@@ -45,7 +46,7 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
 
 def lagging_archives(observations: Sequence[Observation]) -> list[str]:
     """Return a finding for each archive that, according to f+1 replicas, has missed batches or is about to."""
-    weak = Quorums.of(len(observations)).weak
+    quorums = Quorums.of(len(observations))
     reports: dict[str, list[dict[str, Any]]] = {}
     for o in observations:
         journal = o.get("journal")
@@ -54,8 +55,8 @@ def lagging_archives(observations: Sequence[Observation]) -> list[str]:
                 reports.setdefault(archive["name"], []).append(archive)
     findings = []
     for name, said in sorted(reports.items()):
-        if len(said) >= weak:
-            size = sorted([each["size"] for each in said])[-weak]
+        if len(said) >= quorums.weak:
+            size = vouched_for([each["size"] for each in said], quorums)
             findings.append(
                 f"the archive of {name} ends with batch {size}, and the replicas are about to drop later batches or "
                 "have already done so; run `bft journal sync` for that archive"

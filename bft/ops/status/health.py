@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
+from bft.ops.status.claims import vouched_for
 from bft.ops.status.first_start import awaiting_first_start
 from bft.ops.status.observation import Observation, check_certificate, denial, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
@@ -296,8 +297,8 @@ def _clocks(reachable: Sequence[Observation]) -> list[str]:
 
 
 def _behind(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
-    stable = sorted((o.get("stable_checkpoint")["seq"] for o in reachable), reverse=True)
-    newest = stable[quorums.f] if len(stable) > quorums.f else 0  # f+1 replicas are so far, so a correct replica is
+    stable = [o.get("stable_checkpoint")["seq"] for o in reachable]
+    newest = vouched_for(stable, quorums) if len(stable) > quorums.f else 0
     found = []
     for o in reachable:
         if o.get("transferring"):
@@ -401,8 +402,8 @@ def _failures(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
             if each["occasion"] == occasion and each["count"] and each["age_s"] < _FAILURE_SHOWN_S
         }
         if reports:
-            counts = sorted([each["count"] for each in reports.values()], reverse=True)
-            count = counts[quorums.f] if len(counts) > quorums.f else counts[-1]
+            counts = [each["count"] for each in reports.values()]
+            count = vouched_for(counts, quorums) if len(counts) > quorums.f else min(counts)
             latest = Counter([each["latest"] for each in reports.values()]).most_common(1)[0][0]
             times = f"{count} times" if count > 1 else "once"
             found.append(
@@ -451,12 +452,9 @@ def is_stalled(earlier: Sequence[Observation], later: Sequence[Observation], quo
         for before, after in zip(earlier, later, strict=True)
         if all((o.get("queues") or {}).get("pending") for o in (before, after))
     ]
-    # The highest that f+1 replicas reached: f may say anything.
-    executed = [
-        sorted((o.get("last_executed") or 0 for o in observations), reverse=True)[quorums.f]
-        for observations in (earlier, later)
-    ]
-    return len(waiting) >= quorums.weak and executed[0] == executed[1]
+    executed_earlier = vouched_for([o.get("last_executed") or 0 for o in earlier], quorums)
+    executed_later = vouched_for([o.get("last_executed") or 0 for o in later], quorums)
+    return len(waiting) >= quorums.weak and executed_earlier == executed_later
 
 
 def stuck(earlier: Sequence[Observation], later: Sequence[Observation]) -> list[str]:

@@ -4,10 +4,11 @@ A wait is accepted only if f+1 replicas report one at least that long.  As a res
 invent nor hide a wait, and every tenant name that is shown comes from a correct replica.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bft.core.quorum import Quorums
+from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import MS, Parameters
 
@@ -27,21 +28,19 @@ def request_timeout_ms(observations: Sequence[Observation], parameters: Paramete
     A replica that does not report a timeout is assumed to use the initial value.
     """
     claims: list[int] = [o.get("request_timeout_ms") or parameters.request_timeout_ns // MS for o in observations]
-    return sorted(claims, reverse=True)[Quorums.of(parameters.n).f]
+    return vouched_for(claims, Quorums.of(parameters.n))
 
 
 def find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
     """Return the waits that exceed the request timeout, or None if at most f replicas report such a wait."""
     reports: list[dict[str, int]] = [o.get("waits_ms") or {} for o in observations]
-    f = Quorums.of(parameters.n).f
+    quorums = Quorums.of(parameters.n)
     timeout_ms = request_timeout_ms(observations, parameters)
-
-    def believed(waits_ms: Iterable[int]) -> int:
-        return sorted(waits_ms, reverse=True)[f]
-
-    longest_ms = believed(max(report.values(), default=0) for report in reports)
+    longest_ms = vouched_for([max(report.values(), default=0) for report in reports], quorums)
     if longest_ms <= timeout_ms:
         return None
-    waits_ms = {tenant: believed(report.get(tenant, 0) for report in reports) for tenant in set().union(*reports)}
+    waits_ms = {
+        tenant: vouched_for([report.get(tenant, 0) for report in reports], quorums) for tenant in set().union(*reports)
+    }
     tenants = sorted(waits_ms, key=lambda tenant: (-waits_ms[tenant], tenant))
     return Overdue(longest_ms, {tenant: waits_ms[tenant] for tenant in tenants if waits_ms[tenant] > timeout_ms})

@@ -350,7 +350,9 @@ def test_a_comparison_refuses_wrong_options_of_its_runs_before_it_makes_anything
 
 def test_a_replica_that_is_not_here_cannot_be_started(bft, cluster):
     shutil.rmtree(cluster / "replica-1")
-    assert_one_line(bft("cluster", "up", cluster, "--replica", "1"), ExitCode.ENVIRONMENT, "replica 1 is not on this machine")
+    assert_one_line(
+        bft("cluster", "up", cluster, "--replica", "1"), ExitCode.ENVIRONMENT, "replica 1 is not on this machine"
+    )
 
 
 @pytest.mark.parametrize(
@@ -467,7 +469,10 @@ def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, t
     try:
         os.kill(launch.process.pid, signal.SIGSTOP)
         os.waitid(os.P_PID, launch.process.pid, os.WSTOPPED | os.WNOWAIT)
-        assert f"replica 1 was stopped by a signal: resume it with `kill -CONT {launch.process.pid}`" in bft("doctor", cluster).out
+        assert (
+            f"replica 1 was stopped by a signal: resume it with `kill -CONT {launch.process.pid}`"
+            in bft("doctor", cluster).out
+        )
     finally:
         os.kill(launch.process.pid, signal.SIGCONT)
         launcher.stop([directory], grace_s=5.0)

@@ -279,7 +279,8 @@ def test_waits_are_judged_by_the_timeout_in_force_whatever_one_replica_claims(li
     waits_ms = {"alice": 7000, "bob": 9000}
     statuses = [up(i, waits_ms=waits_ms, request_timeout_ms=8000 if i else lie_ms) for i in range(4)]
     assert (
-        judge(statuses, PARAMETERS).findings[0] == "tenants are waiting longer than the request timeout of 8 s: bob for 9.0 s"
+        judge(statuses, PARAMETERS).findings[0]
+        == "tenants are waiting longer than the request timeout of 8 s: bob for 9.0 s"
     )
 
 
@@ -306,7 +307,9 @@ def test_without_a_quorum_neither_the_tenant_nor_the_primary_is_blamed_for_a_wai
 
 def test_the_summary_tells_long_waits_and_lost_fault_tolerance_together():
     verdict = judge([*with_waits(*[{"alice": 5000}] * 3), down(3)], PARAMETERS)
-    assert verdict.summary.startswith("makes progress, but keeps requests waiting too long and tolerates no further fault")
+    assert verdict.summary.startswith(
+        "makes progress, but keeps requests waiting too long and tolerates no further fault"
+    )
 
 
 def with_code(replica: int, code: str, approved: str) -> Observation:

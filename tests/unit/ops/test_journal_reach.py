@@ -61,7 +61,7 @@ def test_full_journals_of_one_size_that_end_a_few_segments_apart_raise_no_alarm(
     [
         (EMPTY, "has yet to fetch the journal from its peers"),
         (NEW, "has yet to fetch the journal before batch 641"),
-        ({"missing": 128}, "lacks 128 batches"),
+        ({"missing": 128}, "is missing 128 batches"),
         (SMALL | {"bytes_max": GIB}, "has disk space for only 1 MiB of its journal_size of 1024 MiB"),
         ({"failure": "Permission denied"}, "cannot write its journal ('Permission denied')"),
     ],

@@ -88,7 +88,7 @@ def test_evidence_counts_only_with_the_signatures_of_the_accused(by: int, code: 
     first, second = [signer(by).sign(m.Commit(0, 1, bytes([digest]) * 32, 3)) for digest in (1, 2)]
     cluster.execute(evidence=(m.Evidence(first, second),))
     said = bft("journal", "replay", cluster.archive(tmp_path / "a"), code=code)
-    assert ("the evidence against replica 3 proves nothing" in said) == bool(code)
+    assert ("the evidence against replica 3 is invalid" in said) == bool(code)
 
 
 def test_replicas_that_go_on_after_the_end_of_their_epoch_are_convicted(tmp_path):
@@ -165,7 +165,9 @@ def test_a_difference_names_other_code_as_its_first_possible_cause(patched: Patc
     cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 1), code_digest(honest)).encode())
     cluster.call("east/ada", typed("issue", to="north", amount=1))
     said = bft("journal", "replay", cluster.archive(tmp_path / "a"), "--service", other, code=CONVICTED)
-    assert f"but the members had approved {code_digest(honest)}\npossible causes:\n- the replay ran different code" in said
+    assert (
+        f"but the members had approved {code_digest(honest)}\npossible causes:\n- the replay ran different code" in said
+    )
 
 
 # --- where it begins and ends

@@ -101,7 +101,7 @@ def test_no_code_is_proposed_that_less_than_a_quorum_runs() -> None:
 def test_an_upgrade_that_comes_before_the_restart_names_the_replicas_with_the_older_bft() -> None:
     newest = new(known=f"{NEWEST}.1")
     advice = older_bft_advice(Path("prod"), observed(OLD, newest, OLD, None), FOUR)
-    assert "running at replica 0, 2: " in advice
+    assert "running at replica 0, 2; " in advice
     assert advice.endswith("`bft cluster restart prod`")
     assert older_bft_advice(Path("prod"), observed(*[newest] * 4), FOUR) == ""
 

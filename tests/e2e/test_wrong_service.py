@@ -278,7 +278,7 @@ def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, cod
     code.install(remind="1 // 0")
     shop.up()
     call(shop, "order")
-    finding = f'in a timer .* replicas 0, 1, 2, 3, most recently with "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
+    finding = f'in a timer .* 0, 1, 2, 3, .* "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
     wait_until(lambda: re.search(finding, "".join(shop.status()["findings"])) is not None)
     assert re.search(finding, shop.bft("cluster", "status", shop.directory))
     assert re.search(finding, doctor(shop, ExitCode.OK))

@@ -271,7 +271,7 @@ def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) ->
     if _dissent(said) <= quorums.f:
         return found
     return (
-        f"{found}; either the service is not deterministic (for example, it uses a clock, randomness, a set or a "
+        f"{found}; the service is not deterministic (for example, it uses a clock, randomness, a set or a "
         "variable outside the store), or the replicas' code or settings differ; fix that, and then run "
         "`bft cluster resume --accept-results`"
     )

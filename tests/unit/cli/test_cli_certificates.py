@@ -196,7 +196,7 @@ def test_after_an_interrupted_issue_the_next_one_says_what_to_do(bft, cluster):
     PrivateKey.generate().save(cluster / "clients" / "alice" / "client.key")
     result = bft("ca", "issue", cluster, "alice")
     assert result.code == ExitCode.ENVIRONMENT
-    assert "remove it" in result.err
+    assert "remove the directory" in result.err
     assert "renew" not in result.err
 
 

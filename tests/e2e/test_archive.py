@@ -164,8 +164,8 @@ def test_a_gap_is_filled_when_the_replica_that_keeps_more_is_back(cluster: Clust
     put(started(cluster), 60)
     cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
     for name in ("a", "b"):
-        assert "lacks batches 1 to" in journal(cluster, "sync", tmp_path / name, "--fresh", code=ExitCode.GAP)
-    assert "lacks batches 1 to" in journal(cluster, "verify", tmp_path / "a", code=ExitCode.GAP)
+        assert "is missing batches 1 to" in journal(cluster, "sync", tmp_path / name, "--fresh", code=ExitCode.GAP)
+    assert "is missing batches 1 to" in journal(cluster, "verify", tmp_path / "a", code=ExitCode.GAP)
     assert "has all" in cluster.bft("journal", "sync", tmp_path / "a", "--from", cluster.replica(3))
     cluster.up()
     journal(cluster, "sync", tmp_path / "b", "--without", "3", code=ExitCode.GAP)

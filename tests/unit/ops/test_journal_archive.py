@@ -484,7 +484,7 @@ def test_a_flipped_bit_costs_one_batch_and_a_repair_needs_no_source(history, tmp
     export = "journal", "export", archive, "--sqlite", tmp_path / "journal.db"
     assert "added 23 batches" in bft(*export, code=8)
     assert "put(key='k', value='20')" in bft("journal", "show", archive, "--since", "2020-01-01", code=8)
-    assert "lacks batches 9 to 9" in bft("journal", "sync", archive, "--repair", code=13)
+    assert "is missing batches 9 to 9" in bft("journal", "sync", archive, "--repair", code=13)
     assert "missing the batches 9 to 9" in bft(*export, code=13)
 
 

@@ -86,6 +86,7 @@ release-check: $(READY) ## Run everything that CI omits and print a summary, res
 check: $(READY) ## Check formatting, lint, types and import contracts, and that the mutants still apply to the code
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }
 	@$(BIN)/ruff check --quiet --output-format=concise .
+	@$(PY) -m tests.style.plain_python
 	@$(PY) -m mypy --no-error-summary
 	@$(BIN)/lint-imports > .venv/lint-imports.log || { cat .venv/lint-imports.log; exit 1; }
 	@$(PY) -m pytest -q tests/mutants/test_catalogue.py > .venv/mutants.log || { cat .venv/mutants.log; exit 1; }

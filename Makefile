@@ -83,7 +83,7 @@ test-upgrade: old-release ## Upgrade real clusters of 0.1.0 under load, with UPG
 release-check: $(READY) ## Run everything that CI omits and print a summary, resuming an interrupted run; ARGS='mutants spec' selects steps, ARGS=--help
 	@exec $(PY) -m tests.release.run $(ARGS)
 
-check: $(READY) ## Check formatting, lint, types and import contracts, and that the mutants still apply to the code
+check: $(READY) ## Check formatting, lint, plain Python, types and import contracts, and that the mutants still apply to the code
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }
 	@$(BIN)/ruff check --quiet --output-format=concise .
 	@$(PY) -m tests.style.plain_python

@@ -24,7 +24,7 @@ from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestK
 from bft.sim.machine.journal import MemoryHashes
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
-from tests.unit.proofs.test_epochs import FOUR, World
+from tests.unit.proofs.epochs import FOUR, World
 
 INTERVAL = 32
 SECOND = 10**9

@@ -22,8 +22,8 @@ from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import ENVIRONMENT, Cluster, make, stop, wait_until
-from tests.unit.cli.test_cli import COMMANDS
-from tests.unit.cli.test_cli_dashboard import fetch, served
+from tests.unit.cli.commands import COMMANDS
+from tests.unit.cli.dashboard import fetch, served
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 

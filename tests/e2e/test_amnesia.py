@@ -9,6 +9,7 @@ from bft.config.replica import FIRST_START
 from bft.errors import ExitCode
 from bft.ops import launcher
 from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
+from tests.e2e.recovery import recovery_state
 
 pytestmark = pytest.mark.e2e
 WINDOW = 16
@@ -25,12 +26,6 @@ def quick(cluster: Cluster) -> Cluster:
 def put(cluster: Cluster, *keys: str) -> None:
     for key in keys:
         cluster.bft("kv", "put", key, "value", "--cluster", cluster.directory)
-
-
-def recovery_state(cluster: Cluster, replica: int) -> str | None:
-    """None while the replica does not answer."""
-    said: str | None = cluster.status()["replicas"][replica]["recovery_state"]
-    return said
 
 
 def log_of(cluster: Cluster, replica: int) -> str:

@@ -16,7 +16,7 @@ from bft.client import ClientSettings
 from bft.config import load_cluster
 from bft.ops import launcher
 from tests.e2e.harness import Cluster, kill, load, set_protocol, wait_until
-from tests.unit.storage.test_snapshot import flip_last_byte_of
+from tests.unit.storage.snapshots import flip_last_byte_of
 
 pytestmark = pytest.mark.e2e
 MISSED = 1_500  # operations; the window below is passed many times

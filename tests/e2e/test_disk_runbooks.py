@@ -16,7 +16,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
 from tests.e2e.harness import ROOT, Cluster, wait_until
 from tests.e2e.transcript import Transcript
-from tests.unit.storage.test_disk_space import fill
+from tests.unit.storage.full_disks import fill
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

@@ -13,7 +13,7 @@ import pytest
 from bft.gateways.etcd import messages as m
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import Cluster
-from tests.e2e.test_histories import CORRECT, prepare, running, until
+from tests.e2e.histories import CORRECT, prepare, running, until
 from tests.etcd.client import METHODS, path_of
 from tests.etcd.histories import Call, outcome_of, violations
 

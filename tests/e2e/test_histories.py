@@ -5,20 +5,18 @@ import json
 import os
 import random
 import sys
-from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
 from bft import kv
 from bft.client import Client, ClientSettings, connect
-from bft.config import Address, ClusterConfig, load_cluster
+from bft.config import Address, ClusterConfig
 from bft.errors import BftError, Overloaded, Timeout
-from bft.ops import launcher
 from bft.sim.linearizability.checks import check, check_by_witness
 from bft.sim.linearizability.history import (
     Action,
@@ -32,80 +30,11 @@ from bft.sim.linearizability.history import (
 )
 from bft_bench.emulation.network import Links, Profile, proxied
 from bft_bench.emulation.proxy import LinkProxy
-from tests.e2e.harness import Cluster, kill, wait_until
+from tests.e2e.harness import Cluster
+from tests.e2e.histories import CLIENTS, CORRECT, LIAR, Processes, prepare, running, until
 from tests.recorder import Recorder
 
-LIAR: Final = 0  # the primary of view 0
-CORRECT: Final = (1, 2, 3)
-CLIENTS: Final = [f"c{number}" for number in range(8)]
-QUICK: Final[dict[str, Any]] = {
-    "request_timeout_ns": 500_000_000,
-    "view_change_timeout_ns": 500_000_000,
-    "checkpoint_interval": 16,
-    "window": 64,
-}
 ROUNDS: Final = int(os.environ.get("HISTORY_ROUNDS", "25"))  # of the slow tests
-
-
-def prepare(cluster: Cluster) -> ClusterConfig:
-    """Short timeouts, many checkpoints, a history that forgets nothing, and eight clients."""
-    made = load_cluster(cluster.directory)
-    config = replace(
-        made,
-        parameters=replace(made.parameters, **QUICK),
-        service_options={"history_seconds": 86_400},
-    )
-    for config_dir in (cluster.directory, *(cluster.replica(replica) for replica in range(cluster.n))):
-        (config_dir / "cluster.toml").write_text(config.dump())
-    for name in CLIENTS:
-        cluster.bft("ca", "issue", cluster.directory, name)
-    return config
-
-
-@dataclass
-class Processes:
-    """The replicas; `LIAR` is Byzantine after each start."""
-
-    cluster: Cluster
-    behaviour: str
-
-    def start(self, replicas: Iterable[int]) -> None:
-        for replica in replicas:
-            config_dir = self.cluster.replica(replica)
-            if replica == LIAR:
-                launcher.start(config_dir, "bft.sim.run_byzantine", ["--behaviour", self.behaviour])
-            else:
-                launcher.start(config_dir)
-
-    def kill(self, replicas: Iterable[int]) -> None:
-        for replica in replicas:
-            kill(self.cluster, replica)
-
-    async def down_for(self, replicas: Iterable[int], seconds: float) -> None:
-        victims = list(replicas)
-        await asyncio.to_thread(self.kill, victims)
-        await asyncio.sleep(seconds)
-        await asyncio.to_thread(self.start, victims)
-
-    async def primary(self) -> int:
-        """As most say."""
-        replicas = (await asyncio.to_thread(self.cluster.status))["replicas"]
-        said = Counter(replica["primary"] for replica in replicas if replica["reachable"])
-        return int(said.most_common(1)[0][0]) if said else LIAR
-
-
-@asynccontextmanager
-async def running(cluster: Cluster, behaviour: str) -> AsyncIterator[Processes]:
-    processes = Processes(cluster, behaviour)
-    processes.start(range(cluster.n))
-    await asyncio.to_thread(wait_until, lambda: cluster.status()["progress"])
-    yield processes
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait until the condition holds; the test's timeout bounds the wait."""
-    while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
-        await asyncio.sleep(0.02)
 
 
 # --- linearizability

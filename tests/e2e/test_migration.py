@@ -7,8 +7,8 @@ import pytest
 
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import Cluster, kill, stop, wait_until
+from tests.e2e.recovery import recovery_state
 from tests.e2e.shop import ShopCode, call, make_shop
-from tests.e2e.test_amnesia import recovery_state
 
 pytestmark = pytest.mark.e2e
 

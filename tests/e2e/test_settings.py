@@ -14,8 +14,8 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call
-from tests.e2e.test_wrong_service import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, halt
 from tests.e2e.transcript import Transcript
+from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, halt
 
 pytestmark = pytest.mark.e2e
 

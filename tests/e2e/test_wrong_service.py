@@ -12,11 +12,10 @@ from bft.ops import launcher, rolling_restart
 from bft.ops.directory import ClusterDirectory
 from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
+from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
 
 pytestmark = pytest.mark.e2e
 
-BY_LOCAL_CLOCK = "self.refunded.put(ctx, item, time.time_ns())"
-BY_AGREED_CLOCK = "self.refunded.put(ctx, item, ctx.time_ns)"
 REFUSING = "raise ApplicationError('closed', 'no refunds')"
 REFUND = r"request \d+ of default \(refund\) in batch \d+"
 
@@ -27,10 +26,6 @@ def doctor(cluster: Cluster, code: int = ExitCode.UNAVAILABLE) -> str:
 
 def runs(cluster: Cluster) -> list[bool]:
     return [launcher.find(cluster.replica(replica)) is not None for replica in range(cluster.n)]
-
-
-def executed(cluster: Cluster) -> list[int]:
-    return [replica["last_executed"] for replica in cluster.status()["replicas"]]
 
 
 # --- changed code
@@ -134,14 +129,6 @@ def test_a_replica_that_stopped_for_its_wrong_state_starts_with_the_right_code(s
 
 def resume(cluster: Cluster, *options: str, code: int = 0) -> str:
     return cluster.bft("cluster", "resume", cluster.directory, *options, code=code)
-
-
-def halt(cluster: Cluster) -> int:
-    """Refund once, and sell until the cluster stands at the high watermark; returns the acknowledged total."""
-    call(cluster, "refund", "item=vase")
-    totals = [call(cluster, "sell", "item=vase") for _ in range(WINDOW // 2 - 1)]  # two batches each, with the session
-    wait_until(lambda: executed(cluster) == [WINDOW] * 4)
-    return int(totals[-1])
 
 
 def test_the_doctor_names_the_cause_of_a_halt_and_resume_ends_the_halt_once_the_service_is_corrected(

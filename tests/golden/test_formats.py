@@ -18,8 +18,8 @@ from bft.state.system_records import SystemRecord
 from bft.storage.records import RecordType
 from tests.golden.examples import examples
 from tests.golden.files import GOLDEN, RELEASES, formats_in, newest
-from tests.unit.proofs.test_verifier_page import by_page
 from tests.unit.proofs.vectors import Vector
+from tests.unit.proofs.verifiers import by_page
 
 RECORDED = newest(RELEASES)
 ADVICE = (

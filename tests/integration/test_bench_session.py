@@ -2,7 +2,7 @@
 
 from bft_bench.systems.pbft import SdkSession
 from tests.integration.harness import make_cluster, running_cluster
-from tests.integration.test_sdk_nodes import client_of
+from tests.integration.sdk_clients import client_of
 
 
 async def test_the_probe_for_a_full_history_is_one_ordered_operation_whatever_it_finds(tmp_path):

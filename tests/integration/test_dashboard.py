@@ -16,7 +16,7 @@ from bft.ops.status.replica_status import read_status
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
 from tests.integration.harness import home_of, make_cluster, running_cluster
-from tests.unit.ops.test_health import up
+from tests.unit.ops.reports import up
 
 
 def shown(nodes: Sequence[Node]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
 from bft.proofs.receipt import Receipt
 from tests.integration.harness import make_cluster, running_cluster
-from tests.integration.test_sdk_nodes import client_of
+from tests.integration.sdk_clients import client_of
 
 
 async def test_a_receipt_proves_the_callers_operation_and_shows_no_operation_of_another_caller(tmp_path):

@@ -11,7 +11,7 @@ from bft.cli import main
 from bft.errors import ExitCode
 from bft.kv import table
 from tests.integration.harness import add_client, make_cluster
-from tests.integration.test_sdk_nodes import cluster_on_a_thread
+from tests.integration.sdk_clients import cluster_on_a_thread
 
 
 @pytest.fixture(scope="module")

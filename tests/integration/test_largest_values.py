@@ -11,8 +11,8 @@ from bft.service import StateMachine
 from bft.service.results import Ok, decode_result
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
-from tests.integration.test_sdk_nodes import client_of
-from tests.integration.test_sdk_watch import take
+from tests.integration.sdk_clients import client_of
+from tests.integration.watching import take
 
 KEY = b"k" * kv.KEY_BYTES_MAX
 LARGEST = b"v" * kv.VALUE_BYTES_MAX

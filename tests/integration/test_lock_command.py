@@ -12,7 +12,7 @@ import pytest
 
 from tests.e2e.harness import WAITING
 from tests.integration.harness import add_client, make_cluster
-from tests.integration.test_sdk_nodes import cluster_on_a_thread
+from tests.integration.sdk_clients import cluster_on_a_thread
 
 pytestmark = pytest.mark.e2e
 

@@ -17,7 +17,7 @@ from bft.service.results import Ok, decode_result, encode_error, encode_ok
 from bft.service.store_hooks import Poll
 from tests.altered_reads import AlteredReads
 from tests.integration.harness import make_cluster, replica_config, running
-from tests.integration.test_sdk_nodes import client_of
+from tests.integration.sdk_clients import client_of
 
 pytestmark = pytest.mark.campaign
 

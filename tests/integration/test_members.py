@@ -28,7 +28,7 @@ from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epoch
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
-from tests.unit.proofs.test_epochs import FOUR, World
+from tests.unit.proofs.epochs import FOUR, World
 
 
 class Rotated:

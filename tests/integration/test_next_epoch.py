@@ -25,9 +25,10 @@ from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol.messages import Checkpoint, StableCheckpoint
 from bft.storage.first_start import LOST
 from bft_crypto.keys import PrivateKey
+from tests.integration.epoch_ending import ending
 from tests.integration.fake_replicas import until
 from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running, until_all_executed
-from tests.unit.storage.test_snapshot import before_each_commit
+from tests.unit.storage.snapshots import before_each_commit
 
 
 def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:
@@ -47,17 +48,6 @@ def keeping(directory: Path, *replicas: int) -> bytes:
     cluster, key = load_cluster(directory), PrivateKey.load(directory / "administrator.key")
     staying = [CardReplica.of(cluster.replicas[number]) for number in replicas]
     return MemberChange(1, card=Card.signed(cluster.members[0], staying, key, made_ns=0)).encode()
-
-
-async def ending(node: Node) -> NextEpoch:
-    """Serve until the epoch is over."""
-    node.bind()
-    with pytest.raises(ExceptionGroup) as group:
-        await node.run()
-    await node.close()
-    (over,) = group.value.exceptions
-    assert isinstance(over, NextEpoch)
-    return over
 
 
 async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_others_to_the_next(tmp_path, monkeypatch):

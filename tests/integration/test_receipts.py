@@ -19,7 +19,7 @@ from bft.errors import ExitCode
 from bft.protocol.messages import Reply
 from bft.service.results import Ok
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
-from tests.integration.test_sdk_nodes import cluster_on_a_thread
+from tests.integration.sdk_clients import cluster_on_a_thread
 
 
 async def cli(*arguments: str | Path) -> int:

@@ -17,7 +17,7 @@ from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
 from bft.protocol.parameters import MS, SECOND
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
-from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
+from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 from tests.registry import Item, Registry
 
 SMALL: dict[str, Any] = {"checkpoint_interval": 8, "window": 16, **PATIENT}

@@ -12,7 +12,6 @@ from bft.client.admin import Admin, StateReader
 from bft.codec import Query, Watch, encode_frame
 from bft.errors import ExitCode
 from bft.kv import encode_get
-from bft.ops.certificates import CertificateRegistry
 from bft.ops.status import observation
 from bft.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
@@ -26,12 +25,7 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
-
-
-def sign(directory, *names: str) -> bytes:
-    """The revocation list that `bft ca revoke` submits to the cluster."""
-    with CertificateRegistry.open(directory) as register:
-        return register.revoke(register.find(names, ())).der
+from tests.integration.revocation_lists import sign
 
 
 def revoked_at(node) -> int:

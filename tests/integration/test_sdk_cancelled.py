@@ -13,7 +13,7 @@ from bft.client.identity import ClientIdentity
 from bft.kv import encode_put
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import make_cluster, running_cluster
-from tests.integration.test_sdk_nodes import client_of
+from tests.integration.sdk_clients import client_of
 
 
 def only_this_task_is_left() -> bool:

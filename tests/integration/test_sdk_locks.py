@@ -12,7 +12,7 @@ import bft
 from bft.kv import encode_lease_revoke
 from bft.sync import SyncClient
 from tests.integration.harness import make_cluster, running_cluster
-from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
+from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
 
 async def test_waiters_get_the_lock_in_order_with_growing_tokens(tmp_path):

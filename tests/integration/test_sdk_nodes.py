@@ -6,8 +6,7 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager
-from typing import Any
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -29,12 +28,7 @@ from tests.integration.harness import (
     running,
     running_cluster,
 )
-
-QUICK: dict[str, Any] = {"request_timeout_ns": 500_000_000, "view_change_timeout_ns": 500_000_000}
-
-
-def client_of(directory, identity: str = "test") -> bft.Client:
-    return bft.connect(directory, identity=identity, timeout=60)
+from tests.integration.sdk_clients import QUICK, client_of, cluster_on_a_thread
 
 
 async def test_every_operation_of_the_key_value_service_returns_its_own_type(tmp_path):
@@ -274,26 +268,6 @@ async def test_an_idle_client_whose_session_the_replicas_evicted_opens_another_o
             await newer.put(b"a", b"1")
         await idle.put(b"a", b"2")
         assert idle.status().session != first
-
-
-@contextmanager
-def cluster_on_a_thread(directory):
-    """Nodes beside the test's own thread, which blocks."""
-    ready, stop = threading.Event(), threading.Event()
-
-    async def serve() -> None:
-        async with running_cluster(directory):
-            ready.set()
-            await asyncio.to_thread(stop.wait)
-
-    thread = threading.Thread(target=asyncio.run, args=(serve(),))
-    thread.start()
-    try:
-        assert ready.wait(20)
-        yield
-    finally:
-        stop.set()
-        thread.join()
 
 
 def test_the_blocking_client_serves_many_threads_and_ends_its_own(tmp_path):

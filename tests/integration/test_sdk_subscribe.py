@@ -16,7 +16,7 @@ from bft.service.store_hooks import Poll
 from tests.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
-from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
+from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
 SERVICE = "tests.emitter:Emitter"
 

@@ -20,19 +20,8 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
-from tests.integration.test_sdk_nodes import QUICK, client_of, cluster_on_a_thread
-
-
-async def take(changes, count: int, seconds: float = 60) -> list[bft.Event]:
-    """The events of the next changes, so many of these."""
-    taken: list[bft.Event] = []
-    async with asyncio.timeout(seconds):
-        async for change in changes:
-            taken += change.events
-            count -= 1
-            if not count:
-                break
-    return taken
+from tests.integration.sdk_clients import QUICK, client_of, cluster_on_a_thread
+from tests.integration.watching import take
 
 
 async def test_a_watch_tells_every_change_since_a_revision_in_order(tmp_path):

@@ -13,7 +13,7 @@ from bft.state.store import application_key
 from bft.storage.snapshot import report_damage
 from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
-from tests.unit.storage.test_snapshot import flip_last_byte_of
+from tests.unit.storage.snapshots import flip_last_byte_of
 
 pytestmark = pytest.mark.campaign
 

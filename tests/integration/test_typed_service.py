@@ -16,7 +16,7 @@ from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
 from bft.proofs.receipt import Receipt
 from tests.integration.harness import add_client, make_cluster
-from tests.integration.test_sdk_nodes import cluster_on_a_thread
+from tests.integration.sdk_clients import cluster_on_a_thread
 from tests.registry import Circle, Item, Registry
 
 

@@ -20,6 +20,7 @@ from bft.proofs.changes import MemberChange
 from bft.protocol.messages import FetchState, Request, RequestKind
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
+from tests.integration.epoch_ending import ending
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     RawClient,
@@ -31,8 +32,7 @@ from tests.integration.harness import (
     running,
     running_cluster,
 )
-from tests.integration.test_next_epoch import ending
-from tests.integration.test_revocation import sign
+from tests.integration.revocation_lists import sign
 
 UNKNOWN = Rejection.ADMISSION_UNKNOWN
 

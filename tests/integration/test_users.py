@@ -33,7 +33,7 @@ from bft.service import ACT_FOR_USERS
 from bft.service.canonical import readable_call
 from tests.e2e.harness import Cluster
 from tests.integration.harness import PATIENT, add_client, make_cluster
-from tests.integration.test_sdk_nodes import cluster_on_a_thread
+from tests.integration.sdk_clients import cluster_on_a_thread
 
 ORIGIN = "https://shop.example"
 ROLES = (ACT_FOR_USERS, "trader", "notary")

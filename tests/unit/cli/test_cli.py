@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,19 +13,7 @@ from bft import __version__
 from bft.cli import main
 from bft.cli.etcd import import_
 from bft.errors import ExitCode
-
-
-def _commands(command: click.Command, *path: str) -> Iterator[tuple[str, ...]]:
-    """Every command and group below that the help shows, as a user would type the command."""
-    yield path
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            if (below := command.get_command(context, name)) is not None and not below.hidden:
-                yield from _commands(below, *path, name)
-
-
-COMMANDS = list(_commands(main.bft))
+from tests.unit.cli.commands import COMMANDS
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)

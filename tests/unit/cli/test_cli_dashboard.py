@@ -3,13 +3,7 @@
 import asyncio
 import json
 import re
-import signal
-import subprocess
-import sys
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -19,31 +13,10 @@ from bft.ops import dashboard
 from bft.ops.dashboard import server
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.observation import Observation, Observer
-from tests.unit.ops.test_health import down
+from tests.unit.cli.dashboard import fetch, served
+from tests.unit.ops.reports import down
 
 PARTS = ("page.html", "page.css", "page.js")
-
-
-@contextmanager
-def served(cluster: Path) -> Iterator[str]:
-    """Yields the address of `bft cluster dashboard` in a separate process, which is then ended as by Ctrl-C."""
-    command = [sys.executable, "-m", "bft.cli.main", "cluster", "dashboard", str(cluster), "--port", "0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout is not None
-            (address,) = re.findall(r"http://(\S+)/", process.stdout.readline())
-            yield address
-        finally:
-            process.send_signal(signal.SIGINT)
-        assert process.wait(timeout=30) == ExitCode.OK
-
-
-def fetch(address: str, path: str) -> tuple[str | None, str]:
-    """The policy and the body of the response."""
-    with closing(HTTPConnection(address)) as connection:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.getheader("Content-Security-Policy"), answer.read().decode()
 
 
 def test_the_page_is_served_and_shows_what_the_command_status_says(bft, cluster):

@@ -15,22 +15,9 @@ from bft.errors import ExitCode
 from bft_crypto.ca import read_public
 from bft_crypto.certificates import Certificate, verify_issued
 from bft_crypto.key_files import open_key
+from tests.unit.cli.members import found, refused
 
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
-
-
-def refused(result, code: ExitCode) -> str:
-    """The line of a command that failed."""
-    assert result.code == code, result.err
-    assert result.err.startswith("error: ")
-    assert result.err.count("\n") == 1
-    return str(result.err)
-
-
-def found(bft, directory: str, *arguments: str) -> str:
-    result = bft("cluster", "found", directory, *arguments)
-    assert result.code == ExitCode.OK, result.err
-    return str(result.out)
 
 
 # --- member init

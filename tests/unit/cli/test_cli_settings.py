@@ -9,7 +9,7 @@ from bft.config import load_cluster, load_replica
 from bft.errors import ConfigurationError, ExitCode
 from bft.governance.versions import Versions
 from bft.protocol.parameters import SECOND
-from tests.unit.cli.test_cli_members import found, refused
+from tests.unit.cli.members import found, refused
 
 ORDERS = """\
 from bft.service import StateMachine

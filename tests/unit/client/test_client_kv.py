@@ -1,46 +1,20 @@
 """The SDK's key-value methods on a state in this process: old revisions, counts, and proofs of long values."""
 
-import asyncio
-
 import pytest
 
 from bft import kv
-from bft.client import Compacted, KeyValueClient, Read
+from bft.client import Compacted
 from bft.errors import ApplicationError
 from bft.kv import table
 from bft.proofs.state_proof import StateProof
 from bft.rules.refusals import RefusalKind
-from bft.service.results import NotOk
 from bft.service.wording import SENTENCES
 from bft.state.system_records import SystemRecord
-from tests.unit.client.test_client_stale_reads import Replicas
-from tests.unit.kv.kv_client import Client
-from tests.unit.proofs.test_state_proof import CLUSTER, TIME_NS, certificate
+from tests.unit.client.proving_replicas import Replicas
+from tests.unit.client.scripted_sdk import Sdk
+from tests.unit.proofs.state_proofs import CLUSTER, TIME_NS, certificate
 
 LONG = b"long" * 200
-
-
-class Sdk(KeyValueClient):
-    """Takes results from `store`, and proofs from `replicas`."""
-
-    def __init__(self) -> None:
-        self.store = Client()
-        self.replicas = Replicas()
-        self.calls = 0
-
-    async def call(self, operation, *, timeout=None):
-        self.calls += 1
-        result = self.store.call(operation)
-        if isinstance(result, NotOk):
-            raise ApplicationError(result.code, result.message)
-        return Read(result.value, self.store.seq)
-
-    async def query(self, operation, *, ordered=False, timeout=None):
-        return await self.call(operation)
-
-    async def prove_stored(self, key, *, max_age=None, check=None, timeout=None):
-        deadline = asyncio.get_running_loop().time() + 30
-        return await self.replicas.proofs.prove(key, max_age=max_age, check=check, deadline=deadline)
 
 
 @pytest.fixture

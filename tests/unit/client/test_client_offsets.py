@@ -9,7 +9,7 @@ import bft
 from bft import kv
 from bft.testing import ServiceHarness
 from tests.emitter import Emitter
-from tests.unit.client.test_client_kv import Sdk
+from tests.unit.client.scripted_sdk import Sdk
 
 OFFSET = bft.Offset(15)
 

@@ -2,21 +2,17 @@
 
 import asyncio
 from dataclasses import replace
-from itertools import count
 
 import pytest
 
 from bft.client._errors import NoProof
-from bft.client._stale_reads import StaleReader
-from bft.codec import WIRE_VERSIONS, Limits, MessageType, ProofAnswer, decode_body
+from bft.codec import ProofAnswer
 from bft.proofs.epochs import Epochs
-from tests.unit.client.world import FRAME_HEAD_BYTES
-from tests.unit.proofs.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
+from tests.unit.client.proving_replicas import AGE_S, Replicas
+from tests.unit.proofs.state_proofs import CLUSTER, PROOF, proof_of
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
 
-AGE_S = 2.0
-FIRST = Epochs((CLUSTER,))
 GOOD = PROOF.encode()
 LIES = {
     "nothing": b"",
@@ -25,40 +21,6 @@ LIES = {
     "another value": replace(PROOF, nodes=proof_of(b"k8").nodes).encode(),
     "too few signers": proof_of(b"k7", 0, 1).encode(),
 }
-
-
-class Replicas:
-    """Answers as told: bytes, or None for silence; the asking starts with replica 1."""
-
-    def __init__(self, *answers: bytes | None, epochs: Epochs = FIRST) -> None:
-        self.answers = answers
-        self.asked: list[int] = []
-        self.down: set[int] = set()
-        wall_ns = TIME_NS + int(AGE_S * 1e9)
-        self.proofs = StaleReader(epochs, self, count(1), lambda: wall_ns)
-
-    def send(self, replica: int, frame: bytes) -> None:
-        question = decode_body(MessageType.PROVE, frame[FRAME_HEAD_BYTES:], Limits.of(CLUSTER.parameters)).unverified
-        self.asked.append(replica)
-        answer = self.answers[len(self.asked) - 1]
-        if answer is not None:
-            asyncio.get_running_loop().call_soon(self.proofs.on_proof, replica, ProofAnswer(question.nonce, answer))
-
-    def is_up(self, replica: int) -> bool:
-        return replica not in self.down
-
-    def wire_version(self, replica: int) -> int | None:
-        return max(WIRE_VERSIONS) if self.is_up(replica) else None
-
-    def is_answering(self, replica: int) -> bool:
-        return False
-
-    def describe_errors(self) -> str:
-        return ""
-
-    async def prove(self, *, max_age: float | None = None):
-        deadline = asyncio.get_running_loop().time() + 30
-        return await self.proofs.prove(b"k7", max_age=max_age, deadline=deadline)
 
 
 async def test_one_good_answer_is_enough_and_its_age_is_told():

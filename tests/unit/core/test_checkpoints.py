@@ -9,7 +9,7 @@ from bft.core.events import ReleaseCheckpoint
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint, ViewChange
 from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, sent
-from tests.unit.core.test_wrong_state import Pair
+from tests.unit.core.pair import Pair
 
 K, L = 4, 8
 

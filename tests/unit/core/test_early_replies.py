@@ -9,9 +9,9 @@ from bft.kv import encode_put
 from bft.protocol.messages import EARLY_OPERATIONS_MAX, Batch, EarlyReply, Outcome
 from bft.service import StateMachine
 from tests.paper.stage import Stage
+from tests.unit.core.pair import Pair
 from tests.unit.core.requests import operation, outcomes, register
-from tests.unit.core.test_wrong_state import Pair
-from tests.unit.governance.test_reconfiguration import over
+from tests.unit.governance.reconfigurations import over
 
 PUT = encode_put(b"key", b"value")
 

@@ -13,9 +13,9 @@ from bft.scheduling.journal_guard import OF_ADMINISTRATORS
 from bft.sim.signatures.symbolic import symbolic_name
 from bft_crypto.names import tenant_of
 from tests.paper.stage import Stage
+from tests.unit.core.refusals import refusals
 from tests.unit.core.requests import register
 from tests.unit.core.tenants import ask, commit, key_of, proposed, request_of, with_tenants
-from tests.unit.core.test_low_disk import refusals
 
 SMALL_JOURNAL: dict[str, Any] = {"journal_bytes_max": 3 << 20, "journal_lasts_ns": 300 * SECOND}
 

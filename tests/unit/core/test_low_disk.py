@@ -7,12 +7,13 @@ import pytest
 from bft import kv
 from bft.core import effects as fx
 from bft.core.events import ClientRequest, DiskMeasured
-from bft.protocol.messages import NO_OP, Authenticated, Batch, DiskRoom, Prepare, Refusal, Request, Status
+from bft.protocol.messages import NO_OP, Authenticated, Batch, DiskRoom, Prepare, Request, Status
 from bft.protocol.parameters import SECOND
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.signatures.symbolic import symbolic_name
 from tests.paper.stage import CLIENT, Stage, left, sent
 from tests.unit.core.cluster import Cluster
+from tests.unit.core.refusals import refusals
 from tests.unit.core.requests import operation, outcomes, register
 from tests.unit.core.tenants import ask, commit, proposed
 
@@ -20,10 +21,6 @@ LOW, TIGHT = DiskUse(5 << 20, 0, 0, 0), DiskUse(5 << 20, 1 << 30, 0, 0)
 FILL = kv.encode_txn([], [kv.Put(b"large", bytes(400_000)), kv.Put(b"flag", b"")])
 KEEP = kv.encode_txn([], [kv.Put(b"large", b"", keep_value=True)])
 INTERVAL = 16
-
-
-def refusals(happened: list[Any]) -> list[str]:
-    return [e.reply.reason for e in happened if isinstance(e, fx.SendReply) and isinstance(e.reply, Refusal)]
 
 
 # --- four replicas

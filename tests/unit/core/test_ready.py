@@ -8,7 +8,7 @@ from bft.core import effects as fx
 from bft.core.events import Instant, Start
 from bft.protocol.messages import GENESIS, Status
 from bft.protocol.parameters import SECOND
-from tests.unit.core.test_amnesia import Restarted
+from tests.unit.core.restarted import Restarted
 
 
 @pytest.fixture

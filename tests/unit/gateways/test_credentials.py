@@ -4,7 +4,7 @@ from bft.gateways.credentials import GatewayCredentials
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import der_of_pem
 from bft_crypto.gateway_certificates import GatewayCertificate
-from tests.unit.gateways.etcd.test_etcd_credentials import issue
+from tests.unit.gateways.etcd.issuing import issue
 
 
 def test_a_caller_is_admitted_by_its_member_its_name_and_its_key(tmp_path):

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import Rule
 from bft.kv import (
     Compare,
     DeleteRange,
@@ -45,25 +44,10 @@ from bft.service import Context, ReadStore, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from bft.service.wording import SENTENCES
 from bft_crypto.certificates import InvalidCertificate, verify_certificate
-from tests.unit.governance.consortium import Cluster, certificate, code, revocations, serial_of
+from tests.unit.governance.consortium import Cluster, certificate, code
+from tests.unit.governance.rights import ENABLED, RULES, with_rights
 
 NAMES = ("nobody", "reader", "writer", "owner", "neighbour", "revoked", "barred", "expired", "admin")
-ENABLED = ("access-control",)
-RULES: tuple[Rule, ...] = (
-    *[("role", role) for role in ("read", "write", "clerk", "other")],
-    ("permit", "read", "read", b"order/", b"order0"),
-    ("grant", "reader", "read"),
-    ("permit", "write", "write", b"order/", b"order0"),
-    ("grant", "writer", "write"),
-    ("permit", "clerk", "readwrite", b"order/m", b"order0"),  # one range in two permissions that touch
-    ("permit", "clerk", "readwrite", b"order/", b"order/m"),
-    *[("grant", name, "clerk") for name in ("owner", "expired", "revoked", "barred")],
-    ("permit", "other", "readwrite", b"orders", b"ordert"),  # both sides of the keys that are asked for
-    ("permit", "other", "readwrite", b"a", b"b"),
-    ("grant", "neighbour", "other"),
-    ("grant", "admin", "root"),
-    ENABLED,
-)
 
 
 class Till(StateMachine):
@@ -88,19 +72,6 @@ def is_answered(
     answer = question(cluster.state, {"client_name": name})
     assert cluster.twin is None or question(cluster.twin.state, {"client_name": name}) == answer
     return answer if isinstance(answer, bool) else isinstance(decode_result(answer), Ok)
-
-
-def with_rights(service: Callable[[], StateMachine]) -> Cluster:
-    """`revoked` has lost its role, and `barred` its certificate."""
-    cluster = Cluster.of_one(service)
-    if service is KeyValue:
-        for key in (b"order/1", b"orders", b"salary"):
-            assert isinstance(cluster.call("nobody", encode_put(key, b"v")), Ok)
-    cluster.register("barred")
-    cluster.change_policy(*RULES)
-    cluster.change_policy(removed=[("grant", "revoked", "clerk")])
-    assert not code(cluster.call("admin", revocations("owner", 1, [serial_of("barred")]), kind=RequestKind.REVOKE))
-    return cluster
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ import pytest
 from bft import kv
 from bft.service.results import NotOk, Ok
 from tests.unit.governance.consortium import Cluster, code
-from tests.unit.governance.test_access_control import with_rights
+from tests.unit.governance.rights import with_rights
 from tests.unit.kv.kv_client import Client
 
 LOCK, FOREIGN = b"order/lock", b"orders/x"  # `owner` may write the first key, `neighbour` both

@@ -31,8 +31,8 @@ from bft.service.results import NotOk
 from bft_crypto import asn1, tls
 from bft_crypto.signatures import Domain, MemberStatement, sign
 from tests.unit.governance.consortium import FOUR, Cluster, authority, card, code, founded, key_of, offer
-from tests.unit.proofs.test_verifier_page import by_bft, by_page
 from tests.unit.proofs.vectors import Consortium
+from tests.unit.proofs.verifiers import by_bft, by_page
 
 NUMBERS = [0, -1, 2**53 + 1, 2**63 - 1, 2**63, 2**64 - 1, -(2**63), True, 1.0, None, "1"]
 HOSTS = [

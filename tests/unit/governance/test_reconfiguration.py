@@ -12,35 +12,24 @@ from bft.core.execution import Execution
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.pending_commands import PendingCommand
 from bft.governance.reconfiguration import SEQ
-from bft.kv import KeyValue, encode_put
+from bft.kv import KeyValue
 from bft.protocol.messages import (
-    Authenticated,
     CheckpointCertificate,
     Evidence,
     FetchState,
     Proposal,
     ReplyStatus,
-    Request,
-    RequestKind,
     StateChunk,
 )
 from bft.protocol.parameters import Beginning
 from bft.service.results import NotOk, decode_result
-from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_change, symbolic_proposal
+from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import TENANT, Stage, executed, sent
-from tests.unit.core.requests import operation, outcomes, register
-
-EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
-CHANGE = symbolic_change()
-
-
-def change(number: int = 1, command: bytes = CHANGE) -> Authenticated[Request]:
-    return operation(
-        number, symbolic_proposal(CommandKind.MEMBERS, command, since_ns=EARLIER_NS + number), kind=RequestKind.PROPOSAL
-    )
+from tests.unit.core.requests import outcomes, register
+from tests.unit.governance.reconfigurations import CHANGE, change, over, put
 
 
 def recorded(stage: Stage) -> tuple[int, bytes]:
@@ -49,23 +38,11 @@ def recorded(stage: Stage) -> tuple[int, bytes]:
     return SEQ.unpack_from(record)[0], PendingCommand.decode_signed(record[SEQ.size :]).command
 
 
-def put(number: int) -> Authenticated[Request]:
-    return operation(number, encode_put(b"key", b"%d" % number))
-
-
 @pytest.fixture
 def stage() -> Stage:
     """Replica 1 of 4; a checkpoint every 4 batches; a client has a session."""
     stage = Stage(n=4, me=1)
     stage.order(1, register())
-    return stage
-
-
-def over(stage: Stage) -> Stage:
-    """The epoch's last batch is executed."""
-    stage.order(2, put(1), change(2))
-    stage.order(3, put(3))
-    stage.order(4, put(4))
     return stage
 
 

@@ -9,21 +9,17 @@ import pytest
 from bft.cli.main import run
 from bft.codec import encode_body
 from bft.codec.auth import KeySigner
-from bft.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import AuditTrail
 from bft.governance.pending_commands import CommandKind
 from bft.kv import KeyValue
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import Epochs, load_epochs, make_epoch_proof
+from bft.proofs.epochs import Epochs, load_epochs
 from bft.proofs.evidence import EvidenceFile
 from bft.proofs.receipt import make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import (
     BatchResult,
-    Checkpoint,
-    CheckpointCertificate,
     Commit,
     Evidence,
     Request,
@@ -31,29 +27,11 @@ from bft.protocol.messages import (
     StableCheckpoint,
 )
 from bft.service.results import encode_ok
-from bft.state.system_records import SystemRecord
 from bft.storage import backup
 from bft_crypto import merkle
-from tests.restored import snapshot_of
 from tests.unit.client.world import KEY, SESSION, outcome_of
-from tests.unit.governance.consortium import FOUR, approved, card, founded, key_of
-
-STATE = snapshot_of({SystemRecord.WALL_CLOCK.tree_key(): bytes(8)})
-KEYS = {key_of(f"r{number}").public.raw: key_of(f"r{number}") for number in range(6)}
-REPLACEMENTS = {1: ("south", "r4"), 0: ("north", "r5"), 3: ("west", "r5")}
-
-
-def certified(config: ClusterConfig, root: bytes, signers: int, seq: int) -> CheckpointCertificate:
-    signing = [KeySigner(KEYS[key], config.domain) for key in config.replica_keys[:signers]]
-    return CheckpointCertificate(tuple([signer.sign(Checkpoint(seq, root, i)) for i, signer in enumerate(signing)]))
-
-
-def replaced(epochs: Epochs, replica: int, *, end: int = 128, signers: int = 3) -> Epochs:
-    """The epochs, and one more in which the replica has another key."""
-    config = epochs.current
-    change = approved(MemberChange(3, 2, card=card(*REPLACEMENTS[replica])).encode(), config.domain, *FOUR)
-    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.signed_record()})
-    return epochs.extended((make_epoch_proof(certified(config, state.root, signers, end), state),))
+from tests.unit.governance.consortium import FOUR, founded
+from tests.unit.governance.retired_keys import KEYS, STATE, certified, replaced
 
 
 class Forger:

@@ -14,8 +14,7 @@ import pytest
 import uvloop
 
 from bft.codec import FIRST_WIRE_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, encode_frame
-from bft.config import Address, load_cluster, load_replica
-from bft.config.first_values import first_values
+from bft.config import Address, load_replica
 from bft.core.effects import Rejection
 from bft.errors import EnvironmentFailure
 from bft.kv import encode_get
@@ -40,9 +39,9 @@ from tests.integration.harness import (
     running,
 )
 from tests.integration.proxy import proxy
-from tests.unit.crypto.test_crypto_certificates import CLAIMS, impersonation
+from tests.unit.crypto.impersonation import CLAIMS, impersonation
+from tests.unit.net.hellos import CLUSTER, hello_of
 
-CLUSTER = "test-0badcafe"
 HELLO = encode_frame(Hello(CLUSTER, 0, Role.CLIENT, "test"))
 QUERY = encode_frame(Query(1, (encode_get(b"key"),)))
 REVOKED = encode_frame(Refusal(0, 0, Rejection.REVOKED))
@@ -60,11 +59,6 @@ async def node(directory) -> AsyncIterator[Node]:
     """Replica 0, without peers."""
     async with running(replica_config(directory, 0)) as node:
         yield node
-
-
-def hello_of(directory: Path, replica: int) -> bytes:
-    name = replica_identity(directory, replica).subject.name
-    return encode_frame(Hello(CLUSTER, 0, Role.REPLICA, name, first_values(load_cluster(directory))))
 
 
 def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:

@@ -11,7 +11,7 @@ from bft.net.dialer import BACKOFF_MIN_S, Dialer
 from bft.net.warning_log import WarningLog
 from tests.integration.harness import make_cluster, replica_config, replica_identity
 from tests.integration.rude_server import rude_server
-from tests.unit.net.test_connection import hello_of
+from tests.unit.net.hellos import hello_of
 
 
 def dialer_of(directory: Path) -> Dialer:

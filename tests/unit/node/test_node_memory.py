@@ -15,7 +15,7 @@ from bft.service import OPERATION_WORK_MAX
 from bft.state.store import Store
 from bft.state.system_records import SystemRecords
 from tests.traced import traced
-from tests.unit.execution.test_sessions import execute, opened, request, table
+from tests.unit.execution.session_tables import execute, opened, request, table
 
 PAGE = Path(__file__).parents[3] / "docs/internals/memory.md"
 

@@ -17,7 +17,7 @@ from bft.state.system_records import SystemRecord
 from bft.storage import backup
 from bft.storage.directory import Recovered
 from tests.restored import snapshot_of
-from tests.unit.storage.test_snapshot import certificate, opened, write
+from tests.unit.storage.snapshots import certificate, opened, write
 
 
 def recover_from(directory: Path, content: dict[bytes, bytes], *, certified: dict[bytes, bytes]) -> None:

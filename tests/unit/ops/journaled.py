@@ -31,8 +31,8 @@ from bft.storage.archive_writer import ArchiveWriter
 from bft_crypto.merkle import Edge
 from tests.e2e import harness
 from tests.unit.governance.consortium import key_of
-from tests.unit.ops.test_backup_replay import Recording
-from tests.unit.storage.test_backup_batches import CONFIG
+from tests.unit.ops.recordings import Recording
+from tests.unit.storage.certified_batches import CONFIG
 
 PAYMENTS = harness.ROOT / "docs" / "examples" / "payments"
 Patch = Callable[..., str]

@@ -18,10 +18,9 @@ from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol import messages as m
 from bft.storage import backup
 from bft.storage.backup import LaterBatch
-from tests.checkpoints import blocks_at
-from tests.unit.governance.consortium import Cluster
-from tests.unit.governance.test_retired_keys import STATE, certified, replaced
-from tests.unit.storage.test_backup_batches import CONFIG, EPOCHS, committed, prepared, signer
+from tests.unit.governance.retired_keys import STATE, certified, replaced
+from tests.unit.ops.recordings import Recording
+from tests.unit.storage.certified_batches import CONFIG, EPOCHS, committed, prepared
 
 Write = Callable[..., Path]
 
@@ -130,29 +129,6 @@ def test_only_later_batches_need_the_service(write: Write):
     with pytest.raises(ConfigurationError, match=r"could not execute the batches after 8.*install it"):
         last(file, epochs=epochs)
     assert last(file, epochs=epochs, until=8) == (8, 0)
-
-
-class Recording(Cluster):
-    """Takes checkpoints as a replica does, and keeps them and the certified batches."""
-
-    def __init__(self, *arguments) -> None:
-        super().__init__(*arguments)
-        self.batches: list[LaterBatch] = []
-        self.checkpoints: dict[int, tuple[m.CheckpointCertificate, list[bytes]]] = {}
-
-    def execute(self, *requests, evidence=()):
-        executed, seq, config = super().execute(*requests, evidence=evidence), self.executor.last_executed, self.config
-        batch = m.Batch(self.now_ns, requests, evidence, self.now_ns)
-        commits = [signer(i, config).sign(m.Commit(0, seq, batch.digest, i)) for i in range(3)]
-        self.batches.append(LaterBatch(config.epoch, m.CertifiedBatch(batch, tuple(commits))))
-        if seq % config.parameters.checkpoint_interval == 0:
-            self.checkpoints[seq] = certified(config, self.executor.checkpoint(), 3, seq), blocks_at(self.state, seq)
-        return executed
-
-    def until_checkpoint(self) -> int:
-        while self.executor.last_executed not in self.checkpoints:
-            self.execute()
-        return self.executor.last_executed
 
 
 def test_the_replay_reaches_the_replicas_state_across_new_settings_a_roll_call_and_the_end_of_an_epoch(tmp_path):

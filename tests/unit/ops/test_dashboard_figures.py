@@ -11,7 +11,7 @@ from bft.ops.dashboard.figures import Figures
 from bft.ops.status.observation import Observation
 from bft.ops.status.replica_status import read_status
 from bft.protocol.samples import SAMPLES_MAX, Sample
-from tests.unit.ops.test_health import down, up
+from tests.unit.ops.reports import down, up
 
 NOW = 1001
 PROPOSAL = {"digest": "ab" * 32, "kind": "policy", "proposer": "south", "approvals": ["south"], "until": 5000}

@@ -9,7 +9,7 @@ from bft.ops import halt
 from bft.ops.lifecycle import NotReady
 from bft.ops.status.observation import Observation
 from bft_crypto.certificates import Role
-from tests.unit.ops.test_health import PARAMETERS, down, up
+from tests.unit.ops.reports import PARAMETERS, down, up
 
 WATERMARK = PARAMETERS.window
 

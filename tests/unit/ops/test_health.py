@@ -1,12 +1,9 @@
 """The verdict on a cluster, from the statuses of its replicas."""
 
 import json
-from types import SimpleNamespace
-from typing import Any, cast
 
 import pytest
 
-from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import LOST
 from bft.ops.lifecycle import last_message
@@ -14,25 +11,9 @@ from bft.ops.status.health import is_stalled, judge, stuck
 from bft.ops.status.observation import Observation
 from bft.ops.status.waits import Overdue
 from bft.protocol.parameters import Parameters
+from tests.unit.ops.reports import ADDRESS, PARAMETERS, down, up
 
-PARAMETERS = Parameters(n=4)
 FOUR = Quorums.of(4)
-ADDRESS = Address("127.0.0.1", 1)
-
-
-def up(replica: int, **changes: Any) -> Observation:
-    peers = [{"id": peer, "connected": True, "error": ""} for peer in range(4) if peer != replica]
-    status = {
-        "id": replica, "view": 0, "primary": 0, "active": True, "last_executed": 8, "transferring": False,
-        "state_root": "aa",
-        "stable_checkpoint": {"seq": 0, "root": ""}, "peers": peers, "queues": {}, "rejections": {},
-    }  # fmt: skip
-    proofs = tuple(SimpleNamespace(accused=accused) for accused in changes.pop("accuses", ()))  # verified ones
-    return Observation(replica, ADDRESS, ADDRESS, status | changes, "", cast("Any", proofs))
-
-
-def down(replica: int) -> Observation:
-    return Observation(replica, ADDRESS, ADDRESS, None, "connection refused")
 
 
 def test_four_replicas_in_one_view_make_progress():

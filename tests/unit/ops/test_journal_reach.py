@@ -9,7 +9,7 @@ from bft.ops.governance import reconfiguration
 from bft.ops.journal.reach import endangered, fetching, journal_notes
 from bft.ops.status.observation import Observation
 from bft.ops.status.replica_status import read_status
-from tests.unit.ops.test_health import down, up
+from tests.unit.ops.reports import down, up
 
 GIB = 1 << 30
 WHOLE = {

@@ -25,7 +25,7 @@ from bft.service.results import NotOk, Ok
 from tests.e2e.harness import ENVIRONMENT
 from tests.unit.governance.consortium import revocations
 from tests.unit.ops.journaled import Journaled, Patch, bft, of_service, paying, putting, shown, typed
-from tests.unit.storage.test_backup_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 CALL = RequestKind.APPLICATION
 

@@ -22,9 +22,9 @@ from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge
 from tests.checkpoints import blocks_at
 from tests.releases import code_digest
-from tests.unit.governance.test_retired_keys import certified
+from tests.unit.governance.retired_keys import certified
 from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
-from tests.unit.storage.test_backup_batches import CONFIG, signer
+from tests.unit.storage.certified_batches import CONFIG, signer
 
 CONVICTED = 9
 

@@ -26,7 +26,7 @@ from bft.service import Context
 from bft.storage.backup import write_genesis
 from tests.unit.governance.consortium import FOUR, Cluster, card, certificate, code, founded, revocations, serial_of
 from tests.unit.ops.journaled import Journaled, bft
-from tests.unit.storage.test_backup_batches import CONFIG
+from tests.unit.storage.certified_batches import CONFIG
 
 CONVICTED = 9
 

@@ -6,40 +6,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.codec.auth import KeySigner
 from bft.errors import VerificationFailed
 from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt
 from bft.proofs.state_proof import ProvenState, StateProof, is_state_proof
-from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.parameters import Parameters
 from bft.state.merkle_proof import prove
-from bft.state.snapshot import Snapshot
-from bft.state.store import application_key, system_key
+from bft.state.store import application_key
 from tests.restored import snapshot_of
-from tests.unit.client.world import REPLICA_KEYS, cluster_of
+from tests.unit.client.world import cluster_of
+from tests.unit.proofs.state_proofs import CLOCK, CLUSTER, CONTENT, PROOF, STATE, TIME_NS, certificate, proof_of
 
-CLUSTER = cluster_of(Parameters(n=4))
-TIME_NS = 1_700_000_000_000_000_000
-CONTENT = {application_key(b"k%d" % number): b"value %d" % number for number in range(40)}
-CLOCK = system_key(b"clock")
-STATE = snapshot_of(CONTENT | {CLOCK: TIME_NS.to_bytes(8, "big")})
-
-
-def certificate(*replicas: int, state: Snapshot = STATE, seq: int = 128) -> CheckpointCertificate:
-    return CheckpointCertificate(
-        tuple(
-            KeySigner(REPLICA_KEYS[replica], CLUSTER.domain).sign(Checkpoint(seq, state.root, replica))
-            for replica in replicas
-        )
-    )
-
-
-def proof_of(key: bytes, *signers: int) -> StateProof:
-    return StateProof.of(CLUSTER, certificate(*(signers or (0, 1, 2))), STATE, key)
-
-
-PROOF = proof_of(b"k7")
 REFERRING = StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_: b"k30")
 
 

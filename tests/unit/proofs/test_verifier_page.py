@@ -1,20 +1,14 @@
 """verify.html gives the verdicts that `bft` gives, and explains them: under Node, and in a browser."""
 
-import io
 import json
 import re
 import socket
-import subprocess
-from base64 import b64encode
-from collections.abc import Iterable, Iterator
-from contextlib import redirect_stderr, redirect_stdout
-from pathlib import Path
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from typing import Any
 
 import msgpack
 import pytest
 
-import bft.proofs
 from bft.cli.main import run
 from bft.errors import ExitCode
 from bft.protocol.parameters import Parameters
@@ -25,55 +19,7 @@ from bft_crypto.digests import sha256
 from tests.programs import need
 from tests.unit.proofs.chromium import Tab, chromium
 from tests.unit.proofs.vectors import PAID, Consortium, Vector, make_vectors, mended
-
-PAGE = Path(bft.proofs.__file__).with_name("verify.html")
-
-
-class Verdict(NamedTuple):
-    text: str
-    facts: dict[str, Any] | None  # None: the file is refused
-
-
-def write(vector: Vector, directory: Path) -> list[Path]:
-    directory.mkdir()
-    files = {"proof": vector.proof, "cluster.toml": vector.cluster, "cluster.epochs": vector.epochs}
-    for name, content in files.items():
-        if content is not None:
-            (directory / name).write_bytes(content)
-    return sorted(directory.iterdir())
-
-
-def verify(vector: Vector, directory: Path, *options: str) -> tuple[int, str]:
-    """The exit code and the output of the command that verifies such a file."""
-    write(vector, directory)
-    command = "evidence" if b"bft-evidence" in vector.proof[:14] else "receipt"
-    with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
-        code = run([command, "verify", str(directory / "proof"), "--cluster", str(directory), *options])
-    return code, out.getvalue() or err.getvalue()
-
-
-def by_bft(vector: Vector, directory: Path) -> Verdict:
-    code, text = verify(vector, directory, "--json")
-    if code != ExitCode.OK:
-        assert code == ExitCode.VERIFICATION, text
-        return Verdict(text, None)
-    found = json.loads(text)
-    if "accused" in found:
-        found |= {"signers": [found["accused"]], "members": [found["member"]]}
-    facts = {name: found.get(name) for name in ("fingerprint", "signers", "members", "retired", "name")}
-    return Verdict(text, facts | {name: str(found.get(name, "")) for name in ("epoch", "time_ns", "offset")})
-
-
-def in_node(vectors: Iterable[Vector]) -> dict[str, Any]:
-    files = [[None if file is None else b64encode(file).decode() for file in vector[:3]] for vector in vectors]
-    command = ["node", str(Path(__file__).with_name("page_in_node.js")), str(PAGE)]
-    done = subprocess.run(command, input=json.dumps(files), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return dict(json.loads(done.stdout))
-
-
-def by_page(vectors: Iterable[Vector]) -> list[Verdict]:
-    return [Verdict(**verdict) for verdict in in_node(vectors)["verdicts"]]
+from tests.unit.proofs.verifiers import PAGE, Verdict, by_bft, by_page, in_node, verify, write
 
 
 def is_expected(vector: Vector, verdict: Verdict) -> bool:

@@ -28,11 +28,11 @@ from bft.protocol.messages import FetchState, Refusal, StateChunk
 from bft.protocol.parameters import MS
 from bft.rounds.accounts import TENANT_MAX, WAITING
 from bft_crypto.certificates import Role
+from tests.unit.rounds.checkpoints import reach_checkpoint
 from tests.unit.rounds.machine import Machine
-from tests.unit.rounds.test_outgoing import reach_checkpoint
+from tests.unit.rounds.reading import NOBODY_MAY_READ, prepare_a_batch
 
 GET = encode_get(b"key")
-NOBODY_MAY_READ = Policy([("access-control",)])
 
 
 @pytest.fixture
@@ -40,12 +40,6 @@ def machine() -> Machine:
     machine = Machine()
     machine.write(encode_put(b"key", bytes(5000)))
     return machine
-
-
-def prepare_a_batch(machine: Machine):
-    machine.prepare(proposal := machine.propose(machine.request(machine.client("other"))))
-    machine.run()
-    return proposal
 
 
 # --- queries

@@ -10,6 +10,7 @@ from bft.protocol.parameters import SECOND
 from bft.rounds.outgoing import SYNCS_MAX
 from bft.rounds.saves import LAG_BYTES_MAX, RETRY_NS
 from bft_crypto.certificates import Role
+from tests.unit.rounds.checkpoints import reach_checkpoint
 from tests.unit.rounds.machine import Machine, Pipe
 
 
@@ -132,16 +133,6 @@ def test_frames_for_a_peer_that_is_away_are_dropped_and_counted():
 
 
 # --- saves
-
-
-def reach_checkpoint(machine: Machine, *, root: bytes | None = None) -> None:
-    """Two batches, and the peers' CHECKPOINTs."""
-    for _ in range(2):
-        machine.order(machine.request(machine.client()))
-    seq = machine.core.last_executed
-    for peer, pipe in machine.inbound.items():
-        pipe.say(machine.registry.mint(Checkpoint(seq, root or machine.core.state_root, peer)))
-    machine.run()
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from bft.rounds.rounds import SWEEP_NS
 from bft.service import DENIED
 from bft.service.results import has_code
 from tests.unit.rounds.machine import Machine, Pipe
-from tests.unit.rounds.test_answers import NOBODY_MAY_READ, prepare_a_batch
+from tests.unit.rounds.reading import NOBODY_MAY_READ, prepare_a_batch
 
 TOLD_NS = watches.PROGRESS_NS + 2 * SWEEP_NS
 

@@ -1,6 +1,5 @@
 """The maker of a backup can leave later batches out, but can neither add nor change one."""
 
-from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,37 +7,11 @@ import pytest
 from msgspec.structs import replace as changed
 
 from bft.codec import encode_body
-from bft.codec.auth import KeySigner
-from bft.config import ClusterConfig
 from bft.errors import VerificationFailed
-from bft.proofs.epochs import Epochs
 from bft.protocol import messages as m
 from bft.storage import backup
 from bft.storage.backup import LaterBatch, PreparedBatch
-from tests.unit.governance.consortium import FOUR, founded
-from tests.unit.governance.test_retired_keys import KEYS
-
-CONFIG = founded(*FOUR, threshold=3)
-EPOCHS = Epochs((CONFIG,))
-
-
-def signer(replica: int, config: ClusterConfig = CONFIG) -> KeySigner:
-    return KeySigner(KEYS[config.replica_keys[replica]], config.domain)
-
-
-def committed(seq: int, time_ns: int, *, view: int = 0, votes: int = 3, config: ClusterConfig = CONFIG) -> LaterBatch:
-    """The time tells the batches apart."""
-    batch = m.Batch(time_ns, ())
-    commits = [signer(i, config).sign(m.Commit(view, seq, batch.digest, i)) for i in range(votes)]
-    return LaterBatch(config.epoch, m.CertifiedBatch(batch, tuple(commits)))
-
-
-def prepared(seq: int, time_ns: int, *, view: int = 0, backups: Sequence[int] = (2, 3), by: int = 0) -> LaterBatch:
-    """With `by`, that replica signs all PREPAREs."""
-    batch = m.Batch(time_ns, ())
-    header = signer(view).sign(m.PrePrepare(view, seq, batch.digest, view))
-    prepares = [signer(by or i).sign(m.Prepare(header, i)) for i in backups]
-    return LaterBatch(0, PreparedBatch(batch, m.PreparedCertificate(header, tuple(prepares))))
+from tests.unit.storage.certified_batches import CONFIG, EPOCHS, committed, prepared
 
 
 def verified(path: Path, batch: LaterBatch) -> backup.Backup:

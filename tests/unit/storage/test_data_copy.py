@@ -11,7 +11,7 @@ from bft.storage.snapshot import SnapshotStore
 from bft.storage.wal_format import Identity
 from tests.restored import snapshot_of
 from tests.unit.governance.consortium import FOUR, founded
-from tests.unit.governance.test_retired_keys import certified
+from tests.unit.governance.retired_keys import certified
 
 CONFIG = founded(*FOUR)
 

@@ -4,7 +4,6 @@ import os
 import random
 import subprocess
 from contextlib import closing, suppress
-from pathlib import Path
 
 import pytest
 
@@ -16,8 +15,9 @@ from bft.storage.directory import begin
 from bft.storage.disk_space import RESERVE, DiskFull, DiskSpace
 from bft.storage.records import WalEntry, encode_record
 from bft.storage.snapshot import report_damage, salvage_if_reported
-from tests.unit.storage.test_directory import commit, open_directory
-from tests.unit.storage.test_snapshot import content, flip_last_byte_of, opened, save, snapshot_in
+from tests.unit.storage.directories import commit, open_directory
+from tests.unit.storage.full_disks import fill
+from tests.unit.storage.snapshots import content, flip_last_byte_of, opened, save, snapshot_in
 
 MEGABYTE = 1 << 20
 
@@ -36,13 +36,6 @@ def disk(tmp_path):
         pytest.skip(f"mount is not allowed here: {mounted.stderr.decode().strip()}")
     yield tmp_path
     subprocess.run(["umount", tmp_path], check=True)
-
-
-def fill(disk: Path, *, but: int) -> Path:
-    """Take all disk space but so many bytes."""
-    filler = disk / "filler"
-    filler.write_bytes(bytes(DiskSpace(disk).free_bytes - but))
-    return filler
 
 
 def values(count: int) -> dict[bytes, bytes]:

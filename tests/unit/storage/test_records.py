@@ -3,21 +3,15 @@
 import pytest
 
 from bft.codec import Limits
-from bft.codec.auth import KeySigner
 from bft.core import effects as fx
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.messagepack import pack
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.storage.records import RecordType, WalEntry, decode_record, decode_records, encode_record
-from bft_crypto.keys import PrivateKey
-from bft_crypto.signatures import Domain
+from tests.unit.storage.wal_records import CLIENT, SIGNERS, N, accepted_in
 
-N = 4
 LIMITS = Limits.of(Parameters(n=N))
-DOMAIN = Domain("c", 0)
-SIGNERS = [KeySigner(PrivateKey(bytes([i + 1]) * 32), DOMAIN) for i in range(N + 1)]
-CLIENT = PrivateKey(bytes([N + 1]) * 32).public.raw
 
 
 def prepared(seq: int) -> tuple[m.Proposal, m.PreparedCertificate]:
@@ -65,15 +59,6 @@ def test_every_record_reads_back_equal(record, seq):
     entry = encode_record(record)
     assert entry.seq == seq
     assert decode_record(entry, LIMITS) == record
-
-
-def accepted_in(*views: int, seq: int = 9) -> list[fx.Record]:
-    """One large batch, accepted in each view."""
-    request = SIGNERS[N].sign(m.Request(CLIENT, 1, seq, 0, m.RequestKind.APPLICATION, (bytes(100_000),)))
-    batch = m.Batch(17, (request,))
-    headers = [SIGNERS[view].sign(m.PrePrepare(view, seq, batch.digest, view)) for view in views]
-    first, *later = [(header, SIGNERS[3].sign(m.Prepare(header, 3))) for header in headers]
-    return [fx.Accepted(m.Proposal(first[0], batch), first[1]), *[fx.AcceptedAgain(*votes) for votes in later]]
 
 
 def test_a_later_vote_may_refer_to_the_batch_of_any_record():

@@ -3,102 +3,43 @@
 import errno
 import os
 import random
-import re
 import shutil
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
 from contextlib import closing
-from pathlib import Path
 
 import lmdb
 import pytest
 
-from bft.codec import Limits
-from bft.codec.auth import KeySigner
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
-from bft.protocol import messages as m
-from bft.protocol.parameters import Parameters
 from bft.state.blocks import REMNANTS, Blocks, StateDamage
 from bft.state.remnants import Remnants
-from bft.state.snapshot import Snapshot
 from bft.state.transfer import StateSync, answer_for
 from bft.storage import block_file, snapshot
 from bft.storage.block_file import BlockFile
 from bft.storage.disk_space import DiskSpace
 from bft.storage.salvage import Reading, read_all
-from bft.storage.snapshot import SnapshotStore, report_damage, salvage_if_reported
-from bft.storage.wal_format import Identity
-from bft_crypto.keys import PrivateKey
-from bft_crypto.signatures import Domain
+from bft.storage.snapshot import report_damage, salvage_if_reported
 from tests.restored import snapshot_of
+from tests.unit.storage.snapshots import (
+    before_each_commit,
+    certificate,
+    content,
+    flip_last_byte_of,
+    opened,
+    save,
+    snapshot_in,
+)
 
-LIMITS = Limits.of(Parameters(n=4))
-SIGNER = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
 FIRST = {b"k%d" % i: random.Random(i).randbytes(5 * (i % 100)) for i in range(500)}
 SECOND = FIRST | {b"k1": b"changed", b"new": b""}
-
-
-def certificate(seq: int, content: dict[bytes, bytes]) -> m.CheckpointCertificate:
-    root = snapshot_of(content).root
-    return m.CheckpointCertificate(tuple(SIGNER.sign(m.Checkpoint(seq, root, i)) for i in range(3)))
-
-
-def opened(path, replica: int = 0) -> SnapshotStore:
-    return SnapshotStore(path, Identity("c", replica), LIMITS)
 
 
 @pytest.fixture
 def store(tmp_path):
     with closing(opened(tmp_path)) as store:
         yield store
-
-
-def write(store: SnapshotStore, certified: m.CheckpointCertificate, content: dict[bytes, bytes]) -> None:
-    store.save(certified, snapshot_of(content, Blocks(store.blocks)).name)
-
-
-def save(store: SnapshotStore, seq: int, content: dict[bytes, bytes]) -> None:
-    write(store, certificate(seq, content), content)
-    store.blocks.flush()
-    store.on_durable()
-
-
-def snapshot_in(store: SnapshotStore) -> tuple[int, Snapshot]:
-    saved = store.load()
-    assert saved is not None
-    return saved.certificate.seq, Snapshot(Blocks(store.blocks), saved.name)
-
-
-def content(store: SnapshotStore) -> tuple[int, dict[bytes, bytes]]:
-    seq, held = snapshot_in(store)
-    return seq, dict(held.items())
-
-
-def flip_last_byte_of(path: Path, text: bytes) -> None:
-    """At every occurrence that compression has left as it is, because gaps still have the bytes of deleted blocks."""
-    with (path / "state" / "blocks").open("r+b") as file:
-        ends = [found.end() for found in re.finditer(re.escape(text), file.read())]
-        assert ends
-        for end in ends:
-            file.seek(end - 1)
-            file.write(bytes([text[-1] ^ 1]))
-
-
-def before_each_commit(monkeypatch: pytest.MonkeyPatch, disk: Callable[[], object]) -> None:
-    """Call `disk` in the thread that commits; the commit waits for `disk`, and fails if `disk` raises."""
-    make_durable = BlockFile._make_durable
-
-    def after_the_disk(file: BlockFile, transaction, runs) -> None:
-        try:
-            disk()
-        except BaseException:
-            transaction.abort()
-            raise
-        make_durable(file, transaction, runs)
-
-    monkeypatch.setattr(BlockFile, "_make_durable", after_the_disk)
 
 
 # --- saving
@@ -194,7 +135,7 @@ def test_a_state_that_may_not_be_opened_is_not_taken_for_a_damaged_one(store, tm
 OPEN_WITH_LITTLE_MEMORY = """
 import resource, sys
 from pathlib import Path
-from tests.unit.storage.test_snapshot import FIRST, content, opened
+from tests.unit.storage.snapshots import FIRST, content, opened
 from bft.errors import EnvironmentFailure
 used = int(Path("/proc/self/statm").read_text().split()[0]) << 12
 outcomes = set()
@@ -240,7 +181,7 @@ def test_another_format_is_refused(store, monkeypatch, version, age):
 READ_WITH_FLIPPED_BITS = """
 import os, random, sys
 from pathlib import Path
-from tests.unit.storage.test_snapshot import *
+from tests.unit.storage.snapshots import *
 file = Path(sys.argv[1], "state", sys.argv[2])
 whole = file.read_bytes()
 chance = random.Random(1)

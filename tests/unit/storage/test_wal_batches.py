@@ -14,8 +14,8 @@ from bft.storage import wal_segments as segments
 from bft.storage.directory import begin
 from bft.storage.wal import SEGMENT_BYTES, FileWal
 from tests.traced import traced
-from tests.unit.storage.test_directory import SIGNER, TOP, open_directory, stable
-from tests.unit.storage.test_records import CLIENT
+from tests.unit.storage.directories import SIGNER, TOP, open_directory, stable
+from tests.unit.storage.wal_records import CLIENT
 
 
 @pytest.fixture

@@ -14,12 +14,8 @@ from bft.errors import ConfigurationError
 from bft.gateways.credentials import GatewayCredentials
 from bft_crypto.ca import CertificateAuthority
 from tests.unit.gateways.etcd.cluster import HarnessCluster, gateway_on
+from tests.unit.gateways.etcd.issuing import issue
 from tests.unit.gateways.etcd.served import free_address, serving
-from tests.unit.gateways.etcd.test_etcd_multiplexer import written
-
-
-def issue(folder: Path, ca: CertificateAuthority, name: str) -> tuple[Path, Path]:
-    return written(folder, name, ca.issue_gateway(name, ["127.0.0.1"] if name == "gateway" else [], days=1))
 
 
 async def is_served(address: str, ca: CertificateAuthority, files: tuple[Path, Path]) -> bool:

@@ -16,8 +16,8 @@ from bft.gateways.etcd import messages as m
 from bft.gateways.etcd.http2 import STREAM_WINDOW_BYTES
 from bft.gateways.etcd.routes import BidiStream
 from bft_crypto.ca import CertificateAuthority
+from tests.unit.gateways.etcd.certificates import credentials_for, written
 from tests.unit.gateways.etcd.served import framed, http2_client, served
-from tests.unit.gateways.etcd.test_etcd_multiplexer import credentials_for, written
 
 
 async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeypatch):

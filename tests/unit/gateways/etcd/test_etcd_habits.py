@@ -21,9 +21,9 @@ from bft.gateways.etcd.routes import Unary
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import InvalidKey, PrivateKey
 from tests.integration.fake_replicas import until
+from tests.unit.gateways.etcd.certificates import credentials_for
 from tests.unit.gateways.etcd.cluster import HarnessCluster, gateway_on
 from tests.unit.gateways.etcd.served import framed, free_address, http2_client, served, serving
-from tests.unit.gateways.etcd.test_etcd_multiplexer import credentials_for
 
 PUT = "/etcdserverpb.KV/Put"
 

@@ -21,9 +21,9 @@ from bft.gateways.etcd.routes import Blocking, Unary
 from bft.gateways.limits import Holdings, Limited
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import until
+from tests.unit.gateways.etcd.certificates import credentials_for, written
 from tests.unit.gateways.etcd.cluster import HarnessCluster, gateway_on
 from tests.unit.gateways.etcd.served import framed, free_address, http2_client, served, serving, status_of
-from tests.unit.gateways.etcd.test_etcd_multiplexer import credentials_for, written
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 WATCH = "/etcdserverpb.Watch/Watch"

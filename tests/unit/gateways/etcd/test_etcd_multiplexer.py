@@ -9,7 +9,6 @@ import grpc
 import pytest
 
 from bft import kv
-from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.etcd import health
 from bft.gateways.etcd import messages as m
 from bft.gateways.etcd.errors import GrpcStatus, Refused
@@ -17,6 +16,7 @@ from bft.gateways.etcd.maintenance import MaintenanceService
 from bft.gateways.etcd.routes import Unary
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
+from tests.unit.gateways.etcd.certificates import credentials_for, written
 from tests.unit.gateways.etcd.cluster import HarnessCluster, gateway_on
 from tests.unit.gateways.etcd.served import free_address, served, serving, status_of
 
@@ -112,23 +112,6 @@ async def test_the_member_list_names_each_gateway_once_and_by_the_id_in_its_head
     assert list(ids) == sorted(others)
     assert len(set(ids.values())) == len(answer.members) == 3
     assert ids[gateway.address] == answer.header.member_id
-
-
-def written(folder: Path, name: str, pems: tuple[bytes, bytes]) -> tuple[Path, Path]:
-    """The files of a certificate and its key."""
-    key, certificate = folder / f"{name}.key", folder / f"{name}.crt"
-    for path, pem in zip((key, certificate), pems, strict=True):
-        path.touch(mode=0o600)
-        path.write_bytes(pem)
-    return certificate, key
-
-
-def credentials_for(folder: Path, ca: CertificateAuthority, *admitted: bytes, http2: bool = True) -> GatewayCredentials:
-    certificate, key = written(folder, "gateway", ca.issue_gateway("gateway", ["127.0.0.1"], days=1))
-    files = [folder / f"admitted-{number}.crt" for number in range(len(admitted))]
-    for file, pem in zip(files, admitted, strict=True):
-        file.write_bytes(pem)
-    return GatewayCredentials(certificate, key, files, [ca.public], http2=http2)
 
 
 async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_served(tmp_path: Path):

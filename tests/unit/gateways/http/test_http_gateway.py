@@ -26,7 +26,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.service.declarations import DECLARATIONS
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import until
-from tests.unit.gateways.etcd.test_etcd_multiplexer import credentials_for, written
+from tests.unit.gateways.etcd.certificates import credentials_for, written
 
 BYTES_MAX = 1000
 NEXT_OFFSET = 7

@@ -1,0 +1,9 @@
+"""Read how far a replica's recovery has come."""
+
+from tests.e2e.harness import Cluster
+
+
+def recovery_state(cluster: Cluster, replica: int) -> str | None:
+    """None while the replica does not answer."""
+    said: str | None = cluster.status()["replicas"][replica]["recovery_state"]
+    return said

@@ -1,0 +1,17 @@
+"""Bring a cluster in this process to the end of its epoch."""
+
+import pytest
+
+from bft.node import Node
+from bft.node.node import NextEpoch
+
+
+async def ending(node: Node) -> NextEpoch:
+    """Serve until the epoch is over."""
+    node.bind()
+    with pytest.raises(ExceptionGroup) as group:
+        await node.run()
+    await node.close()
+    (over,) = group.value.exceptions
+    assert isinstance(over, NextEpoch)
+    return over

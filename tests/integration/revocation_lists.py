@@ -1,0 +1,9 @@
+"""Sign revocation lists for a cluster in this process."""
+
+from bft.ops.certificates import CertificateRegistry
+
+
+def sign(directory, *names: str) -> bytes:
+    """The revocation list that `bft ca revoke` submits to the cluster."""
+    with CertificateRegistry.open(directory) as register:
+        return register.revoke(register.find(names, ())).der

@@ -1,0 +1,20 @@
+"""All commands of `bft`."""
+
+from collections.abc import Iterator
+
+import click
+
+from bft.cli import main
+
+
+def _commands(command: click.Command, *path: str) -> Iterator[tuple[str, ...]]:
+    """Every command and group below that the help shows, as a user would type the command."""
+    yield path
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            if (below := command.get_command(context, name)) is not None and not below.hidden:
+                yield from _commands(below, *path, name)
+
+
+COMMANDS = list(_commands(main.bft))

@@ -1,0 +1,45 @@
+"""Set up a state in which access control is enabled."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from bft.governance.policy import Rule
+from bft.kv import (
+    KeyValue,
+    encode_put,
+)
+from bft.protocol.messages import RequestKind
+from bft.service import StateMachine
+from bft.service.results import Ok
+from tests.unit.governance.consortium import Cluster, code, revocations, serial_of
+
+ENABLED = ("access-control",)
+RULES: tuple[Rule, ...] = (
+    *[("role", role) for role in ("read", "write", "clerk", "other")],
+    ("permit", "read", "read", b"order/", b"order0"),
+    ("grant", "reader", "read"),
+    ("permit", "write", "write", b"order/", b"order0"),
+    ("grant", "writer", "write"),
+    ("permit", "clerk", "readwrite", b"order/m", b"order0"),  # one range in two permissions that touch
+    ("permit", "clerk", "readwrite", b"order/", b"order/m"),
+    *[("grant", name, "clerk") for name in ("owner", "expired", "revoked", "barred")],
+    ("permit", "other", "readwrite", b"orders", b"ordert"),  # both sides of the keys that are asked for
+    ("permit", "other", "readwrite", b"a", b"b"),
+    ("grant", "neighbour", "other"),
+    ("grant", "admin", "root"),
+    ENABLED,
+)
+
+
+def with_rights(service: Callable[[], StateMachine]) -> Cluster:
+    """`revoked` has lost its role, and `barred` its certificate."""
+    cluster = Cluster.of_one(service)
+    if service is KeyValue:
+        for key in (b"order/1", b"orders", b"salary"):
+            assert isinstance(cluster.call("nobody", encode_put(key, b"v")), Ok)
+    cluster.register("barred")
+    cluster.change_policy(*RULES)
+    cluster.change_policy(removed=[("grant", "revoked", "clerk")])
+    assert not code(cluster.call("admin", revocations("owner", 1, [serial_of("barred")]), kind=RequestKind.REVOKE))
+    return cluster

@@ -50,7 +50,7 @@ class ReleaseKeeper:
             return
         refusal = refusal_for(conflicts, declared.version)
         if declared.is_binding:
-            raise ServiceError(f"refusing to start, and nothing was changed: {refusal}")
+            raise ServiceError(f"refusing to start (nothing was changed): {refusal}")
         _log.warning("version 2 of execution would refuse this start", reason=refusal)
 
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""Bring a cluster in this process to the end of its epoch."""
+"""Wait until a replica in this process ends its epoch."""
 
 import pytest
 

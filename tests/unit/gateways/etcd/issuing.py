@@ -1,4 +1,4 @@
-"""Issue a gateway's certificates with the `bft` command."""
+"""Issue a certificate, and write it to a file beside its key."""
 
 from pathlib import Path
 

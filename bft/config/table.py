@@ -49,6 +49,14 @@ def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
     return {key: value for key, value in values.items() if key != "format"}
 
 
+def _shown(value: object) -> str:
+    """Quote the beginning of a value for an error message.  The file may come from another member."""
+    try:
+        return f"{value!r:.40}"
+    except (ValueError, RecursionError):  # a number with thousands of digits, or deeply nested tables
+        return "a value that is too large to show"
+
+
 class Table:
     """A table from a TOML file, which may only contain the given `keys`.
 
@@ -99,7 +107,7 @@ class Table:
         if isinstance(value, str) and key in self._overrides and value.isdecimal():
             value = int(value)
         if not isinstance(value, int) or isinstance(value, bool) or not least <= value < 2**63:
-            raise self.fail(key, f"must be an integer between {least} and 2**63 - 1, got {value!r:.40}")
+            raise self.fail(key, f"must be an integer between {least} and 2**63 - 1, got {_shown(value)}")
         return value
 
     def size(self, key: str, default: str | None = None) -> int:
@@ -108,7 +116,7 @@ class Table:
         match = _SIZE.fullmatch(value) if isinstance(value, str) else None
         if match is None:
             units = ", ".join(UNITS)
-            raise self.fail(key, f'must be an integer with a unit ({units}), such as "100 MiB", got {value!r:.40}')
+            raise self.fail(key, f'must be an integer with a unit ({units}), such as "100 MiB", got {_shown(value)}')
         return int(match[1]) * UNITS[match[2]]
 
     def flag(self, key: str, *, default: bool | None = None) -> bool:
@@ -117,7 +125,7 @@ class Table:
     def choice(self, key: str, choices: Collection[str], default: str) -> str:
         value = self._get(key, default)
         if value not in choices:
-            raise self.fail(key, f"must be one of {', '.join(choices)}, got {value!r:.40}")
+            raise self.fail(key, f"must be one of {', '.join(choices)}, got {_shown(value)}")
         return str(value)
 
     def address(self, key: str, default: Address | None = None) -> Address:

@@ -2,6 +2,7 @@
 
 from base64 import b64encode
 from hashlib import sha256
+from pathlib import Path
 
 import pytest
 
@@ -15,6 +16,7 @@ from bft.config import (
     load_cluster,
     load_replica,
 )
+from bft.config.table import parse_toml
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.governance.policy import Policy
 from bft.protocol.parameters import MS, Parameters
@@ -183,3 +185,9 @@ def test_what_is_no_address_is_refused(text):
 @pytest.mark.parametrize("text", ["example.org:443", "[::1]:80", "127.0.0.1:0"])
 def test_an_address_reads_back_as_it_was_written(text):
     assert str(Address.parse(text)) == text
+
+
+@pytest.mark.parametrize("line", ["format = 0x" + "f" * 5000, "format" + ".a" * 3000 + " = 1"], ids=["long", "deep"])
+def test_a_value_that_has_no_repr_is_still_reported_as_invalid(line: str) -> None:
+    with pytest.raises(ConfigurationError, match="must be an integer"):
+        parse_toml(line.encode(), Path("north.card"))

@@ -413,7 +413,7 @@ class ArchiveWriter:
             self._key = self._key or PrivateKey.load(path)
         except InvalidKey as error:
             raise ConfigurationError(
-                f"{error}: restore {path} from a backup, or move it away and send the new key to the witnesses"
+                f"{error}: restore {path} from a copy, or move it away and send the new key to the witnesses"
             ) from error
         return self._key
 

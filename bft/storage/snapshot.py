@@ -197,8 +197,8 @@ def decode_head(row: bytes, path: Path, identity: Identity, limits: Limits) -> S
     if (cluster, replica) != (identity.cluster, identity.replica):
         raise ForeignDataError(  # the WAL was read before, and is this replica's
             f"{path}: belongs to replica {replica} of cluster {cluster}, not to replica "
-            f"{identity.replica} of {identity.cluster}, whose WAL is in the same directory: restore this replica's "
-            "own state, or run `bft replica repair --force` to set both aside and rejoin from the other replicas"
+            f"{identity.replica} of {identity.cluster}, whose WAL is in the same directory: move this replica's "
+            "own state back, or run `bft replica repair --force` to set both aside and rejoin from the other replicas"
         )
     root = name[GENERATION_BYTES:]
     is_salvaged = (path / _SALVAGED).exists()

@@ -67,7 +67,7 @@ class Identity:
         if (cluster, replica) != (self.cluster, self.replica):
             raise ForeignDataError(
                 f"{path}: belongs to replica {replica} of cluster {cluster}, not to replica {self.replica} of "
-                f"{self.cluster}: restore this replica's own data or correct `data` in replica.toml; if its data is "
+                f"{self.cluster}: move this replica's own data back or correct `data` in replica.toml; if its data is "
                 "lost, run `bft replica repair --force` to set these files aside and rejoin from its peers"
             )
 

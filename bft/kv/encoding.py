@@ -2,6 +2,9 @@
 
 The encoders accept a `str` in place of bytes and encode it as UTF-8.  They raise ValueError if an argument is out of
 range.  The decoders raise ValueError if the bytes are not the expected kind of result.
+
+A service can call the public functions and put the text of such an error into a result.  The texts that those functions
+had in release 0.1.0 must therefore never change.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -219,17 +222,15 @@ def ttl_ns(ttl: float | timedelta) -> int:
     seconds = as_seconds(ttl)
     ns = round(seconds * 1e9) if seconds < TTL_NS_MAX else 0  # also for NaN
     if not 1 <= ns <= TTL_NS_MAX:
-        raise ValueError(f"a ttl must be greater than 0 and at most {TTL_NS_MAX // 10**9} seconds, got {seconds}")
+        raise ValueError(f"a ttl is a number of seconds, above 0 and at most {TTL_NS_MAX // 10**9}")
     return ns
 
 
 def _end(ttl: float | timedelta | None, lease: SupportsIndex = 0) -> tuple[int | None, ...]:
     """Return the ttl and the lease of a key, as arguments of the write."""
     if number := index(lease):
-        if ttl is not None:
-            raise ValueError("a key can have a ttl or a lease, but not both")
-        if not -LEASE_MAX - 1 <= number <= LEASE_MAX:
-            raise ValueError("a lease ID must be a signed integer of at most 64 bits")
+        if ttl is not None or not -LEASE_MAX - 1 <= number <= LEASE_MAX:
+            raise ValueError("a key has a ttl, or a lease with a number of 64 bits")
         return None, number
     return () if ttl is None else (ttl_ns(ttl),)
 
@@ -291,9 +292,7 @@ def _range_fields(asked: Range) -> list[Any]:
 def _on_wire(fields: list[Any]) -> list[Any]:
     """Return the fields of an operation with strings encoded as bytes, because the service does not accept text."""
     if Offset in map(type, fields):
-        raise TypeError(
-            "expected a revision, such as one from `store_status`, but got an offset, which is for `subscribe`"
-        )
+        raise TypeError("the store takes a revision, as `store_status` gives; an offset is for `subscribe`")
     return [field.encode() if isinstance(field, str) else field for field in fields]
 
 
@@ -301,7 +300,7 @@ def _packed(fields: list[Any]) -> bytes:
     try:
         return pack_strict(_on_wire(fields))
     except OverflowError as error:
-        raise ValueError("every number in an operation must fit in 64 bits") from error
+        raise ValueError("numbers have at most 64 bits") from error
 
 
 # --- results ----------------------------------------------------------------------------------------------------------
@@ -314,7 +313,7 @@ def _decoder(kind: Any, what: str) -> Callable[[bytes], Any]:
         try:
             return read(result)
         except ValueError as error:
-            raise ValueError(f"could not decode the bytes as {what}") from error
+            raise ValueError(f"not {what}") from error
 
     return decode
 

@@ -181,12 +181,13 @@ def decode_entry(stored: bytes, referred: tuple[bytes, bytes] | None = None) -> 
     """Decode the entry in a proof.  `referred` is the proof's second key and value, if the entry has a long value.
 
     Raises ValueError if the bytes are not a valid entry, or if the proof does not contain the entry's value.
+    The texts of these errors must never change, because a service can put them into a result.
     """
     if len(stored) < HEADER.size:
-        raise ValueError("invalid stored entry: it is shorter than its header")
+        raise ValueError("not a stored entry")
     if value_key(stored) != (referred and referred[0]):
-        raise ValueError("the proof does not contain the entry's value")
+        raise ValueError("the proof does not show the entry's value")
     entry = entry_of(stored, referred and referred[1])
     if len(entry.value) != size_of(stored):
-        raise ValueError("invalid stored entry: the size of the value does not match its header")
+        raise ValueError("not a stored entry")
     return entry

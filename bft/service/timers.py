@@ -135,6 +135,8 @@ def postpone(ctx: Context, failed: Scheduled) -> None:
 
 def _put(ctx: Context, queues: _Queues, at_ns: int, scheduled: Scheduled) -> None:
     if type(at_ns) is not int:
+        if not ctx.store.rules.has_calendar:  # the text of release 0.1.0, because a service can put it into a result
+            raise TypeError("a timer's time is an int, in nanoseconds of the agreed clock")
         raise TypeError(
             "the time of a timer must be a datetime, or an int in nanoseconds of the agreed clock, got "
             f"{type(at_ns).__name__}"

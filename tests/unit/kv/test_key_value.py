@@ -338,7 +338,7 @@ def test_an_entry_with_a_long_value_is_read_only_with_the_record_of_that_value(c
     assert kv.KeyValue().referred_key(kv.stored_key(b"k"), stored) == places[new]
     assert kv.decode_entry(stored, (places[new], new)) == client.get(b"k")
     for referred in (None, (places[old], old)):
-        with pytest.raises(ValueError, match="does not contain the entry's value"):
+        with pytest.raises(ValueError, match="does not show the entry's value"):
             kv.decode_entry(stored, referred)
 
 
@@ -359,14 +359,14 @@ def test_an_operation_that_needs_no_long_value_neither_reads_nor_copies_the_valu
 
 @pytest.mark.parametrize("stored", [b"", b"\x01" * 24, b"\x02" + bytes(31), b"\x03" + bytes(40), bytes(64)])
 def test_bytes_that_are_no_stored_entry_do_not_decode(stored):
-    with pytest.raises(ValueError, match="invalid stored entry"):
+    with pytest.raises(ValueError, match="not a stored entry"):
         kv.decode_entry(stored)
 
 
 @pytest.mark.parametrize("decode", [kv.decode_put, kv.decode_get, kv.decode_delete, kv.decode_range, kv.decode_cas])
 @pytest.mark.parametrize("result", [b"", b"\xc3", b"\x91\x01", b"\x92\x91\x01\xc2", b"\xc1", b"\x92\x01"])
 def test_the_result_of_another_operation_does_not_decode(decode, result):
-    with pytest.raises(ValueError, match=r"^could not decode"):
+    with pytest.raises(ValueError, match=r"^not "):
         decode(result)
 
 

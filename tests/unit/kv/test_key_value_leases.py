@@ -166,7 +166,7 @@ def test_numbers_and_times_that_make_no_sense_are_refused(client):
     assert client.code(kv.encode_leases(kv.LEASE_MAX + 1)) == "bad_operation"
     with pytest.raises(ValueError, match="lease"):
         kv.encode_put(b"k", b"v", lease=kv.LEASE_MAX + 1)
-    with pytest.raises(ValueError, match="not both"):
+    with pytest.raises(ValueError, match="a ttl, or a lease"):
         kv.encode_put(b"k", b"v", 5, 7)
     with pytest.raises(ValueError, match="ttl"):
         kv.encode_lease_grant(8, TTL_NS_MAX)

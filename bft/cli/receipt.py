@@ -14,7 +14,7 @@ from bft.cli.journal_reading import archive_keys_option, open_for_reading
 from bft.cli.options import PATH, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import OtherFormat, VerificationFailed
-from bft.ops.escaping import field
+from bft.ops.escaping import field, shortened
 from bft.service.canonical import loads, readable_call
 from bft.service.loader import KEY_VALUE
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from bft.proofs.receipt import Receipt, Verified
     from bft.proofs.state_proof import ProvenState
 
-_SHOWN_MAX: Final = 400
 _POSITION: Final = click.IntRange(1, (1 << 64) - 1)
 _DEPTH_MAX: Final = 8  # of nested arrays
 
@@ -137,7 +136,7 @@ def make(
     archive, and with 1 if the batch contains no such call or event.
     """
     from bft.ops.journal import receipts
-    from bft.proofs.envelope import save_whole
+    from bft_crypto.files import replace
 
     if (seq is None) == (offset is None) or (choose and offset):
         raise click.UsageError("specify either --seq for a call (optionally with --choose) or --offset for an event")
@@ -151,7 +150,7 @@ def make(
         found = _chosen(receipts.receipts_of_calls(archive, seq), choose, archive.epochs)
     _save(found, out, archive.epochs, as_json=as_json)
     if tlog_proof is not None and found.journal is not None:
-        save_whole(tlog_proof, receipts.tlog_proof(archive, found.journal))
+        replace(tlog_proof, receipts.tlog_proof(archive, found.journal), mode=None)
 
 
 def _save(found: "Receipt | EventReceipt", out: Path, epochs: "Epochs", *, as_json: bool) -> None:
@@ -216,9 +215,9 @@ def page(out: Path) -> None:
     """
     from importlib.resources import files
 
-    from bft.proofs.envelope import save_whole
+    from bft_crypto.files import replace
 
-    save_whole(out, (files("bft.proofs") / "verify.html").read_bytes())
+    replace(out, (files("bft.proofs") / "verify.html").read_bytes(), mode=None)
     click.echo(f"{out}: open the file in a browser, and drop a proof and cluster.toml on the page")
 
 
@@ -244,8 +243,8 @@ def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
     call = readable_call(verified.operation)
     if call is not None:
         if isinstance(result, Ok):
-            said = _cut(_ascii_json(result.value))
-        return _cut(call), said
+            said = shortened(_ascii_json(result.value))
+        return shortened(call), said
     if service == KEY_VALUE:
         return _operation_text(verified.operation), said
     return _shown(verified.operation), said
@@ -266,7 +265,7 @@ def _show_event(verified: "VerifiedEvent", *, as_json: bool) -> None:
         said = _ascii_text(data)
     else:
         said = _ascii_json(data)
-    _show_rows(verified, {"event": _cut(said), "topic": _cut(_ascii_text(topic)), "offset": str(offset)})
+    _show_rows(verified, {"event": shortened(said), "topic": shortened(_ascii_text(topic)), "offset": str(offset)})
 
 
 def _show_rows(verified: "Verified | VerifiedEvent", rows: dict[str, str]) -> None:
@@ -310,8 +309,8 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     click.echo(
         f"valid: replicas {', '.join(map(str, proven.signers))} of {short_id(proven.cluster)} signed this, a quorum"
     )
-    click.echo(f"  key             {_cut(_plain(key))}")
-    shown_value = "nothing" if value is None else _cut(_plain(value))
+    click.echo(f"  key             {shortened(_plain(key))}")
+    shown_value = "nothing" if value is None else shortened(_plain(value))
     click.echo(f"  held            {shown_value}")
     click.echo(f"  checkpoint      {proven.seq}, at {_moment(proven.time_ns)} by the cluster's clock")
     click.echo(f"  vouched for by  {', '.join(dict.fromkeys(proven.members))}")
@@ -358,7 +357,7 @@ def _operation_text(operation: bytes) -> str:
     match _unpacked(operation):
         case [int(opcode), *arguments] if opcode in {int(known) for known in Opcode}:
             words = [Opcode(opcode).name.lower(), *(_plain(argument) for argument in arguments)]
-            return _cut(" ".join(words))
+            return shortened(" ".join(words))
     return _shown(operation)
 
 
@@ -378,7 +377,7 @@ def _ascii_text(data: bytes) -> str:
 def _shown(data: bytes) -> str:
     """Format bytes for display: as the decoded value if they are MessagePack, and as text otherwise."""
     value = _unpacked(data)
-    return _cut(_plain(data if value is None else value))
+    return shortened(_plain(data if value is None else value))
 
 
 def _unpacked(data: bytes) -> Any:
@@ -410,9 +409,3 @@ def _plain(value: Any, depth: int = 0) -> str:
 
 def _moment(time_ns: int) -> str:
     return datetime.fromtimestamp(time_ns // 10**9, UTC).isoformat()
-
-
-def _cut(text: str) -> str:
-    if len(text) <= _SHOWN_MAX:
-        return text
-    return f"{text[:_SHOWN_MAX]}... ({len(text)} characters; use --json to see all)"

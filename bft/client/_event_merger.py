@@ -93,7 +93,7 @@ class EventMerger(Generic[T]):
             heads = [claims[0] if claims else None for claims in self._claims]
             reached = [self._next[i] if head is None else position_of(head) for i, head in enumerate(heads)]
             # f+1 replicas say that nothing happened before this position.
-            position = max(self.position, sorted(reached, reverse=True)[weak - 1])
+            position = max(self.position, self._quorums.vouched(reached))
             nexts = [head for head in heads if head is not None and position_of(head) == position]
             agreed = next((head for head in nexts if nexts.count(head) >= weak), None)
             if agreed is not None:

@@ -146,9 +146,9 @@ class AgreedClock:
     def _learn(self) -> None:
         """Catch up to the time counted by f + 1 replicas that have executed at least as far as this one."""
         as_far = [offset_ns for seq, offset_ns in self._claims.values() if seq >= self._execution.last_executed]
-        weak = self._context.quorums.weak
-        if len(as_far) >= weak and self._offset_ns is not None:
-            self._offset_ns = max(self._offset_ns, sorted(as_far, reverse=True)[weak - 1])
+        quorums = self._context.quorums
+        if len(as_far) >= quorums.weak and self._offset_ns is not None:
+            self._offset_ns = max(self._offset_ns, quorums.vouched(as_far))
 
     @property
     def is_learning(self) -> bool:

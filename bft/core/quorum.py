@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
 
 from bft.protocol.messages import (
     CertifiedBatch,
@@ -12,6 +13,13 @@ from bft.protocol.messages import (
     ReplicaId,
     View,
 )
+
+
+class _Ordered(Protocol):
+    def __lt__(self, other: Any, /) -> bool: ...
+
+
+_Claim = TypeVar("_Claim", bound=_Ordered)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +45,13 @@ class Quorums:
     def primary(self, view: View) -> ReplicaId:
         """Return the primary of a view.  The mapping is fixed, even if there is evidence against that replica."""
         return view % self.n
+
+    def vouched(self, claims: Iterable[_Claim]) -> _Claim:
+        """Return the highest value that f + 1 replicas claim to have reached.  A correct replica has reached it.
+
+        `claims` must contain at most one value per replica, and at least f + 1 values.
+        """
+        return sorted(claims, reverse=True)[self.f]
 
     def _distinct(self, signers: Iterable[ReplicaId]) -> int | None:
         """Return the number of signers, or None if one of them occurs twice or is not a replica of the cluster."""

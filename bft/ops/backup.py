@@ -40,7 +40,6 @@ from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
 from bft.ops.restored_state import Inputs, first_state, lists_in, revocations_after
-from bft.proofs.envelope import save_whole
 from bft.proofs.epochs import Epochs, certificate_in, known_epochs
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
 from bft.state.blocks import Blocks
@@ -55,6 +54,7 @@ from bft.storage.snapshot import STATE, decode_head, seq_in
 from bft.storage.wal_format import Identity
 from bft_crypto.ca import read_public, read_revocations
 from bft_crypto.certificates import Role
+from bft_crypto.files import replace as replace_file
 
 _CLOCKS_APART_NS: Final = 3600 * 10**9
 
@@ -360,7 +360,7 @@ def _require_later_revocations(
     if newest is not None:
         name, encoded, number = newest
         file = directory.absolute().parent / f"{name}-{number}{REVOCATIONS_SUFFIX}"
-        save_whole(file, encoded)
+        replace_file(file, encoded, mode=None)
         raise ConfigurationError(
             f"{name} revoked certificates after batch {old.seq}, which the new cluster would accept; the revocation "
             f"list was saved to {file}; send it to the other members, who must all pass it along with the cards"

@@ -1,11 +1,21 @@
 """Makes text from a possibly hostile replica or administrator safe to display."""
 
 import base64
+from typing import Final
+
+_SHOWN_MAX: Final = 400
 
 
 def plain(text: str) -> str:
     """Escape unprintable characters, so that the text stays on one line and cannot control the terminal."""
     return "".join([c if c.isprintable() else c.encode("unicode_escape").decode() for c in text])
+
+
+def shortened(text: str) -> str:
+    """Truncate text that is too long to display, and say how to see all of it."""
+    if len(text) <= _SHOWN_MAX:
+        return text
+    return f"{text[:_SHOWN_MAX]}... ({len(text)} characters; use --json to see all)"
 
 
 def field(name: str, value: bytes) -> dict[str, str]:

@@ -23,7 +23,6 @@ from bft.ops.lifecycle import NotReady, check_alive, check_settings, start
 from bft.ops.progress import Report, ignore
 from bft.ops.repair import accept_results
 from bft.ops.rolling_restart import override_all, release_to_override
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import check_certificate, observe
 from bft_crypto.certificates import Role
 
@@ -78,12 +77,12 @@ def resume(
         observations = observe(cluster)
         check_certificate(cluster, observations)
         answering = [o for o in observations if o.reachable]
-        stable = vouched_for([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations], quorums)
+        stable = quorums.vouched([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations])
         states = Counter([(o.get("last_executed"), o.get("state_root")) for o in answering])
         (executed, root), agreeing = states.most_common(1)[0] if states else ((0, ""), 0)
         # The replicas of a busy cluster are seldom at the same batch.
         is_split = len(answering) < quorums.quorum or len(states) > len({seq for seq, _ in states})
-        reached = vouched_for([o.get("last_executed") or 0 for o in observations], quorums)
+        reached = quorums.vouched([o.get("last_executed") or 0 for o in observations])
         if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
             outcome = "has resumed" if was_restarted or told else "is not halted"
             report(f"the cluster {outcome}: checkpoint {stable} is stable")

@@ -16,7 +16,6 @@ from bft.ops.governance.upgrade import claimed_code, claimed_versions
 from bft.ops.lifecycle import NotReady, bring_up, check_alive, check_settings, log_tail, shut_down, start, still_waiting
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import check_installed, not_approved, override
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.health import UNAPPROVED, describe, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release
@@ -144,7 +143,7 @@ def _await_execution(cluster: ClusterDirectory, replica: int, timeout_s: float) 
     """Wait until the replica has executed what it missed while it was down.  Raises NotReady."""
     now = observe(cluster)
     until = time.monotonic() + timeout_s
-    reached = vouched_for([o.get("last_executed") or 0 for o in now], Quorums.of(len(now)))
+    reached = Quorums.of(len(now)).vouched([o.get("last_executed") or 0 for o in now])
     while (now[replica].get("last_executed") or 0) < reached:
         if time.monotonic() > until or launcher.find(cluster.replica(replica)) is None:
             text = f"restart aborted: replica {replica} did not catch up; run `bft doctor` for details"

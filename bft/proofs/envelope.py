@@ -4,8 +4,6 @@ A file is the canonical MessagePack array [magic, format version, content, check
 docs/reference/files.md. All future formats will also begin with a short array, the magic and a version below 128.
 """
 
-import os
-import secrets
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,8 +14,8 @@ from bft.codec.wire import blob, digest, natural, text
 from bft.errors import InvalidMessage, OtherFormat, VerificationFailed
 from bft.messagepack import array_length, pack, unpack_flat
 from bft.protocol.messages import SignedMessage
+from bft_crypto import files
 from bft_crypto.digests import tagged
-from bft_crypto.files import sync_directory
 
 T = TypeVar("T", bound=SignedMessage)
 
@@ -90,7 +88,7 @@ class ProofFile(ABC):
 
     def save(self, path: str | Path) -> None:
         """Write the file atomically and durably, replacing any existing file. Raises OSError."""
-        save_whole(path, self.encode())
+        files.replace(Path(path), self.encode(), mode=None)
 
     @classmethod
     def _decode(cls, data: bytes, origin: object) -> Self:
@@ -168,18 +166,3 @@ def statement_in(kind: MessageType, payload: bytes, limits: Limits, expected: ty
     if not isinstance(statement, expected):
         raise VerificationFailed(f"not a {expected.__name__}")
     return statement
-
-
-def save_whole(path: str | Path, data: bytes) -> None:
-    """Write a file atomically and durably, replacing any existing file. Raises OSError."""
-    target = Path(path)
-    partial = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
-    try:
-        with partial.open("xb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        partial.replace(target)
-        sync_directory(target.parent)
-    finally:
-        partial.unlink(missing_ok=True)

@@ -31,11 +31,12 @@ from bft.proofs.certified_state import (
     verify_certificate,
 )
 from bft.proofs.changes import approved_change
-from bft.proofs.envelope import ProofKind, Provenance, blobs, flat_items, save_whole, statement_in
+from bft.proofs.envelope import ProofKind, Provenance, blobs, flat_items, statement_in
 from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq
 from bft.state.merkle_proof import prove
 from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecord
+from bft_crypto import files
 from bft_crypto.certificates import Certificate, InvalidCertificate
 
 KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
@@ -172,7 +173,7 @@ class Epochs:
 
     def save(self, store: Path) -> None:
         """Write the proofs to a file atomically and durably. Raises OSError."""
-        save_whole(store, self.encode())
+        files.replace(store, self.encode(), mode=None)
 
     def encode(self) -> bytes:
         """Return the contents of the file that `load` reads."""

@@ -100,10 +100,10 @@ class ReleaseStatements:
 
     def _on_answer(self, sender: ReplicaId, answer: IsApproved) -> None:
         own = self._in_force.own
-        weak = self._core.quorums.weak
+        quorums = self._core.quorums
         if self._in_force.may_execute or answer.code != own.code:
             return
         self._approved_at[sender] = answer.seq
-        if len(self._approved_at) >= weak:
-            vouched_for = sorted(self._approved_at.values(), reverse=True)[weak - 1]
+        if len(self._approved_at) >= quorums.weak:
+            vouched_for = quorums.vouched(self._approved_at.values())
             self._in_force.use_release(own._replace(approved_at=max(own.approved_at, vouched_for)))

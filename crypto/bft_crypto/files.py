@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import secrets
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,15 +16,17 @@ class UnsafeFile(ValueError):
     """Raised for a file that is unsafe to use. The message explains how to fix it."""
 
 
-def write_new(path: Path, data: bytes, *, mode: int) -> None:
+def write_new(path: Path, data: bytes, *, mode: int | None) -> None:
     """Durably create a file containing `data`. Raises FileExistsError instead of overwriting an existing file.
 
     The file is never more accessible than `mode` allows, so a secret is not exposed even briefly, whatever the umask.
+    If `mode` is None, the umask decides, as it does for any other file that a user creates.
     """
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666 if mode is None else 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            os.fchmod(descriptor, mode)
+            if mode is not None:
+                os.fchmod(descriptor, mode)
             file.write(data)
             file.flush()
             os.fsync(descriptor)
@@ -33,10 +36,9 @@ def write_new(path: Path, data: bytes, *, mode: int) -> None:
         raise
 
 
-def replace(path: Path, data: bytes, *, mode: int) -> None:
-    """Atomically and durably write `data` to `path`, replacing any existing file."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-    temporary.unlink(missing_ok=True)  # left over from a killed process with the same pid
+def replace(path: Path, data: bytes, *, mode: int | None) -> None:
+    """Atomically and durably write `data` to `path`, replacing any existing file.  `mode` is as for `write_new`."""
+    temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")  # other threads may be writing `path` too
     write_new(temporary, data, mode=mode)
     try:
         temporary.replace(path)

@@ -561,7 +561,12 @@ MUTANTS = (
     Mutant(
         "work that is always due gets empty batches at full speed", _CLOCK, "time_ns + _EMPTY_BATCH_GAP_NS", "time_ns"
     ),
-    Mutant("one peer tells how late it is", _CLOCK, "weak = self._context.quorums.weak", "weak = 1"),
+    Mutant(
+        "one peer tells how late it is",
+        _CLOCK,
+        "self._context.quorums\n        if len(as_far)",
+        "self._context.quorums.of(1)\n        if len(as_far)",
+    ),
     Mutant(
         "the timer stops at the pre-prepare",
         _REPLICA,

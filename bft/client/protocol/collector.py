@@ -93,7 +93,7 @@ class ViewTracker:
         if view <= self._reported[replica]:
             return False
         self._reported[replica] = view
-        believed = sorted(self._reported, reverse=True)[self._quorums.f]
+        believed = self._quorums.vouched(self._reported)
         changed = believed > self.view
         self.view = max(self.view, believed)
         return changed

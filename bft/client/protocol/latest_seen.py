@@ -18,7 +18,7 @@ class LatestSeen:
 
     def enter_epoch(self, quorums: Quorums) -> None:
         """Switch to the replicas of a new epoch."""
-        self._f = quorums.f
+        self._quorums = quorums
         self._reported = [0] * quorums.n
 
     def on_accepted(self, seq: Seq) -> None:
@@ -29,4 +29,4 @@ class LatestSeen:
         """Record one replica's claim to have executed this batch."""
         if seq > max(self.seq, self._reported[replica]):
             self._reported[replica] = seq
-            self.on_accepted(sorted(self._reported, reverse=True)[self._f])
+            self.on_accepted(self._quorums.vouched(self._reported))

@@ -13,7 +13,6 @@ from typing import Any, Final, TypeVar
 
 from bft.core.quorum import Quorums
 from bft.ops.descriptions import ID_BYTES
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 from bft.protocol.messages import ReplicaId, View
 from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
@@ -46,9 +45,9 @@ class _Point:
         figures = {
             "time": samples[0].time,
             "confirmed": len(samples) > 2 * quorums.f,
-            "throughput": vouched_for([s.throughput for s in samples], quorums),
-            "mean_latency_us": vouched_for([s.mean_latency_us for s in samples], quorums),
-            "longest_latency_us": vouched_for([s.longest_latency_us for s in samples], quorums),
+            "throughput": quorums.vouched([s.throughput for s in samples]),
+            "mean_latency_us": quorums.vouched([s.mean_latency_us for s in samples]),
+            "longest_latency_us": quorums.vouched([s.longest_latency_us for s in samples]),
         }
         return cls(
             len(samples),
@@ -69,7 +68,7 @@ class Figures:
         """Merge in one observation of each replica, and return the figures as a JSON-compatible document."""
         quorums = Quorums.of(len(observations))
         clocks: list[float] = _reports(observations, "time")
-        now = vouched_for(clocks, quorums) if len(clocks) > 2 * quorums.f else time.time()
+        now = quorums.vouched(clocks) if len(clocks) > 2 * quorums.f else time.time()
         reported: dict[int, list[Sample]] = defaultdict(list)
         for history in _reports(observations, "history"):
             for at, sample in {sample.time: sample for sample in history}.items():  # each replica counts once
@@ -131,7 +130,7 @@ def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
 def _store(reports: Sequence[dict[str, int]], quorums: Quorums) -> dict[str, Any] | None:
     if len(reports) <= quorums.f:
         return None
-    sizes = {name: vouched_for([report[name] for report in reports], quorums) for name in ("bytes", "bytes_max")}
+    sizes = {name: quorums.vouched([report[name] for report in reports]) for name in ("bytes", "bytes_max")}
     return sizes | {"confirmed": len(reports) > 2 * quorums.f}
 
 

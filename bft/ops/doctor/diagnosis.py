@@ -20,7 +20,6 @@ from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
 from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
 from bft.ops.journal.reach import journal_notes, lagging_archives
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge_with_markers, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases
@@ -41,7 +40,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         summary = "makes no progress now: requests are waiting, but none was executed within a second"
         verdict = replace(verdict, progress=False, tolerates=0, summary=summary)
     differences = _divergence(cluster, observations)
-    stable = vouched_for([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations], quorums)
+    stable = quorums.vouched([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations])
     # The replicas of a busy cluster are seldom at the same batch.  State transfer corrects any difference from before
     # the stable checkpoint.
     if any(each.startswith(STATES_DIFFER) for each in verdict.findings) or (

@@ -16,7 +16,6 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.health import approved_code
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import approved_releases
@@ -143,8 +142,8 @@ def next_versions(
             f"only {len(claims)} of {quorums.n} replicas answer, but {quorums.quorum} are required; start the others"
         )
     in_force = versions_in_force(observations, quorums)
-    bft = vouched_for([known.bft for _, known in claims.values()], quorums)
-    service = vouched_for([known.service for _, known in claims.values()], quorums)
+    bft = quorums.vouched([known.bft for _, known in claims.values()])
+    service = quorums.vouched([known.service for _, known in claims.values()])
     wanted = Versions(
         in_force.bft + 1 if bft > in_force.bft else in_force.bft,
         in_force.service + 1 if service > in_force.service else in_force.service,
@@ -164,7 +163,7 @@ def next_versions(
 
 def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
     """Return the highest versions that f + 1 replicas, and therefore at least one correct replica, have reached."""
-    return vouched_for([claimed_versions(o)[0] for o in observations], quorums)
+    return quorums.vouched([claimed_versions(o)[0] for o in observations])
 
 
 def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:

@@ -10,7 +10,6 @@ from typing import Any, TypeAlias
 
 from bft.core.quorum import Quorums
 from bft.ops.descriptions import moment
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
 
@@ -56,7 +55,7 @@ def lagging_archives(observations: Sequence[Observation]) -> list[str]:
     findings = []
     for name, said in sorted(reports.items()):
         if len(said) >= quorums.weak:
-            size = vouched_for([each["size"] for each in said], quorums)
+            size = quorums.vouched([each["size"] for each in said])
             findings.append(
                 f"the archive of {name} ends with batch {size}, and the replicas are about to drop later batches or "
                 "have already done so; run `bft journal sync` for that archive"

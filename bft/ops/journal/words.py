@@ -22,7 +22,7 @@ from bft.kv.summaries import KeyChange, Keys, name_of, summary_of
 from bft.messagepack import bytes_of, pack_strict
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.ops.descriptions import describe_command, identifier
-from bft.ops.escaping import plain
+from bft.ops.escaping import plain, shortened
 from bft.proofs.journal_operations import JournalOperation
 from bft.protocol.messages import SERVICE_KINDS, RequestKind
 from bft.service.canonical import call_in, loads
@@ -30,7 +30,6 @@ from bft.service.loader import KEY_VALUE
 from bft.service.results import NotOk, Ok, decode_result
 from bft_crypto.names import member_of
 
-_SHOWN_MAX: Final = 400
 _VOTES: Final = ("propose", "approve", "second", "reject")
 _UNREADABLE: Final = (ValueError, InvalidMessage, ApplicationError)
 
@@ -153,11 +152,11 @@ def operation_lines(done: JournalOperation, described: Described) -> Iterator[st
         asked = f"{described.name}({', '.join([f'{name}={value!a}' for name, value in arguments.items()])})"
         if described.user:
             asked = f"for its user {described.user}: {asked}"
-    asked = _cut(asked)
+    asked = shortened(asked)
     if described.kind == "query":
         asked = f"query {asked}"
     if isinstance(done.result, NotOk):
-        yield f"{asked} -> error {plain(done.result.code)}: {_cut(plain(done.result.message))}"
+        yield f"{asked} -> error {plain(done.result.code)}: {shortened(plain(done.result.message))}"
     else:
         yield asked if described.result is None else f"{asked} -> {_json_text(described.result)}"
     yield from what
@@ -170,8 +169,4 @@ def event_line(event: JournalEvent) -> str:
 
 def _json_text(value: object) -> str:
     """Format a value as JSON in printable ASCII.  See `readable_call` for the reason."""
-    return _cut(plain(json.dumps(value, separators=(",", ":"))))
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}... ({len(text)} characters; --json has all)"
+    return shortened(plain(json.dumps(value, separators=(",", ":"))))

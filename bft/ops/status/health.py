@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.first_start import awaiting_first_start
 from bft.ops.status.observation import Observation, check_certificate, denial, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
@@ -298,7 +297,7 @@ def _clocks(reachable: Sequence[Observation]) -> list[str]:
 
 def _behind(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
     stable = [o.get("stable_checkpoint")["seq"] for o in reachable]
-    newest = vouched_for(stable, quorums) if len(stable) > quorums.f else 0
+    newest = quorums.vouched(stable) if len(stable) > quorums.f else 0
     found = []
     for o in reachable:
         if o.get("transferring"):
@@ -403,7 +402,7 @@ def _failures(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
         }
         if reports:
             counts = [each["count"] for each in reports.values()]
-            count = vouched_for(counts, quorums) if len(counts) > quorums.f else min(counts)
+            count = quorums.vouched(counts) if len(counts) > quorums.f else min(counts)
             latest = Counter([each["latest"] for each in reports.values()]).most_common(1)[0][0]
             times = f"{count} times" if count > 1 else "once"
             found.append(
@@ -452,8 +451,8 @@ def is_stalled(earlier: Sequence[Observation], later: Sequence[Observation], quo
         for before, after in zip(earlier, later, strict=True)
         if all((o.get("queues") or {}).get("pending") for o in (before, after))
     ]
-    executed_earlier = vouched_for([o.get("last_executed") or 0 for o in earlier], quorums)
-    executed_later = vouched_for([o.get("last_executed") or 0 for o in later], quorums)
+    executed_earlier = quorums.vouched([o.get("last_executed") or 0 for o in earlier])
+    executed_later = quorums.vouched([o.get("last_executed") or 0 for o in later])
     return len(waiting) >= quorums.weak and executed_earlier == executed_later
 
 

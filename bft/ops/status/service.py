@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from bft.core.quorum import Quorums
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 
 
@@ -40,7 +39,7 @@ def service_report(observations: Sequence[Observation], quorums: Quorums) -> dic
 
 
 def _reached(reports: Sequence[dict[str, Any]], key: str, quorums: Quorums) -> Any:
-    return vouched_for([report[key] for report in reports], quorums)
+    return quorums.vouched([report[key] for report in reports])
 
 
 def _migration(version: int, reports: Sequence[dict[str, Any]], quorums: Quorums) -> dict[str, Any]:

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bft.core.quorum import Quorums
-from bft.ops.status.claims import vouched_for
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import MS, Parameters
 
@@ -28,7 +27,7 @@ def request_timeout_ms(observations: Sequence[Observation], parameters: Paramete
     A replica that does not report a timeout is assumed to use the initial value.
     """
     claims: list[int] = [o.get("request_timeout_ms") or parameters.request_timeout_ns // MS for o in observations]
-    return vouched_for(claims, Quorums.of(parameters.n))
+    return Quorums.of(parameters.n).vouched(claims)
 
 
 def find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
@@ -36,11 +35,11 @@ def find_overdue(observations: Sequence[Observation], parameters: Parameters) ->
     reports: list[dict[str, int]] = [o.get("waits_ms") or {} for o in observations]
     quorums = Quorums.of(parameters.n)
     timeout_ms = request_timeout_ms(observations, parameters)
-    longest_ms = vouched_for([max(report.values(), default=0) for report in reports], quorums)
+    longest_ms = quorums.vouched([max(report.values(), default=0) for report in reports])
     if longest_ms <= timeout_ms:
         return None
     waits_ms = {
-        tenant: vouched_for([report.get(tenant, 0) for report in reports], quorums) for tenant in set().union(*reports)
+        tenant: quorums.vouched([report.get(tenant, 0) for report in reports]) for tenant in set().union(*reports)
     }
     tenants = sorted(waits_ms, key=lambda tenant: (-waits_ms[tenant], tenant))
     return Overdue(longest_ms, {tenant: waits_ms[tenant] for tenant in tenants if waits_ms[tenant] > timeout_ms})

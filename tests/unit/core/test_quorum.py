@@ -64,3 +64,8 @@ def test_one_replicas_checkpoint_repeated_proves_nothing(stage: Stage) -> None:
 def test_checkpoints_of_different_roots_prove_nothing(stage: Stage) -> None:
     votes = tuple(stage.checkpoint(r, seq=4, root=bytes([r]) * 32) for r in (0, 2, 3))
     assert not stage.replica.quorums.proves_stable(CheckpointCertificate(votes))
+
+
+@pytest.mark.parametrize("lie", [0, 1000])
+def test_f_liars_cannot_move_a_vouched_value_outside_the_correct_replicas_values(lie):
+    assert 10 <= Quorums.of(7).vouched([10, 11, 12, 13, 14, lie, lie]) <= 14

@@ -109,7 +109,12 @@ def test_the_replicas_know_how_far_an_archive_has_come(working: Cluster, tmp_pat
 def test_a_client_and_an_archive_refuse_a_cluster_whose_disks_were_all_put_back(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    put(started(cluster), 1)
+    # The snapshots end with a checkpoint, and the next one is far away.  Otherwise the cluster might sign another
+    # checkpoint after the rollback, and the sync would report two histories instead.
+    set_protocol(cluster, checkpoint_interval=32, window=64, request_timeout_ms=20_000, journal_interval_ms=3_600_000)
+    cluster.up()
+    put(cluster, 1)
+    journal(cluster, "sync", tmp_path / "a", "--fresh")
     cluster.bft("cluster", "down", cluster.directory)
     for replica in range(4):
         shutil.copytree(cluster.replica(replica) / "data", tmp_path / f"snapshot-{replica}")

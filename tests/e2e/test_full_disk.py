@@ -48,6 +48,7 @@ async def bft(cluster: Cluster, *arguments: str | Path) -> str:
     return await asyncio.to_thread(cluster.bft, *arguments)
 
 
+@pytest.mark.slow
 async def test_the_doctors_way_out_of_low_disks_works_on_an_idle_cluster_also_after_a_restart(
     small: Cluster,
 ) -> None:

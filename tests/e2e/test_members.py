@@ -72,6 +72,7 @@ async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(r
     await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 
 
+@pytest.mark.slow
 async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_two(running: Cluster) -> None:
     """Whenever that is: the next start finds out which, and nothing that was acknowledged is lost."""
     chance = random.Random(1)

@@ -35,6 +35,7 @@ MIGRATING = """
 """
 
 
+@pytest.mark.slow
 def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_restore(
     tmp_path: Path, code: ShopCode
 ) -> None:

@@ -15,7 +15,6 @@ from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
 
-WORKLOADS: Final = pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda workload: workload.name)
 ROUNDS: Final = int(os.environ.get("UPGRADE_ROUNDS", "3"))  # of the slow test
 
 
@@ -35,7 +34,7 @@ def test_a_service_is_too_deep_at_the_same_depth_in_both_releases(old: Release) 
     assert all(480 < depth < 500 for depth in now.values())
 
 
-@WORKLOADS
+@pytest.mark.parametrize("workload", [STORE, pytest.param(TYPED, marks=pytest.mark.slow)], ids=lambda each: each.name)
 @pytest.mark.timeout(900)
 def test_a_cluster_of_0_1_0_is_upgraded_under_load_and_no_call_fails(
     old: Release, workload: Workload, tmp_path: Path
@@ -45,7 +44,7 @@ def test_a_cluster_of_0_1_0_is_upgraded_under_load_and_no_call_fails(
     scenario.run(old, workload, scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)]), tmp_path)
 
 
-@WORKLOADS
+@pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
 @pytest.mark.slow
 @pytest.mark.timeout(600 + 600 * ROUNDS)
 def test_a_cluster_with_the_default_parameters_survives_several_upgrades_and_rollbacks(

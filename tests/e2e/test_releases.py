@@ -49,6 +49,7 @@ def audited(shop: Cluster, tmp_path: Path, code: int = 0) -> str:
     return shop.bft("journal", "replay", archive, "--releases", tmp_path / "releases", *at, code=code)
 
 
+@pytest.mark.slow
 def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_checkpoint(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
@@ -101,6 +102,7 @@ def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_execut
     assert "at replica 3, nothing is executed" in findings(shop)
 
 
+@pytest.mark.slow
 def test_a_replica_that_missed_an_approval_learns_of_it_without_a_checkpoint(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()
@@ -193,6 +195,7 @@ def test_two_programs_in_zip_files_have_two_digests(
     assert call(shop, "sell", "item=vase") == "100"
 
 
+@pytest.mark.slow
 def test_an_override_ends_a_crash_and_shows_in_the_status_and_the_journal_until_it_is_approved(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:

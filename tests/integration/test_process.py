@@ -244,7 +244,7 @@ def damage_data(home: Path) -> None:
     ("break_it", "code", "says"),
     [
         (break_key, ExitCode.CONFIGURATION, 'unknown key "log_levle"; did you mean "log_level"?'),
-        (break_service, ExitCode.CONFIGURATION, "has no Nothing"),
+        (break_service, ExitCode.CONFIGURATION, "no attribute Nothing"),
         (swap_certificate, ExitCode.CONFIGURATION, "expected the role replica, got client"),
         (break_key_mode, ExitCode.CONFIGURATION, "run chmod 600"),
         (break_cluster, ExitCode.CONFIGURATION, "cluster.toml pins for replica 1"),

@@ -44,14 +44,14 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         assert await north.put(b"north/price", b"90") > 0
         async with bft.connect(tmp_path, identity="south", timeout=60) as south:
             await south.put(b"south/price", b"80")
-            with pytest.raises(bft.ApplicationError, match="south is not allowed to write 'north/price'"):
+            with pytest.raises(bft.ApplicationError, match="south has no right to write 'north/price'"):
                 await south.put(b"north/price", b"1")
         for refused in (
             anext(watch),  # it began while access control was disabled
             north.get(b"south/price"),
             north.get(b"south/price", consistency="linearizable"),
         ):
-            with pytest.raises(bft.ApplicationError, match="north is not allowed to read"):
+            with pytest.raises(bft.ApplicationError, match="north has no right to read"):
                 await refused
         await until_all_executed(nodes)
         with pytest.raises(bft.NoProof, match="may not read all keys"):
@@ -60,9 +60,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         certificate, _ = await backup.read()
         assert open_certificate(certificate, cluster).seq > 0
         await apply(tmp_path, "revision = 1\n" + POLICY + QUOTA)
-        with pytest.raises(
-            bft.ApplicationError, match="the quota of 'north/' is 1 keys, but this write would bring it to 2"
-        ):
+        with pytest.raises(bft.ApplicationError, match="quota of .north/. is 1 keys"):
             await north.put(b"north/more", b"")
         await until_all_executed(nodes)
         assert nodes[0].status()["quotas"][1] == {"scope": "north/", "unit": "keys", "used": 1, "limit": 1}

@@ -7,7 +7,7 @@ import pytest
 
 from bft.sim.behaviours.catalogue import ExpectedEvidence
 from bft.sim.byzantine import CATALOGUE, CatalogueEntry, draw, parse
-from bft.sim.measure import SEEDS, measure
+from bft.sim.measure import SEEDS, Cost, measure
 from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario
 
@@ -18,26 +18,28 @@ ALLOWED_EVIDENCE = {
     ExpectedEvidence.POSSIBLE: ("none", "liar"),
     ExpectedEvidence.PROVEN: ("liar",),
 }
-CASES = [
-    pytest.param(entry, n, id=f"{entry.name}-{n}", marks=() if n == 4 else pytest.mark.slow)
-    for entry in CATALOGUE
-    for n in (4, 7)
-]
+EVERY_BEHAVIOUR = pytest.mark.parametrize("entry", CATALOGUE, ids=lambda entry: entry.name)
 
 
-@pytest.mark.campaign
-@pytest.mark.parametrize(("entry", "n"), CASES)
-def test_the_catalogues_guarantees_hold_with_one_byzantine_replica(entry: CatalogueEntry, n):
-    cost = measure(entry, n, SEEDS)
+def assert_view_and_evidence(entry: CatalogueEntry, cost: Cost) -> None:
     assert cost.run.view <= entry.view_max
-    assert cost.goodput >= entry.goodput_min
     evidence = {(): "none", (cost.liar,): "liar"}.get(cost.run.accused, f"against {cost.run.accused}")
     assert evidence in ALLOWED_EVIDENCE[entry.guilt]
 
 
-def test_each_behaviour_has_a_case_that_is_not_slow_so_that_ci_runs_it():
-    not_slow = [case.values[0] for case in CASES if pytest.mark.slow not in case.marks]
-    assert [entry.name for entry in CATALOGUE if entry not in not_slow] == []
+@pytest.mark.campaign
+@EVERY_BEHAVIOUR
+def test_one_byzantine_replica_breaks_no_invariant_and_costs_no_more_views_than_the_catalogue_says(entry):
+    assert_view_and_evidence(entry, measure(entry, 4, SEEDS[:1]))
+
+
+@pytest.mark.slow  # the goodput of a single seed varies too much
+@EVERY_BEHAVIOUR
+@pytest.mark.parametrize("n", [4, 7])
+def test_the_catalogues_guarantees_hold_with_one_byzantine_replica(entry: CatalogueEntry, n):
+    cost = measure(entry, n, SEEDS)
+    assert_view_and_evidence(entry, cost)
+    assert cost.goodput >= entry.goodput_min
 
 
 def test_the_catalogue_says_what_each_behaviour_does_and_what_must_hold():

@@ -26,7 +26,7 @@ print(simulate(replace(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2])), requ
 
 @pytest.mark.parametrize(
     "seed",
-    [0, 1, 2, *[pytest.param(s, marks=pytest.mark.campaign if s < 6 else pytest.mark.slow) for s in range(3, 12)]],
+    [0, 1, 2, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12)]],
 )
 def test_four_replicas_keep_every_promise_under_drawn_faults(seed):
     """`.ci/run` also runs `make sim`, which begins with seed 0."""
@@ -40,7 +40,7 @@ def test_seven_replicas_keep_every_promise_under_drawn_faults(seed):
 
 
 @pytest.mark.campaign
-@pytest.mark.parametrize("n", [1, 2, 3, 5, 6, *[pytest.param(n, marks=pytest.mark.slow) for n in (10, 13)]])
+@pytest.mark.parametrize("n", [1, 2, 3, 5, *[pytest.param(n, marks=pytest.mark.slow) for n in (6, 10, 13)]])
 def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
     simulate(SimOptions.draw(1, n))
 

@@ -100,7 +100,7 @@ def test_what_is_not_text_is_base64_in_json():
     [
         ((), "at least one --then or --else"),
         (("--if", "exits k", "--then", "get k"), "expected one of exists"),
-        (("--if", "value k <= 1", "--then", "get k"), "not <="),
+        (("--if", "value k <= 1", "--then", "get k"), "relation '<='"),
         (("--if", "mod k == x", "--then", "get k"), "invalid literal"),
         (("--then", "put k"), "expected one of put"),
         (("--then", "put k v ttl=soon"), "could not convert"),

@@ -34,7 +34,7 @@ def test_three_of_five_replicas_begin_no_epoch_and_the_change_says_for_whom_it_w
     waiting = cluster.ready(approved(cluster), "r0", "r1", "r2", "r2")
     assert (code(waiting), cluster.executor.epoch_end) == ("open", None)
     said = state(waiting, cluster.now_ns, cluster.config)
-    assert "waits for 1 of: replica 3 of west" in said
+    assert "waiting for 1 of: replica 3 of west" in said
     assert "replica 4 of centre" in said
 
 

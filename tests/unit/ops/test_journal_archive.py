@@ -352,11 +352,11 @@ def keep_first_keys(archive: Path, history: History) -> None:
 PRIVATE_DAMAGE = {
     **{f"a {edit} record": (in_segment(edit, entries=False), "segments/001") for edit in EDITS},
     **{f"a {edit} entry with its record": (in_segment(edit, entries=True), "segments/001") for edit in EDITS},
-    "a missing segment": (remove("private/segments/005"), "161 to 192, is missing"),
+    "a missing segment": (remove("private/segments/005"), r"161 to 192\) is missing"),
     "a changed epoch-change proof": (flip("cluster.epochs", 99), "cluster.epochs"),
     "a changed hash": (flip("private/hashes", 0), "hashes does not match"),
-    "a missing last segment": (remove("private/segments/018"), "577 to 608, is missing"),
-    "a cut last segment": (cut("private/segments/018", 1), "577 to 608, is damaged"),
+    "a missing last segment": (remove("private/segments/018"), r"577 to 608\) is missing"),
+    "a cut last segment": (cut("private/segments/018", 1), r"577 to 608\) is damaged"),
 }
 PUBLIC_DAMAGE = {
     **{f"a {edit} entry in a bundle": (in_bundle(edit), "entries|batch 25") for edit in EDITS},

@@ -124,7 +124,7 @@ def test_a_signed_record_with_impossible_values_is_refused_in_words(change, tmp_
     entry = JournalEntry.decode(leaf)._replace(record=sha256(record), record_bytes=len(record))
     cluster.written[7] = edge, entry.encode(), record
     for command in ("verify", "show", "replay"):
-        assert "batch 8 contains a malformed result" in bft("journal", command, cluster.archive(tmp_path), code=8)
+        assert "record of batch 8 is malformed" in bft("journal", command, cluster.archive(tmp_path), code=8)
 
 
 # --- other code

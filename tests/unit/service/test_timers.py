@@ -5,6 +5,7 @@ from contextlib import suppress
 import pytest
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import Versions
 from bft.service import ApplicationError, Context, ReadContext, Service, Table, operation, query, timer
 from bft.testing import ServiceHarness
 
@@ -136,3 +137,19 @@ def test_a_time_in_the_past_does_not_put_a_timer_ahead_of_those_that_are_due():
     state = ReplicatedState(Alarms())
     state.apply(Alarms.set.encode("a", -5), client=bytes(32), client_name="alice", seq=1, time_ns=10 * SECOND)
     assert state.timers.due_ns == 10 * SECOND + 1
+
+
+def test_under_version_1_the_error_for_a_time_of_another_type_keeps_the_text_of_release_0_1():
+    class Catching(Alarms):
+        @operation
+        def attempt(self, ctx: Context) -> str:
+            try:
+                self.ring.schedule(ctx, "noon", "a")  # type: ignore[arg-type]
+            except TypeError as error:
+                return str(error)
+            return ""
+
+    state = ReplicatedState(Catching())
+    state.set_initial_versions(Versions(1, 1))
+    result = state.apply(Catching.attempt.encode(), client=b"", client_name="ada", seq=1, time_ns=1)
+    assert b"a timer's time is an int, in nanoseconds of the agreed clock" in result

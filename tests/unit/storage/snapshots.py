@@ -1,5 +1,6 @@
 """Open, fill, save and damage the files of a state."""
 
+import random
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -19,6 +20,8 @@ from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 from tests.restored import snapshot_of
 
+FIRST = {b"k%d" % i: random.Random(i).randbytes(5 * (i % 100)) for i in range(500)}
+SECOND = FIRST | {b"k1": b"changed", b"new": b""}
 LIMITS = Limits.of(Parameters(n=4))
 SIGNER = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
 

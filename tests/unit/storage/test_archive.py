@@ -89,7 +89,7 @@ def test_everybody_may_read_the_public_part_and_only_the_owner_the_records_whate
 
 def test_an_archive_takes_one_sync_at_a_time(history, archive):
     lock = DirectoryLock.acquire(archive / "private")
-    with pytest.raises(EnvironmentFailure, match="one sync at a time"):
+    with pytest.raises(EnvironmentFailure, match="only one sync"):
         sync(archive, history.replicas())
     lock.release()
 

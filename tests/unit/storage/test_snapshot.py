@@ -23,6 +23,8 @@ from bft.storage.salvage import Reading, read_all
 from bft.storage.snapshot import report_damage, salvage_if_reported
 from tests.restored import snapshot_of
 from tests.unit.storage.snapshots import (
+    FIRST,
+    SECOND,
     before_each_commit,
     certificate,
     content,
@@ -31,9 +33,6 @@ from tests.unit.storage.snapshots import (
     save,
     snapshot_in,
 )
-
-FIRST = {b"k%d" % i: random.Random(i).randbytes(5 * (i % 100)) for i in range(500)}
-SECOND = FIRST | {b"k1": b"changed", b"new": b""}
 
 
 @pytest.fixture
@@ -181,7 +180,9 @@ def test_another_format_is_refused(store, monkeypatch, version, age):
 READ_WITH_FLIPPED_BITS = """
 import os, random, sys
 from pathlib import Path
-from tests.unit.storage.snapshots import *
+from bft.errors import BftError
+from bft.state.blocks import StateDamage
+from tests.unit.storage.snapshots import FIRST, SECOND, content, opened
 file = Path(sys.argv[1], "state", sys.argv[2])
 whole = file.read_bytes()
 chance = random.Random(1)

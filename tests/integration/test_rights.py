@@ -60,7 +60,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         certificate, _ = await backup.read()
         assert open_certificate(certificate, cluster).seq > 0
         await apply(tmp_path, "revision = 1\n" + POLICY + QUOTA)
-        with pytest.raises(bft.ApplicationError, match="quota of .north/. is 1 keys"):
+        with pytest.raises(bft.ApplicationError, match="quota of 'north/' is 1 keys"):
             await north.put(b"north/more", b"")
         await until_all_executed(nodes)
         assert nodes[0].status()["quotas"][1] == {"scope": "north/", "unit": "keys", "used": 1, "limit": 1}

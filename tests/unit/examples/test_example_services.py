@@ -1,4 +1,4 @@
-"""The worked examples of docs/coding/own-services.md do what that page says."""
+"""The worked examples of docs/coding/examples.md do what that page says."""
 
 import pytest
 from counter import Counter

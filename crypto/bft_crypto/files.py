@@ -22,6 +22,28 @@ def write_new(path: Path, data: bytes, *, mode: int | None) -> None:
     The file is never more accessible than `mode` allows, so a secret is not exposed even briefly, whatever the umask.
     If `mode` is None, the umask decides, as it does for any other file that a user creates.
     """
+    _create(path, data, mode)
+    try:
+        sync_directory(path.parent)
+    except BaseException:
+        path.unlink(missing_ok=True)  # so that it does not block the next attempt
+        raise
+
+
+def replace(path: Path, data: bytes, *, mode: int | None) -> None:
+    """Atomically and durably write `data` to `path`, replacing any existing file.  `mode` is as for `write_new`."""
+    temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")  # other threads may be writing `path` too
+    _create(temporary, data, mode)
+    try:
+        temporary.replace(path)
+    except BaseException:
+        temporary.unlink(missing_ok=True)
+        raise
+    sync_directory(path.parent)
+
+
+def _create(path: Path, data: bytes, mode: int | None) -> None:
+    """Create a file and sync its contents, but not its directory."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666 if mode is None else 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -30,22 +52,9 @@ def write_new(path: Path, data: bytes, *, mode: int | None) -> None:
             file.write(data)
             file.flush()
             os.fsync(descriptor)
-        sync_directory(path.parent)
     except BaseException:
         path.unlink(missing_ok=True)  # a torn key file must not block the next attempt
         raise
-
-
-def replace(path: Path, data: bytes, *, mode: int | None) -> None:
-    """Atomically and durably write `data` to `path`, replacing any existing file.  `mode` is as for `write_new`."""
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")  # other threads may be writing `path` too
-    write_new(temporary, data, mode=mode)
-    try:
-        temporary.replace(path)
-    except BaseException:
-        temporary.unlink(missing_ok=True)
-        raise
-    sync_directory(path.parent)
 
 
 @contextmanager

@@ -128,7 +128,7 @@ def test_foreign_data_is_refused_unless_it_is_forced(bft, replica_dir):
     result = bft("replica", "repair", toml.parent)
     assert result.code == ExitCode.DATA_DIRECTORY
     assert "belongs to replica 1" in result.err
-    assert "own data or correct `data`" in result.err
+    assert "own data back or correct `data`" in result.err
     assert bft("replica", "repair", toml.parent, "--force").code == ExitCode.OK
     assert (replica_dir / "data" / "discarded-1" / "log-0000000001").exists()
 

@@ -220,7 +220,7 @@ def test_a_question_for_events_that_makes_no_sense_is_refused(client, arguments)
 @pytest.mark.parametrize("event", [[1, EventKind.DELETE, b"", None], [], {}])
 def test_an_answer_with_more_events_than_any_has_is_refused_early(event):
     """A liar's 4 MiB of them held up a client that watches for seconds, again and again."""
-    with pytest.raises(ValueError, match="as events") as refused:
+    with pytest.raises(ValueError, match="not events") as refused:
         kv.decode_events(msgpack.packb([[event] * 100_000, 2]))
     assert "length <=" in str(refused.value.__cause__)
 

@@ -11,9 +11,9 @@ def executed(cluster: Cluster) -> list[int]:
     return [replica["last_executed"] for replica in cluster.status()["replicas"]]
 
 
-def halt(cluster: Cluster) -> int:
-    """Refund once, and sell until the cluster stands at the high watermark; returns the acknowledged total."""
+def halt(cluster: Cluster, batches: int = WINDOW) -> int:
+    """Refund once, and sell until the `batches` left in the window are used up.  Return the acknowledged total."""
     call(cluster, "refund", "item=vase")
-    totals = [call(cluster, "sell", "item=vase") for _ in range(WINDOW // 2 - 1)]  # two batches each, with the session
+    totals = [call(cluster, "sell", "item=vase") for _ in range(batches // 2 - 1)]  # two batches each, with the session
     wait_until(lambda: executed(cluster) == [WINDOW] * 4)
     return int(totals[-1])

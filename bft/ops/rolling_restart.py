@@ -18,7 +18,7 @@ from bft.ops.progress import Report, ignore
 from bft.ops.releases import check_installed, not_approved, override
 from bft.ops.status.health import UNAPPROVED, describe, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
-from bft.ops.status.releases import approved_releases, is_idle_for_release
+from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others
 
 _POLL_S: Final = 0.2
 _RECOVERY_WAIT_S: Final = 10.0  # for replicas that are too busy to answer or are in a view change
@@ -97,13 +97,17 @@ def release_to_override(
 ) -> Release | None:
     """Return the installed release if it is not approved, and None otherwise.
 
-    For an unapproved release, raises ServiceError unless an override is both allowed and necessary.
+    For an unapproved release, raises ServiceError unless an override is both allowed and necessary.  It is necessary
+    if the cluster is stuck, or if other members have already got it working again by overriding for the same release.
     """
-    unapproved = check_installed(cluster, replicas, approved_releases(observations, Quorums.of(len(observations))))
+    quorums = Quorums.of(len(observations))
+    unapproved = check_installed(cluster, replicas, approved_releases(observations, quorums))
     if unapproved is None:
         return None
     if not is_allowed:
         raise not_approved(cluster, unapproved)
+    if is_overridden_by_others(unapproved.digest, observations, quorums):
+        return unapproved
     verdict = judge(observations, cluster.config.parameters)
     roots = {(o.get("last_executed"), o.get("state_root")) for o in observations if o.reachable}
     are_states_equal = len(roots) == len({seq for seq, _ in roots})

@@ -34,6 +34,13 @@ def is_idle_for_release(observation: Observation) -> bool:
     return not (observation.get("release") or {}).get("may_execute", True)
 
 
+def is_overridden_by_others(digest: str, observations: Sequence[Observation], quorums: Quorums) -> bool:
+    """Check whether f + 1 replicas, and therefore at least one correct replica, run this release under an override."""
+    reports = [o.get("release") or {} for o in observations]
+    overridden = [report for report in reports if report.get("is_overridden") and report["code"] == digest]
+    return len(overridden) >= quorums.weak
+
+
 def release_findings(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
     """Return the problems with releases, each with its remedy."""
     replicas_by_finding: dict[str, list[str]] = {}

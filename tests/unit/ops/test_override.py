@@ -1,0 +1,61 @@
+"""An operator may override the approval of a release only to end a halt, a crash or a hang."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from bft.errors import ServiceError
+from bft.ops import rolling_restart
+from bft.ops.status.observation import Observation
+from tests.unit.ops.reports import PARAMETERS, down, up
+
+FIX: Any = SimpleNamespace(digest="fix")
+CLUSTER: Any = SimpleNamespace(directory="west", config=SimpleNamespace(parameters=PARAMETERS))
+
+
+@pytest.fixture(autouse=True)
+def the_fix_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rolling_restart, "check_installed", lambda *_: FIX)
+
+
+def running(replica: int, code: str) -> Observation:
+    release = {
+        "code": code,
+        "is_bound": True,
+        "may_execute": True,
+        "is_overridden": code != "approved",
+        "is_published": True,
+        "successors": [],
+        "objection": "",
+    }
+    return up(replica, release=release, approved_code="approved")
+
+
+def to_override(*observations: Observation, is_allowed: bool = True) -> Any:
+    return rolling_restart.release_to_override(CLUSTER, [3], observations, is_allowed=is_allowed)
+
+
+def test_an_override_is_allowed_while_the_cluster_is_down() -> None:
+    assert to_override(running(0, "approved"), down(1), down(2), down(3)) is FIX
+
+
+@pytest.mark.parametrize("own", [running(3, "approved"), down(3)], ids=["diverged", "crashed"])
+def test_a_late_member_may_join_the_override_with_which_the_others_have_resumed(own: Observation) -> None:
+    assert to_override(running(0, "fix"), running(1, "fix"), running(2, "fix"), own) is FIX
+
+
+@pytest.mark.parametrize(
+    "codes",
+    [("approved", "approved", "approved"), ("fix", "approved", "approved"), ("other", "other", "other")],
+    ids=["nobody overrides", "only a possibly faulty replica does", "for another release"],
+)
+def test_otherwise_an_override_is_refused_while_the_cluster_works(codes: tuple[str, ...]) -> None:
+    others = [running(replica, code) for replica, code in enumerate(codes)]
+    with pytest.raises(ServiceError, match="working"):
+        to_override(*others, running(3, "approved"))
+
+
+def test_the_overrides_of_others_do_not_replace_the_operators_own_decision() -> None:
+    with pytest.raises(ServiceError, match="not approved"):
+        to_override(running(0, "fix"), running(1, "fix"), running(2, "fix"), down(3), is_allowed=False)

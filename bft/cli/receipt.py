@@ -236,18 +236,25 @@ def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
 
 def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
     """Return the operation and its result as readable text."""
+    from bft.ops.journal.words import call_text, describe_call, json_text
     from bft.service.results import Ok
 
     result = verified.result
-    said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
+    value = result.value if isinstance(result, Ok) else b""
     call = readable_call(verified.operation)
+    described = describe_call(verified.operation, value if isinstance(result, Ok) else None, service)
     if call is not None:
-        if isinstance(result, Ok):
-            said = shortened(_ascii_json(result.value))
-        return shortened(call), said
-    if service == KEY_VALUE:
-        return _operation_text(verified.operation), said
-    return _shown(verified.operation), said
+        asked = shortened(call)
+        said = shortened(_ascii_json(value))  # exactly as it was signed, like the verifier's page
+    elif described.name is not None:
+        asked = call_text(described)
+        said = json_text(described.result)
+    else:
+        asked = _shown(verified.operation)
+        said = _shown(value)
+    if not isinstance(result, Ok):
+        said = f"error {result.code}: {_plain(result.message)}"
+    return asked, said
 
 
 def _show_event(verified: "VerifiedEvent", *, as_json: bool) -> None:
@@ -273,7 +280,7 @@ def _show_rows(verified: "Verified | VerifiedEvent", rows: dict[str, str]) -> No
 
     signers = ", ".join(map(str, verified.signers))
     click.echo(
-        f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, at least one of them a correct one"
+        f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, and at least one of them is correct"
     )
     common = {
         "at": f"{_moment(verified.time_ns)} by the cluster's clock",
@@ -298,7 +305,7 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
         try:
             value = None if value is None else decode_entry(value, proven.referred).value
         except ValueError as error:
-            raise VerificationFailed("the value is no entry of the key-value service") from error
+            raise VerificationFailed("the value is not a valid entry of the key-value service") from error
     warn_of_retired(proven.retired)
     if as_json:
         fields = {"seq": proven.seq, "time_ns": proven.time_ns}
@@ -348,17 +355,6 @@ def document(verified: "Verified") -> dict[str, Any]:
         "seq": verified.seq,
         "time_ns": verified.time_ns,
     }
-
-
-def _operation_text(operation: bytes) -> str:
-    """Format an operation of the key-value service the way a user would type it."""
-    from bft.kv import Opcode
-
-    match _unpacked(operation):
-        case [int(opcode), *arguments] if opcode in {int(known) for known in Opcode}:
-            words = [Opcode(opcode).name.lower(), *(_plain(argument) for argument in arguments)]
-            return shortened(" ".join(words))
-    return _shown(operation)
 
 
 def _ascii_json(value: bytes) -> str:

@@ -28,6 +28,7 @@ from bft.client._status import ClientStatus
 from bft.client._tracing import has_provider, traced, tracer
 from bft.client._typed import RemoteOperation, RemoteTopic
 from bft.client._vouchers import Vouchers
+from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
@@ -222,12 +223,12 @@ class Client(KeyValueClient):
         return Patience(self._checked(b"", timeout)[1], self._advance_to_checkpoint if fresh else None)
 
     async def _advance_to_checkpoint(self, deadline: float) -> None:
-        """Send no-op requests, one at a time, until a checkpoint is due."""
-        order = partial(self._call, self._own_loop(), b"", deadline, RequestKind.OFFSET)
-        seq = (await order()).seq
-        due = seq + -seq % self._cluster.parameters.checkpoint_interval
-        while seq < due:
-            seq = (await order()).seq
+        loop = self._own_loop()
+
+        async def order_nothing() -> int:
+            return (await self._call(loop, b"", deadline, RequestKind.OFFSET)).seq
+
+        await advance_to_checkpoint(order_nothing, self._cluster)
 
     async def _order(
         self, kind: RequestKind, operation: bytes, timeout: float | timedelta | None, vouchers: Vouchers | None = None

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from bft.client import NotAuthorised, connect
 from bft.client.admin import Admin, NoRight, StateReader, discover
+from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.codec import Limits, encode_body
 from bft.config import ClusterConfig, ReplicaConfig, load_replica, read_file
@@ -32,7 +33,6 @@ from bft.node.member_keys import CertifiedMemberKeys
 from bft.ops import founding
 from bft.ops.backup_replay import BackedUpState, replay
 from bft.ops.certificates import unusable_is_misconfigured
-from bft.ops.checkpoints import advance_to_checkpoint
 from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
 from bft.ops.founding import Genesis, Terms
 from bft.ops.journal.replay import MissingBatches
@@ -406,4 +406,4 @@ async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
             raise NotAuthorised(
                 f"a backup requires the right to read all keys, which {name} does not have; the role root grants it"
             )
-        return await advance_to_checkpoint(admin, client.cluster)
+        return await advance_to_checkpoint(admin.order_nothing, client.cluster)

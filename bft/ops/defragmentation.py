@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from bft.client import connect
 from bft.client.admin import Admin, BadResponse, connected
+from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.codec import Defragment, Inspect, Limits, MessageType, decode_body
 from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
 from bft.net.tcp import explain
-from bft.ops.checkpoints import advance_to_checkpoint
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
 from bft.ops.progress import Report, ignore
@@ -73,7 +73,7 @@ def _listed(replicas: list[int]) -> str:
 async def _reach_checkpoint(cluster: ClusterDirectory, identity: str) -> int:
     """Force a checkpoint.  Deleted data occupies its blocks until the next one, which an idle cluster never takes."""
     async with connect(cluster.directory, identity=identity) as client:
-        return await advance_to_checkpoint(Admin(client), client.cluster)
+        return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)
 
 
 async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdentity, seq: int) -> tuple[int, int]:

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from shlex import quote
 from typing import Final
 
+from bft.client.checkpoints import advance_to_checkpoint
 from bft.config.release import Release
 from bft.config.release_import import loaded
 from bft.core.quorum import Quorums
@@ -16,7 +17,6 @@ from bft.governance.pending_commands import CommandKind
 from bft.governance.releases import ReleaseCommand
 from bft.governance.versions import Versions
 from bft.ops import launcher, releases
-from bft.ops.checkpoints import advance_to_checkpoint
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.upgrade import NotYet, versions_in_force
@@ -142,7 +142,7 @@ class ReleaseUpgrade:
     def _await_checkpoint(self) -> None:
         async def advance() -> int:
             async with self._administrator() as own:
-                return await advance_to_checkpoint(own.admin, self._cluster.config)
+                return await advance_to_checkpoint(own.admin.order_nothing, self._cluster.config)
 
         due = asyncio.run(advance())
         self._await(lambda o: o.get("stable_checkpoint")["seq"] >= due, "reached a checkpoint")

@@ -147,7 +147,7 @@ def test_a_call_before_the_changes_gets_a_receipt_that_the_first_cluster_file_ve
     scene.present.bft("receipt", "get", "--seq", seq, "--out", file, "--cluster", scene.old_copy(tmp_path / "old"))
     first = shutil.copy(scene.oldest / "cluster.toml", tmp_path)
     assert json.loads(scene.present.bft("receipt", "verify", file, "--json", "--cluster", first))["epoch"] == EPOCH
-    assert "put 'changes' '0'" in scene.present.bft("receipt", "verify", file, "--cluster", first)
+    assert "put(key='changes', value='0'" in scene.present.bft("receipt", "verify", file, "--cluster", first)
 
 
 def test_a_dashboard_that_ran_all_the_time_shows_the_present_replicas(scene: Scene) -> None:

@@ -50,7 +50,7 @@ def test_a_killed_cluster_of_a_release_has_all_its_data_and_goes_on(release: Pat
 def test_a_receipt_of_a_release_verifies(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     said = cluster.bft("receipt", "verify", cluster.directory / "put.receipt", "--cluster", cluster.directory)
-    assert "put 'order/1' 'before the checkpoint'" in said
+    assert "put(key='order/1', value='before the checkpoint'" in said
 
 
 def test_the_journal_of_a_release_verifies_and_replays(release: Path, tmp_path: Path) -> None:

@@ -108,15 +108,15 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
     where = ("--cluster", tmp_path, "--as", "test", "--receipt", tmp_path / "r")
     async with running_cluster(tmp_path):
         for command, code, asked, told in (
-            (("put", "greeting", "hello"), ExitCode.OK, "put 'greeting' 'hello'", ""),
-            (("get", "greeting"), ExitCode.OK, "get 'greeting'", "'hello'"),
+            (("put", "greeting", "hello"), ExitCode.OK, "put(key='greeting', value='hello')", ""),
+            (("get", "greeting"), ExitCode.OK, "get(key='greeting')", '"hello"'),
             (
                 ("cas", "greeting", "--expect", "x", "--new", "y"),
                 ExitCode.FAILED,
-                "cas 'greeting' 'x' 'y'",
-                "[False, 2",
+                "cas(key='greeting', expected='x', new='y')",
+                '"swapped":false',
             ),
-            (("del", "greeting"), ExitCode.OK, "delete 'greeting'", "[True, "),
+            (("del", "greeting"), ExitCode.OK, "delete(key='greeting')", '"deleted":true'),
         ):
             assert await cli("kv", *command, *where) == code
             capfd.readouterr()

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from bft.client import NotAuthorised, connect
 from bft.client.admin import POLL_S, Admin, JournalReader, NotServed, ProvenHead
+from bft.client.checkpoints import advance_to_checkpoint
 from bft.errors import BftError, EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
-from bft.ops.checkpoints import advance_to_checkpoint
 from bft.ops.journal.archive import ArchiveExtent, Progress
 from bft.ops.journal.mending import Mender
 from bft.ops.journal.origin import Origin
@@ -54,7 +54,7 @@ def drive_to_checkpoint(cluster: Path, identity: str, timeout_s: float) -> Seq:
 
     async def drive() -> Seq:
         async with connect(cluster, identity=identity, timeout=timeout_s) as client:
-            return await advance_to_checkpoint(Admin(client), client.cluster)
+            return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)
 
     return asyncio.run(drive())
 

@@ -53,17 +53,22 @@ def describe(done: JournalOperation, config: ClusterConfig) -> Described:
     if kind not in SERVICE_KINDS:
         return _about_governance(done, value, config)
     how: Literal["call", "query"] = "query" if kind is RequestKind.QUERY else "call"
-    if config.service == KEY_VALUE:
+    return describe_call(done.operation, value, config.service)._replace(kind=how)
+
+
+def describe_call(operation: bytes, value: bytes | None, service: str) -> Described:
+    """Describe a call of a service.  `value` is the encoded result, or None if the call was refused."""
+    if service == KEY_VALUE:
         with suppress(*_UNREADABLE):
-            found = summary_of(done.operation, value)
-            arguments = _fields(found.operation)
-            return Described(how, name_of(found.operation), arguments, as_json(found.result), found.keys, found.writes)
+            found = summary_of(operation, value)
+            name = name_of(found.operation)
+            return Described("call", name, _fields(found.operation), as_json(found.result), found.keys, found.writes)
     else:
-        call = call_in(done.operation)
+        call = call_in(operation)
         if call is not None:
             result = None if value is None else typed_value(value)
-            return Described(how, call.name, call.arguments, result, user=call.user)
-    return Described(how, None, as_json(done.operation), as_json(value))
+            return Described("call", call.name, call.arguments, result, user=call.user)
+    return Described("call", None, as_json(operation), as_json(value))
 
 
 def _about_governance(done: JournalOperation, value: bytes | None, config: ClusterConfig) -> Described:
@@ -141,32 +146,35 @@ def typed_value(data: bytes) -> Any:
 
 def operation_lines(done: JournalOperation, described: Described) -> Iterator[str]:
     """Yield a line with the request and its result, followed, for an admin command, by its description."""
-    arguments = described.arguments
     what = []
     if described.kind == "admin":
-        arguments = dict(arguments)
+        arguments = dict(described.arguments)
         what = arguments.pop("what", [])
-    if described.name is None:
-        asked = ascii(arguments)
-    else:
-        asked = f"{described.name}({', '.join([f'{name}={value!a}' for name, value in arguments.items()])})"
-        if described.user:
-            asked = f"for its user {described.user}: {asked}"
-    asked = shortened(asked)
+        described = described._replace(arguments=arguments)
+    asked = call_text(described)
     if described.kind == "query":
         asked = f"query {asked}"
     if isinstance(done.result, NotOk):
         yield f"{asked} -> error {plain(done.result.code)}: {shortened(plain(done.result.message))}"
     else:
-        yield asked if described.result is None else f"{asked} -> {_json_text(described.result)}"
+        yield asked if described.result is None else f"{asked} -> {json_text(described.result)}"
     yield from what
+
+
+def call_text(described: Described) -> str:
+    """Format an operation in printable ASCII, such as `put(key='greeting', value='hello')`."""
+    if described.name is None:
+        return shortened(ascii(described.arguments))
+    arguments = ", ".join([f"{name}={value!a}" for name, value in described.arguments.items()])
+    user = f"for its user {described.user}: " if described.user else ""
+    return shortened(f"{user}{described.name}({arguments})")
 
 
 def event_line(event: JournalEvent) -> str:
     """Format an event and its offset as one line."""
-    return f"event {event.offset} {as_json(event.topic)!a} {_json_text(typed_value(event.data))}"
+    return f"event {event.offset} {as_json(event.topic)!a} {json_text(typed_value(event.data))}"
 
 
-def _json_text(value: object) -> str:
+def json_text(value: object) -> str:
     """Format a value as JSON in printable ASCII.  See `readable_call` for the reason."""
     return shortened(plain(json.dumps(value, separators=(",", ":"))))

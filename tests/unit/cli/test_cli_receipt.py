@@ -50,7 +50,7 @@ def test_a_receipt_is_verified_with_cluster_toml_alone(bft, cluster, tmp_path):
     assert "valid: replicas 0, 1 of" in result.out
     assert f"client           'north/alice', with key {KEY.public.hex()}\n" in result.out
     assert "at               2027-01-15T08:00:00+00:00 by the cluster's clock\n" in result.out
-    assert "asked            put 'greeting' 'hello'\n" in result.out
+    assert "asked            put(key='greeting', value='hello')\n" in result.out
     assert "and was told     5\n" in result.out
 
 

@@ -142,7 +142,7 @@ def test_a_receipt_and_a_tlog_proof_come_from_the_archive_alone(tmp_path: Path):
     receipt = tmp_path / "receipt"
     proof = tmp_path / "proof"
     bft("receipt", "make", archive, "--seq", 11, "--out", receipt, "--tlog-proof", proof)
-    assert "put 'k' '11'" in bft("receipt", "verify", receipt, "--cluster", archive)
+    assert "put(key='k', value='11'" in bft("receipt", "verify", receipt, "--cluster", archive)
     head, _, note = proof.read_bytes().partition(b"\n\n")
     header, extra, index, *hashes = head.splitlines()
     assert (header, index) == (b"c2sp.org/tlog-proof@v1", b"index 10")

@@ -1,0 +1,18 @@
+"""Advances a cluster to its next checkpoint, for operations that require a certified state."""
+
+from collections.abc import Awaitable, Callable
+
+from bft.config import ClusterConfig
+
+
+async def advance_to_checkpoint(order_nothing: Callable[[], Awaitable[int]], cluster: ClusterConfig) -> int:
+    """Send no-op requests, one at a time, until a checkpoint is due, and return the checkpoint's sequence number.
+
+    `order_nothing` sends one such request and returns the sequence number of its batch, as `Admin.order_nothing` does.
+    """
+    interval = cluster.parameters.checkpoint_interval
+    seq = await order_nothing()
+    due = seq + -seq % interval
+    while seq < due:
+        seq = await order_nothing()
+    return due

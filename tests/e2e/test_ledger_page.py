@@ -16,6 +16,7 @@ from tests.unit.proofs.verifiers import by_page
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("curl", "sqlite3", "node"), pytest.mark.timeout(600)]
 
 
+@pytest.mark.slow
 def test_the_pages_of_the_ledger_do_what_they_say_and_the_browser_accepts_the_receipts(tmp_path, monkeypatch):
     copy = Path(shutil.copytree(ROOT / "docs" / "examples" / "payments", tmp_path / "payments"))
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}{os.pathsep}{ENVIRONMENT['PATH']}")

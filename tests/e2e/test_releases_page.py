@@ -12,6 +12,7 @@ from tests.e2e.transcript import Transcript
 pytestmark = pytest.mark.e2e
 
 
+@pytest.mark.slow
 def test_the_page_is_true_and_each_of_four_releases_replays_its_own_stretch(tmp_path: Path) -> None:
     with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "releases.md", tmp_path)) as page:
         for heading in page.sections:

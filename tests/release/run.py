@@ -111,6 +111,7 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
     attacks = [_make("attacks", f"ARGS=--short {name}") for name in ATTACKS]
     soak = _make("soak", f"MINUTES={_SOAK_MINUTES}")
     return [
+        Step("macos", "types as on macOS", 10 * _MINUTE, [_make("check-macos")], _lines(r": error: ", "errors")),
         Step("spec", "specification", 15 * _MINUTE, spec, _lines(r"^  ok ", "checks hold"), jobs),
         Step("python", "`make test` under Python 3.14", 15 * _MINUTE, other, tally),
         Step("coverage", "branch coverage of that run", 15 * _MINUTE, other, _coverage),

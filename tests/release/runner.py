@@ -47,23 +47,24 @@ class Outcome:
 
 
 class Runner:
-    """Keeps the outcomes and the logs of one commit, so that a table never mixes results of different code."""
+    """Keeps the outcomes and the logs of one commit, so that a table never mixes results of different code.
+
+    Each part has its own files, so two runners can work on different steps of the same commit at the same time.
+    """
 
     def __init__(self, folder: Path, commit: str, environment: Mapping[str, str]) -> None:
-        self._file = folder / commit / "outcomes.json"
+        self._folder = folder / commit
         self._commit = commit
         self._environment = environment
-        self._file.parent.mkdir(parents=True, exist_ok=True)
-        kept = json.loads(self._file.read_text()) if self._file.exists() else {}
-        self._outcomes = {name: Outcome(**outcome) for name, outcome in kept.items()}
-        self._tried: set[str] = set()
+        self._folder.mkdir(parents=True, exist_ok=True)
+        self._tried: dict[str, Outcome] = {}
 
     def forget(self, step: Step) -> None:
         for part in step.parts:
-            self._outcomes.pop(part.name, None)
+            self._tried.pop(part.name, None)
+            self._file(part, "outcome").unlink(missing_ok=True)
             if part.progress:
                 part.progress.unlink(missing_ok=True)
-        self._save()
 
     def has_passed(self, step: Step) -> bool:
         return bool(step.parts) and all(self._ending(part) == "passed" for part in step.parts)
@@ -82,7 +83,7 @@ class Runner:
                 time.sleep(0.05)
                 before, now = now, time.monotonic()
                 for part in running.values():
-                    self._outcomes[part.name].seconds += (now - before) / len(running)  # they add up to the step's time
+                    self._tried[part.name].seconds += (now - before) / len(running)  # they add up to the step's time
                 for process, part in list(running.items()):
                     if now > deadline:
                         self._end(step, part, "over budget")
@@ -91,7 +92,8 @@ class Runner:
                 if now > deadline:
                     return
         finally:
-            self._save()
+            for part in running.values():
+                self._save(part)
             _stop(list(running))
 
     def table(self, steps: Sequence[Step]) -> str:
@@ -99,11 +101,12 @@ class Runner:
         return f"| check of {self._commit} | result | time |\n|---|---|---|\n{rows}"
 
     def _start(self, part: Part) -> subprocess.Popen[bytes]:
-        self._tried.add(part.name)
-        if part.name not in self._outcomes or not (part.progress and part.progress.exists()):
-            self._outcomes[part.name] = Outcome()
-        self._outcomes[part.name].ending = "interrupted"
-        self._save()
+        earlier = self._outcome(part)
+        if earlier is not None and part.progress and part.progress.exists():
+            self._tried[part.name] = Outcome(seconds=earlier.seconds)
+        else:
+            self._tried[part.name] = Outcome()
+        self._save(part)
         _say(f"{part.name} ...")
         with self._log(part).open("wb") as log:
             return subprocess.Popen(
@@ -113,29 +116,43 @@ class Runner:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,
+                process_group=0,  # not a new session, in which Linux would ignore `nice`
             )
 
     def _end(self, step: Step, part: Part, ending: Ending) -> None:
-        self._outcomes[part.name].ending = ending
-        self._save()
+        self._tried[part.name].ending = ending
+        self._save(part)
         passed = sum(self._ending(each) == "passed" for each in step.parts)
         where = "" if ending == "passed" else f"; see {self._log(part)}"
         _say(f"{part.name}: {ending} ({step.name}: {passed} of {len(step.parts)} done){where}")
 
-    def _save(self) -> None:
-        new = self._file.with_suffix(".new")
-        new.write_text(json.dumps({name: asdict(outcome) for name, outcome in self._outcomes.items()}, indent=1))
-        new.replace(self._file)
+    def _save(self, part: Part) -> None:
+        new = self._file(part, "new")
+        new.write_text(json.dumps(asdict(self._tried[part.name])))
+        new.replace(self._file(part, "outcome"))
+
+    def _file(self, part: Part, suffix: str) -> Path:
+        name = re.sub(r"[^\w.]+", "-", part.name)
+        return self._folder / f"{name}.{suffix}"
 
     def _log(self, part: Part) -> Path:
-        return self._file.with_name(re.sub(r"[^\w.]+", "-", part.name) + ".log")
+        return self._file(part, "log")
+
+    def _outcome(self, part: Part) -> Outcome | None:
+        file = self._file(part, "outcome")
+        return Outcome(**json.loads(file.read_text())) if file.exists() else None
 
     def _ending(self, part: Part) -> Ending | None:
-        return self._outcomes[part.name].ending if part.name in self._outcomes else None
+        outcome = self._outcome(part)
+        return None if outcome is None else outcome.ending
+
+    def _outcomes(self, step: Step) -> dict[str, Outcome]:
+        """Return the outcomes of the parts that have been started, by their names."""
+        outcomes = {part.name: self._outcome(part) for part in step.parts}
+        return {name: outcome for name, outcome in outcomes.items() if outcome is not None}
 
     def _result(self, step: Step) -> str:
-        begun = {part.name: self._outcomes[part.name] for part in step.parts if part.name in self._outcomes}
+        begun = self._outcomes(step)
         if not begun:
             return "**not run**"
         logs = {part.name: self._log(part).read_text(errors="replace") for part in step.parts if part.name in begun}
@@ -152,7 +169,7 @@ class Runner:
         return f"{verdict}: {'; '.join(filter(None, notes))}"
 
     def _time(self, step: Step) -> str:
-        seconds = round(sum(self._outcomes[part.name].seconds for part in step.parts if part.name in self._outcomes))
+        seconds = round(sum(outcome.seconds for outcome in self._outcomes(step).values()))
         return f"{seconds // 60} min {seconds % 60} s"
 
 

@@ -51,6 +51,16 @@ def test_a_step_that_passed_on_one_commit_has_not_passed_on_another(tmp_path):
     assert not Runner(tmp_path, "def", os.environ).has_passed(step("true"))
 
 
+def test_two_runners_on_one_commit_keep_each_others_results(tmp_path):
+    other = Step("other", "another step", 200, [Part("other part", ("true",))], lambda _: "")
+    first = Runner(tmp_path, "abc", os.environ)
+    second = Runner(tmp_path, "abc", os.environ)
+    first.run(step("true"))
+    second.run(other)
+    assert first.has_passed(other)
+    assert second.has_passed(step("true"))
+
+
 def test_the_progress_of_the_mutants_belongs_to_one_commit():
     def progress(commit: str) -> Path | None:
         (mutants,) = (each for each in steps(1, 1, [], commit) if each.name == "mutants")

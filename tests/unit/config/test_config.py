@@ -189,5 +189,6 @@ def test_an_address_reads_back_as_it_was_written(text):
 
 @pytest.mark.parametrize("line", ["format = 0x" + "f" * 5000, "format" + ".a" * 3000 + " = 1"], ids=["long", "deep"])
 def test_a_value_that_has_no_repr_is_still_reported_as_invalid(line: str) -> None:
-    with pytest.raises(ConfigurationError, match="must be an integer"):
+    # The tomllib of Python 3.14 itself rejects a key with more than 1,000 parts.
+    with pytest.raises(ConfigurationError, match=r"must be an integer|not valid TOML"):
         parse_toml(line.encode(), Path("north.card"))

@@ -1,6 +1,7 @@
 """One subscription on real processes, through `kill -9` of all replicas and a change of the members."""
 
 import asyncio
+import shutil
 from contextlib import aclosing
 
 import pytest
@@ -13,8 +14,13 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 async def test_a_subscription_gets_each_event_once_through_a_crash_of_all_and_a_new_epoch(tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    cluster, service = Cluster(tmp_path / "c"), "tests.emitter:Emitter"
+    code = tmp_path / "code"  # the whole package `tests` is too large for a release
+    code.mkdir()
+    shutil.copy(ROOT / "tests" / "emitter.py", code)
+    monkeypatch.setenv("PYTHONPATH", str(code))
+    monkeypatch.syspath_prepend(code)
+    cluster = Cluster(tmp_path / "c")
+    service = "emitter:Emitter"
     cluster.bft("cluster", "init", cluster.directory, "--service", service, "--base-port", str(free_base_port(7)))
 
     def crash() -> None:

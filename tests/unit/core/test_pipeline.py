@@ -8,7 +8,7 @@ from bft.core.events import ClientRequest, Received
 from bft.protocol.messages import Batch, Prepare, Proposal
 from bft.protocol.parameters import SECOND
 from tests.paper.stage import TENANT, Stage, executed, sent
-from tests.unit.core.tenants import ask, commit, proposed, request_of, with_tenants
+from tests.unit.core.tenants import TENANT_COUNT, ask, commit, proposed, request_of, with_tenants
 
 DEPTH = 4
 
@@ -119,6 +119,14 @@ def test_an_idle_primary_has_a_single_large_request_in_flight() -> None:
     assert proposed(happened) == [first]
     primary.wait(SECOND)
     assert proposed(commit(primary, happened)) == [second]
+
+
+@pytest.mark.parametrize(("size", "has_room"), [(4, True), (400_000, False)], ids=["small", "large"])
+def test_a_second_batch_is_proposed_only_if_the_first_has_left_room_in_flight(size: int, has_room: bool) -> None:
+    primary = with_tenants(0)
+    ask(primary, request_of(0, 1, size=size))
+    others = [request_of(tenant, 1) for tenant in range(1, TENANT_COUNT)]
+    assert bool(proposed(ask(primary, *others))) == has_room
 
 
 @pytest.mark.parametrize(("idle_ns", "in_flight"), [(0, 2), (SECOND, 1)], ids=["just now", "a while ago"])

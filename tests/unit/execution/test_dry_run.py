@@ -10,7 +10,8 @@ from bft import kv
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
-from bft.protocol.messages import Batch
+from bft.governance.versions import FIRST
+from bft.protocol.messages import Batch, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from tests.unit.core.requests import operation, register
@@ -116,6 +117,19 @@ def foretold_of(*operations: bytes) -> int:
 def test_a_dry_run_covers_the_usual_operations():
     get, lease = kv.encode_get(b"a"), kv.encode_lease_grant(7, 5)
     assert foretold_of(kv.encode_range(b"a", b"c"), PUT, get, kv.encode_cas(b"a", b"1", b"2"), lease) == 5
+
+
+def test_a_query_in_a_dry_run_sees_the_writes_before_it():
+    """Only version 1 of execution answers a query at its place in the batch."""
+    state = ReplicatedState(kv.KeyValue())
+    state.set_initial_versions(FIRST)
+    executor = BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), state)
+    executor.execute(Batch(BEGIN_NS, (register(),), (), BEGIN_NS))
+    query = operation(2, kv.encode_get(b"a"), kind=RequestKind.QUERY, acked=1)
+    batch = Batch(BEGIN_NS, (operation(1, PUT), query), (), BEGIN_NS)
+    foretold = executor.dry_run(batch)
+    assert len(foretold) == 2
+    assert foretold == executor.execute(batch).outcomes
 
 
 def test_a_dry_run_ends_before_a_result_that_fits_no_early_reply():

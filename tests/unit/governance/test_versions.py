@@ -207,11 +207,12 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
     return upgrade(number, UpgradeCommand(versions, digest).encode())
 
 
+@pytest.mark.parametrize("versions", [Versions(1, 2), NEXT], ids=["of the service alone", "of bft too"])
 @pytest.mark.parametrize("named", [OTHER_CODE, ""])
-def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, named: str) -> None:
+def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, named: str, versions: Versions) -> None:
     state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
-    assert rejections(old.step(ClientRequest(with_code(1, NEXT, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
-    assert sent(old.order(2, with_code(1, NEXT, named)), Prepare) == []
+    assert rejections(old.step(ClientRequest(with_code(1, versions, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
+    assert sent(old.order(2, with_code(1, versions, named)), Prepare) == []
 
 
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:

@@ -4,7 +4,8 @@ import pytest
 
 from bft import kv
 from bft.kv import history_writer
-from bft.kv.records import UNCOUNTED
+from bft.kv.history import read_record
+from bft.kv.records import LOG, UNCOUNTED
 from bft.rules.prices import SMALL
 from bft.service.results import NotOk, Ok
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
@@ -80,6 +81,19 @@ def test_a_member_with_many_names_holds_the_history_of_one_tenant_and_shortens_n
     client.wait(5)
     assert history_bytes(client) <= HISTORY_BYTES
     assert len(client.events(1, key_of(SOUTH), key_of(SOUTH) + b"\0")) == 1
+
+
+@pytest.mark.parametrize("with_lease", [False, True], ids=["ttl", "lease"])
+def test_an_expiry_is_logged_under_the_name_that_asked_for_it(client, with_lease):
+    for lease, name in enumerate(NORTH[:2], start=1):
+        if with_lease:
+            client.work([kv.encode_lease_grant(lease, 1), kv.encode_put(key_of(name), b"", lease=lease)], name)
+        else:
+            client.work([kv.encode_put(key_of(name), b"", 1)], name)
+    client.wait(60)
+    log = [read_record(record) for place, record in client.records().items() if place.startswith(LOG)]
+    logged = [(part.name, key) for _, parts in log for part in parts for key, _, _ in part.events]
+    assert sorted(logged) == [(name, key_of(name)) for name in NORTH[:2] for _event in ("put", "expire")]
 
 
 def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another_member_is_not(client, monkeypatch):

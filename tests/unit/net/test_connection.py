@@ -411,8 +411,8 @@ async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending
         while connection.is_open:
             await until(lambda: connection.is_readable)
             frames += connection.read()
+            assert connection._received_bytes - before <= RECORD_BYTES
         assert len(frames) == (last_frames == QUERY)
-        assert connection._received_bytes - before <= RECORD_BYTES
 
 
 async def test_what_the_kernel_does_not_take_stays_unencrypted_and_counted(directory):

@@ -6,7 +6,8 @@ import pytest
 
 from bft.errors import InvalidArgument, VerificationFailed
 from bft.sealing import SealingKey, seal, unseal
-from bft.service import Opening, Record, Seal, Sealed, since
+from bft.service import ApplicationError, Context, Opening, Record, Seal, Sealed, Service, operation, since
+from bft.testing import ServiceHarness
 
 PRICE = Seal("price", int)
 PLACE = ("vase", "north")
@@ -34,6 +35,21 @@ def test_a_box_with_another_value_than_the_commitment_is_noticed():
     low, high = [seal(PRICE, price, PLACE, READERS)[0] for price in (1, 99)]
     with pytest.raises(VerificationFailed, match="forged"):
         unseal(PRICE, Sealed(low.commitment, high.boxes), PLACE, SOUTH)
+
+
+class Shop(Service):
+    @operation
+    def reveal(self, ctx: Context, sealed: Sealed, opening: Opening) -> int:
+        return PRICE.reveal(ctx, sealed, opening, PLACE)
+
+
+def test_a_service_reveals_only_the_value_that_was_sealed():
+    shop = ServiceHarness(Shop()).service(Shop)
+    sealed, opening = seal(PRICE, 70, PLACE, READERS)
+    assert shop.reveal(sealed, opening) == 70
+    with pytest.raises(ApplicationError) as refused:
+        shop.reveal(sealed, Opening(opening.salt, "99"))
+    assert refused.value.code == "bad_opening"
 
 
 def test_a_sealed_value_of_another_type_is_refused():

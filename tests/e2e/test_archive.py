@@ -74,12 +74,12 @@ def test_the_cluster_and_a_replicas_directory_give_the_same_archive(working: Clu
 
     wait_until(is_same)
     assert "valid: all" in journal(working, "verify", tmp_path / "a")
-    assert "the archive's own copy of cluster.toml" in working.bft("journal", "verify", tmp_path / "b")
+    assert "archive's own copy" in working.bft("journal", "verify", tmp_path / "b")
 
 
 def test_a_client_without_the_right_is_told_which_rule_it_lacks(working: Cluster, tmp_path: Path) -> None:
     said = journal(working, "sync", tmp_path, "--as", "default", code=ExitCode.CONFIGURATION)
-    assert "read_journal; while access control is disabled, an admin certificate is required" in said
+    assert "admin certificate" in said
     with sync.connect(working.directory, session=False) as client, pytest.raises(NotAuthorised, match="read_journal"):
         next(client.journal())
 

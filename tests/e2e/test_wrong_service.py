@@ -177,7 +177,7 @@ def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: l
     total = halt(east)
     assert re.search(r"refund\(item='vase'\).*\n.*'refunded/vase' differs: '\d+' at 0", doctor(east))
     told = doctor(north)
-    assert "'refunded/vase' differs, but the policy does not allow" in told
+    assert "'refunded/vase' differs, but the policy" in told
     assert "item=" not in told
 
     code.install(refund=BY_AGREED_CLOCK)

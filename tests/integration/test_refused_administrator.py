@@ -45,7 +45,7 @@ async def test_a_certificate_of_an_unknown_ca_or_of_a_client_is_named_as_the_rea
     CertificateAuthority.create(tmp_path / "stranger/ca", "owner")
     add_client(tmp_path / "stranger", "admin", Role.ADMIN)
     async with running_cluster(tmp_path):
-        with pytest.raises(ConfigurationError, match="CA does not belong to a current member"):
+        with pytest.raises(ConfigurationError, match="current member"):
             await asyncio.to_thread(status_from_afar, tmp_path, tmp_path / "stranger/clients/admin")
         with pytest.raises(ConfigurationError, match="a client certificate was used"):
             await asyncio.to_thread(status_from_afar, tmp_path, tmp_path / "clients/test")

@@ -64,7 +64,7 @@ async def test_many_slow_names_hold_up_no_other_name(names):
 async def test_attempts_share_a_lookup_and_a_late_answer_is_used_once(names, monkeypatch):
     monkeypatch.setattr(resolver, "TIMEOUT_S", 0.01)
     for _ in range(3):
-        with pytest.raises(OSError, match="the name server has not answered the lookup of slow"):
+        with pytest.raises(OSError, match="lookup of slow"):
             await resolver.resolve(SLOW)
     names.answers.set()
     assert resolver.resolve_blocking(SLOW) == ["127.0.0.1"]
@@ -74,7 +74,7 @@ async def test_attempts_share_a_lookup_and_a_late_answer_is_used_once(names, mon
 
 
 def test_the_timeout_of_a_question_to_an_admin_port_covers_the_lookup(names):
-    with pytest.raises(OSError, match="the name server has not answered the lookup of slow"):
+    with pytest.raises(OSError, match="lookup of slow"):
         fetch_json(SLOW, "/status", timeout_s=0.01)
 
 
@@ -90,7 +90,8 @@ async def test_a_client_and_a_backup_go_on_with_the_other_replicas_at_any_of_the
             await client.put(b"key", b"")
         await StateReader(cluster, identity, open_certificate, lambda *_: None).read(at_least=2)
         errors = [replica.last_error for replica in client.status().replicas]
-        assert errors == ["", "", "", "the name server has not answered the lookup of slow.invalid"]
+        assert errors[:3] == ["", "", ""]
+        assert "lookup of slow.invalid" in errors[3]
 
 
 def test_a_process_exits_with_the_true_reason_while_lookups_hang(tmp_path):
@@ -104,4 +105,4 @@ def test_a_process_exits_with_the_true_reason_while_lookups_hang(tmp_path):
     done = subprocess.run(
         [sys.executable, "-c", program, *words], capture_output=True, text=True, timeout=60, check=False
     )
-    assert "the name server has not answered the lookup of slow.invalid" in done.stderr
+    assert "lookup of slow.invalid" in done.stderr

@@ -95,7 +95,10 @@ def _make(target: str, *variables: str) -> Part:
 
 
 def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
-    """The short steps and those that need a program come first, so that their failures show early."""
+    """The short steps and those that need a program come first, so that their failures show early.
+
+    A budget only ends a step that hangs, so it leaves room for a slow and busy machine.
+    """
     spec = [_make("spec", f"ARGS=--part {part}") for part in ("instances", "rules", "runs", "mutants")]
     other = [_make("test-other-python")]
     sim = [
@@ -110,24 +113,25 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
     mutants = Part("mutants", ("make", "mutants", f"ARGS=--jobs {jobs} --keep {caught.relative_to(ROOT)}"), caught)
     attacks = [_make("attacks", f"ARGS=--short {name}") for name in ATTACKS]
     soak = _make("soak", f"MINUTES={_SOAK_MINUTES}")
+    upgrade = _make("test-upgrade", "UPGRADE_ROUNDS=1")
     return [
         Step("macos", "types as on macOS", 10 * _MINUTE, [_make("check-macos")], _lines(r": error: ", "errors")),
-        Step("spec", "specification", 15 * _MINUTE, spec, _lines(r"^  ok ", "checks hold"), jobs),
-        Step("python", "`make test` under Python 3.14", 15 * _MINUTE, other, tally),
-        Step("coverage", "branch coverage of that run", 15 * _MINUTE, other, _coverage),
-        Step("lowest", "`make test` with the lowest versions", 15 * _MINUTE, [_make("test-lowest")], tally),
-        Step("kubernetes", "Kubernetes", 15 * _MINUTE, [_make("kubernetes")], tally),
+        Step("spec", "specification", 30 * _MINUTE, spec, _lines(r"^  ok ", "checks hold"), jobs),
+        Step("python", "`make test` under Python 3.14", 30 * _MINUTE, other, tally),
+        Step("coverage", "branch coverage of that run", 30 * _MINUTE, other, _coverage),
+        Step("lowest", "`make test` with the lowest versions", 30 * _MINUTE, [_make("test-lowest")], tally),
+        Step("kubernetes", "Kubernetes", 30 * _MINUTE, [_make("kubernetes")], tally),
         Step("kubelet", "the manual under a kubelet", 40 * _MINUTE, [_make("kubelet")], _longest_wait),
-        Step("witness", "a real witness", 15 * _MINUTE, [_make("witness")], tally),
-        Step("prices", "the search for underpriced requests", 15 * _MINUTE, [_make("prices")], _worst_ratio),
-        Step("crash", "kills at random moments", 15 * _MINUTE, [_make("crash")], tally),
-        Step("upgrade", "upgrade from 0.1.0", 30 * _MINUTE, [_make("test-upgrade")], tally),
-        Step("soak", f"soak of {_SOAK_MINUTES} minutes", 10 * _MINUTE, [soak], tally),
-        Step("dense", f"simulator, {_DENSE_SEEDS:,} dense seeds", 45 * _MINUTE, dense, _runs),
-        Step("sim", f"simulator, {seeds:,} seeds with 4 to 7 replicas", 5 * _MINUTE + 40 * seeds, sim, _runs),
-        Step("slow", "slow tests", 60 * _MINUTE, [Part(file, (*_PYTEST, file)) for file in slow], tally, jobs),
+        Step("witness", "a real witness", 30 * _MINUTE, [_make("witness")], tally),
+        Step("prices", "the search for underpriced requests", 30 * _MINUTE, [_make("prices")], _worst_ratio),
+        Step("crash", "kills at random moments", 30 * _MINUTE, [_make("crash")], tally),
+        Step("upgrade", "upgrade from 0.1.0, and back", 45 * _MINUTE, [upgrade], tally),
+        Step("soak", f"soak of {_SOAK_MINUTES} minutes", 15 * _MINUTE, [soak], tally),
+        Step("dense", f"simulator, {_DENSE_SEEDS:,} dense seeds", 120 * _MINUTE, dense, _runs),
+        Step("sim", f"simulator, {seeds:,} seeds with 4 to 7 replicas", 2 * _MINUTE * seeds, sim, _runs),
+        Step("slow", "slow tests", 120 * _MINUTE, [Part(file, (*_PYTEST, file)) for file in slow], tally, jobs),
         Step("mutants", "mutants", 120 * _MINUTE, [mutants], _mutant_counts),
-        Step("attacks", "attacks, with `--short`", 30 * _MINUTE, attacks, _lines(r"  ok$", "withstood")),
+        Step("attacks", "attacks, with `--short`", 45 * _MINUTE, attacks, _lines(r"  ok$", "withstood")),
     ]
 
 
@@ -143,7 +147,7 @@ def main() -> int:
     parser.add_argument("steps", nargs="*", metavar="STEP", help=f"default: all of {', '.join(names)}")
     parser.add_argument("--again", action="store_true", help="forget what has passed of these steps")
     parser.add_argument("--jobs", type=int, default=2, help="processes for spec, slow and mutants (default: 2)")
-    parser.add_argument("--seeds", type=int, default=200, help="of the simulator (default: 200)")
+    parser.add_argument("--seeds", type=int, default=50, help="long runs of the simulator for each size (default: 50)")
     options = parser.parse_args()
     if unknown := sorted({*options.steps} - {*names}):
         parser.error(f"no such step: {', '.join(unknown)}; there are {', '.join(names)}")

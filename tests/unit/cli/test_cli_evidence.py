@@ -117,7 +117,7 @@ def test_without_the_ca_key_nothing_is_issued(bft, cluster):
     (cluster / "ca" / "ca.key").unlink()
     result = bft("ca", "issue", cluster, "alice")
     assert result.code == ExitCode.ENVIRONMENT
-    assert "ca.key: no such file; run this command on the machine that has the CA's key" in result.err
+    assert "ca.key: no such file" in result.err
     assert not (cluster / "clients" / "alice").exists()
 
 

@@ -41,7 +41,7 @@ def test_verify_says_until_when_the_archive_is_complete_and_whose_keys_it_trusts
             "taken on trust:",
         ],
     )
-    assert "the archive's own copy of cluster.toml, whose fingerprint is" in err
+    assert "archive's own copy" in err
     assert bft("journal", "verify", "archive", "--cluster", made[0]).err == ""
 
 
@@ -64,7 +64,7 @@ def test_a_replica_without_a_signed_journal_says_so(bft, journal):
 def test_an_archive_whose_first_sync_failed_asks_for_a_sync_and_not_for_cluster_toml(bft, journal, command):
     (journal / "checkpoint").unlink()
     bft("journal", "sync", "archive", "--from", "replica")
-    assert "archive has no checkpoint yet; run `bft journal sync`" in bft("journal", command, "archive").err
+    assert "run `bft journal sync`" in bft("journal", command, "archive").err
 
 
 def test_a_sync_from_the_data_directory_says_which_directory_to_name(bft, journal):

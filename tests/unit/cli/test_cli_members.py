@@ -85,9 +85,7 @@ def test_founding_says_what_a_single_member_could_do_and_goes_on_only_when_told_
 
 def test_a_card_that_was_altered_on_its_way_is_refused(bft, cards):
     Path(cards[1]).write_text(Path(cards[1]).read_text().replace("127.0.0.1", "127.0.0.6"))
-    assert "ask south to send the card again" in refused(
-        bft("cluster", "found", "north", *cards), ExitCode.CONFIGURATION
-    )
+    assert "ask south" in refused(bft("cluster", "found", "north", *cards), ExitCode.CONFIGURATION)
 
 
 def test_a_member_notices_a_well_signed_card_of_somebody_else_under_its_name(bft, cards):

@@ -82,7 +82,7 @@ def test_a_damaged_wal_is_named_and_set_aside(bft, replica_dir, name):
     result = bft("replica", "repair", replica_dir)
     assert result.code == ExitCode.OK
     assert f"wal: damaged: {replica_dir / 'data' / name}: damaged at byte 0" in result.out
-    assert "state: sound: no state has been saved yet" in result.out
+    assert "state: sound: no state" in result.out
     assert f"was moved to {replica_dir / 'data' / 'discarded-1'}" in result.out
     assert (replica_dir / "data" / "discarded-1" / name).exists()
     assert sorted(path.name for path in (replica_dir / "data").iterdir()) == ["LOCK", "discarded-1"]

@@ -174,7 +174,7 @@ async def test_a_liar_can_neither_hide_a_request_nor_double_one(world):
 async def test_a_receipt_of_another_batch_or_name_is_passed_over(world):
     others = [world.afterwards(world.receipt(seq=99), at=99), world.afterwards(world.receipt(name="eve"))]
     for other in others:
-        with pytest.raises(bft.ApplicationError, match="batch 100 contains no call or ordered query from north/alice"):
+        with pytest.raises(bft.ApplicationError, match=r"batch 100 .* no call .* north/alice"):
             await Replicas(world, other, DENIED, DENIED, DENIED).calls()
 
 

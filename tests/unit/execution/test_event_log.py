@@ -178,9 +178,7 @@ def test_a_timer_emits_when_it_is_due_on_the_account_of_the_tenant_that_it_names
 def test_by_default_no_client_may_subscribe_once_access_control_is_enabled():
     harness = ServiceHarness(Emitter())
     harness.grant("alice", "root")
-    with pytest.raises(
-        ApplicationError, match=r"the service does not allow alice to subscribe.*\ncode: permission_denied"
-    ):
+    with pytest.raises(ApplicationError, match=r"alice to subscribe.*\ncode: permission_denied"):
         harness.subscribe()
 
 

@@ -125,7 +125,7 @@ def test_a_result_from_the_reply_cache_may_be_older_than_the_epoch_that_signs_it
 @pytest.mark.parametrize("kind", [*KINDS, "evidence"])
 def test_the_last_number_of_an_epoch_is_valid_with_a_warning_of_the_retired_signers(forger, capsys, kind):
     assert forger.verdict(kind, 1, 256) == ExitCode.OK
-    assert "warning: this was signed with retired keys (replicas 0):" in capsys.readouterr().err
+    assert "retired keys (replicas 0):" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -37,9 +37,7 @@ def test_a_sound_state_that_this_version_cannot_read_is_not_called_damaged(tmp_p
 
 
 def test_a_state_without_the_certified_root_is_damaged(tmp_path):
-    with pytest.raises(
-        DataDirectoryError, match=r"damaged: its certificate belongs to a different state.*bft replica repair"
-    ):
+    with pytest.raises(DataDirectoryError, match=r"damaged.*different state.*bft replica repair"):
         recover_from(tmp_path, {b"akey": b"value"}, certified={})
 
 

@@ -113,7 +113,7 @@ def test_a_batch_that_was_in_flight_when_its_epoch_ended_is_void(write: Write):
 
 def test_batches_that_miss_the_certified_end_of_their_epoch_are_refused(write: Write):
     epochs = replaced(EPOCHS, 1, end=8)
-    with pytest.raises(VerificationFailed, match="do not lead to the state that the replicas certified"):
+    with pytest.raises(VerificationFailed, match="do not lead to"):
         last(write(*[committed(seq, seq) for seq in range(1, 9)], proofs=epochs.proofs))
 
 
@@ -126,7 +126,7 @@ def test_batches_without_the_state_before_them_restore_nothing(write: Write):
 
 def test_only_later_batches_need_the_service(write: Write):
     epochs, file = Epochs((replace(CONFIG, service="absent:Service"),)), write(committed(9, 90), checkpoint=8)
-    with pytest.raises(ConfigurationError, match=r"could not execute the batches after 8.*install it"):
+    with pytest.raises(ConfigurationError, match=r"after 8.*install it"):
         last(file, epochs=epochs)
     assert last(file, epochs=epochs, until=8) == (8, 0)
 

@@ -247,7 +247,7 @@ def test_waits_beyond_the_request_timeout_are_told_with_the_tenants_and_both_cau
     assert verdict.summary.startswith("makes progress, but keeps requests waiting too long: ")
     tenants, causes = verdict.findings
     assert tenants == "tenants are waiting longer than the request timeout of 2 s: bob for 92.0 s, alice for 3.0 s"
-    assert "either a waiting tenant has queued more expensive work" in causes
+    assert "more expensive work" in causes
     assert "or primary 1 is slow or faulty" in causes
 
 

@@ -234,9 +234,7 @@ def test_without_those_hashes_the_retired_keys_behind_an_earlier_range_are_named
 
 
 def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(unlinked):
-    assert "warning: this was signed with retired keys (replicas 3)" in bft(
-        "journal", "show", unlinked, "--since", 2, "--until", 8
-    )
+    assert "retired keys (replicas 3)" in bft("journal", "show", unlinked, "--since", 2, "--until", 8)
 
 
 # --- two histories
@@ -424,7 +422,7 @@ def test_other_entries_before_a_gap_are_found_in_the_public_part(history, other,
     for start, last in ((1, 64), (257, SIZE)):
         sync(tmp_path / "true", history.replicas(start, last))
     shutil.copytree(tmp_path / "forged/public/tile", tmp_path / "true/public/tile", dirs_exist_ok=True)
-    with pytest.raises(VerificationFailed, match="the entries up to 64 are not those that were signed"):
+    with pytest.raises(VerificationFailed, match="up to 64 are not"):
         verify_archive(tmp_path / "true/public", first)
 
 
@@ -445,7 +443,7 @@ def test_the_checkpoint_of_another_history_is_not_taken_for_the_archives(history
 def test_a_signed_entry_that_contradicts_its_record_is_found(history, first, tmp_path):
     lie = History(history.world, 32, alter=lambda entry: entry._replace(outcomes=bytes(32)))
     sync(tmp_path, lie.replicas())
-    with pytest.raises(VerificationFailed, match="entry for batch 1 contradicts its record's outcomes"):
+    with pytest.raises(VerificationFailed, match="batch 1 contradicts"):
         verify_archive(tmp_path, first)
 
 

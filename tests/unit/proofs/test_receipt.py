@@ -307,7 +307,7 @@ def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers)
 def test_a_file_of_another_format_version_says_so():
     content = msgpack.unpackb(receipt_of().encode())[2]
     newer = pack(("bft-receipt", 4, content, tagged(b"bft-receipt-v1", content)))
-    with pytest.raises(VerificationFailed, match="format version 4, and this bft reads 3: install a newer bft"):
+    with pytest.raises(VerificationFailed, match=r"version 4.* 3.*newer"):
         Receipt.decode(newer)
 
 

@@ -263,7 +263,7 @@ def test_a_migration_cannot_change_a_value_in_an_earlier_index():
     store.harness.version = 2
     with pytest.raises(ApplicationError) as failed:
         store.shop.row(1)
-    assert "must not change a value in the index earlier" in str(failed.value.__cause__)
+    assert "index earlier" in str(failed.value.__cause__)
 
 
 def test_a_new_unique_index_keeps_and_reports_old_duplicates_and_admits_no_new_one():

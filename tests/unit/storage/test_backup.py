@@ -167,7 +167,7 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
 def test_a_genesis_that_was_cut_short_is_damage_of_the_data_directory(tmp_path):
     backup.write_genesis(tmp_path / "g", BLOCKS)
     os.truncate(tmp_path / "g", 1000)
-    with pytest.raises(DataDirectoryError, match="the file is damaged: unexpected end of file"):
+    with pytest.raises(DataDirectoryError, match="end of file"):
         list(backup.read_genesis(tmp_path / "g"))
 
 

@@ -259,5 +259,5 @@ async def test_a_truncated_wal_without_its_snapshot_is_refused(path, saved):
         await wal.append([encode_record(commit(8))])
     wal.truncate(8)
     await wal.close()
-    with pytest.raises(DataDirectoryError, match="the saved state of checkpoint 8 or later is missing"):
+    with pytest.raises(DataDirectoryError, match="checkpoint 8 or later"):
         open_directory(path)

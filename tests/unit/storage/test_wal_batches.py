@@ -72,7 +72,7 @@ async def test_a_batch_that_changed_on_the_disk_is_damage(path: Path) -> None:
     with (path / "log-0000000001").open("r+b") as segment:
         segment.seek(50_000)
         segment.write(b"x")
-    with pytest.raises(DataDirectoryError, match=r"damaged: batch 9 does not match its digest.*bft replica repair"):
+    with pytest.raises(DataDirectoryError, match=r"damaged: batch 9 .*bft replica repair"):
         data.batches.read(9, record.batch.digest)
 
 

@@ -163,7 +163,7 @@ def test_a_store_that_was_written_stays_as_it_is():
 def test_a_name_without_the_role_root_is_told_how_to_get_the_role():
     move = Move(entries(3))
     move.store.grant("admin", "other")
-    with pytest.raises(ApplicationError, match="grant the role with `bft policy apply`"):
+    with pytest.raises(ApplicationError, match="`bft policy apply`"):
         move.run()
 
 

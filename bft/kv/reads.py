@@ -91,6 +91,7 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
     floor = table.history.floor(asked.start, asked.end, since)
     if since < floor:
         return (_first_whole(floor),)
+    prices = table.store.rules.prices
     found: list[Event] = []
     size = 0
     steps = table.history.changes(asked.start, asked.end, since)
@@ -106,7 +107,9 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
             size += new
             if has_previous:
                 size += old
-            table.store.charge(table.store.rules.prices.item * len(changes))
+                replaced = [previous for _, _, previous in changes if previous]
+                table.store.charge(prices.previous_entry * len(replaced))
+            table.store.charge(prices.item * len(changes))
             found += [
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
             ]

@@ -63,6 +63,7 @@ class Prices:
     old_version: int  # for each step back along a key's chain of versions
     batch_note: int  # for each earlier operation of the batch, whenever the history's newest events are read
     item: int  # an entry or an event in a result, or an entry that is compared
+    previous_entry: int  # in addition, for an event that comes with the entry that it replaced
     listed_item: int  # a lease or a lease's key in a result
     expiry_entry: int  # to add or remove a key's ttl or lease, or a lease's place in its queue
     logged_event: int  # to append an event to the history, and to index it later
@@ -138,6 +139,7 @@ VERSION_1: Final = Prices(
     old_version=256,
     batch_note=0,
     item=256,
+    previous_entry=0,
     listed_item=0,
     expiry_entry=0,
     logged_event=256,
@@ -192,6 +194,7 @@ VERSION_2: Final = replace(
     old_version=1536,
     batch_note=32,
     item=1536,
+    previous_entry=1536,
     listed_item=512,
     expiry_entry=2048,
     logged_event=2048,

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 from msgpack import packb
 
+from bft import kv
 from bft.kv import Opcode
 from bft.rules.versions import NEWEST
 from tests.prices.measure import Replica, reference
@@ -30,6 +31,14 @@ def test_ten_thousand_empty_pages_of_an_old_revision_are_too_cheap_only_in_versi
     pages = [[[], [[Opcode.RANGE, b"hz", b"i", 1, 5]] * 80, []]] * 127
     scene.request = [packb([Opcode.TXN, [], [[Opcode.TXN]] * 127, [], pages])]
     assert (ratio_of(scene, version) > RATIO_MAX) == (version == 1)
+
+
+def test_events_with_their_previous_entries_call_no_more_functions_for_their_charge_than_events_without():
+    """`make prices` found that such a page took 1.7 times as long as the reference."""
+    writes = [kv.encode_put(b"key", b"%d" % number) for number in range(300)]
+    pages = [[kv.encode_events(1, b"key", b"kez", previous=previous)] for previous in (False, True)]
+    without, with_previous = [Replica(Scene(kv.KeyValue(), writes, page), NEWEST).measure(calls) for page in pages]
+    assert with_previous.per_unit <= without.per_unit
 
 
 @pytest.mark.campaign

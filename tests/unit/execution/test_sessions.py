@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -427,3 +428,19 @@ def test_a_loaded_table_has_no_session_that_the_state_lacks() -> None:
     closed_meanwhile = opened(sessions)
     sessions.load(ReplicatedState(KeyValue()).records)
     assert sessions.judge(request(closed_meanwhile, 1)) is Disposition.UNKNOWN_SESSION
+
+
+@pytest.mark.parametrize("ending", ["eviction", "revocation"])
+def test_a_session_that_has_ended_does_not_come_back_when_the_table_is_loaded(ending: str) -> None:
+    records = ReplicatedState(KeyValue()).records
+    sessions = table(sessions_max=1)
+    ended = opened(sessions)
+    sessions.flush(records)
+    if ending == "eviction":
+        opened(sessions, nonce=2, position=2 << 16)
+    else:
+        sessions.close(lambda _certified: True)
+    sessions.flush(records)
+    restarted = table(sessions_max=1)
+    restarted.load(records)
+    assert restarted.judge(request(ended, 1)) is Disposition.UNKNOWN_SESSION

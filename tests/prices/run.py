@@ -1,11 +1,12 @@
 """`make prices`: search for the request that takes the most CPU time for its charge.
 
 Each generator first gets random plans, and then mutations of its worst plans.  The worst plans are measured again, in
-turns with the reference request, and the best of several runs counts.  Exits with 1 if any exceeds the limit.
+turns with the reference request, and the median of several ratios counts.  Exits with 1 if any exceeds the limit.
 """
 
 import argparse
 import random
+import statistics
 import sys
 import time
 from typing import NamedTuple
@@ -70,12 +71,16 @@ class Search:
         return found
 
     def confirm(self, found: Found) -> Found:
-        """Measure a plan again, in turns with the reference."""
-        own, references = [], []
+        """Measure a plan again, each time between two runs of the reference, because a machine's speed can drift."""
+        measurements = []
+        ratios = []
         for _ in range(_RUNS):
-            own.append(Replica(found.generator(Choices(found.choices.made)), self._version).measure())
-            references.append(self._reference.measure())
-        return found._replace(ratio=min(own).per_unit / min(references).per_unit, measurement=min(own))
+            replica = Replica(found.generator(Choices(found.choices.made)), self._version)
+            before = self._reference.measure()
+            measurements.append(replica.measure())
+            after = self._reference.measure()
+            ratios.append(measurements[-1].per_unit / statistics.mean([before.per_unit, after.per_unit]))
+        return found._replace(ratio=statistics.median(ratios), measurement=min(measurements))
 
 
 def main() -> int:

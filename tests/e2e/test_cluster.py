@@ -95,7 +95,7 @@ def test_the_key_value_commands_do_what_they_say(running: Cluster) -> None:
     assert "64 bits" in running.bft(*never, *where, code=ExitCode.USAGE)
     history = running.directory / "history.receipt"
     running.bft("call", "--hex", "940701c400c0", "--json", "--receipt", history, *where)
-    assert "events 1 '' None" in running.bft("receipt", "verify", history, *where)
+    assert "events(since=1" in running.bft("receipt", "verify", history, *where)
     assert "bad_operation: the request is not a valid operation" in running.bft(
         "call", "nonsense", *where, code=ExitCode.FAILED
     )

@@ -134,9 +134,8 @@ async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(c
     os.kill(pids[3], signal.SIGCONT)
     await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
     assert [cluster.pid(replica) for replica in range(4)] == pids
-    allowed = AWAY // 2 * 200  # an operation that is kept takes 300 bytes
     grown = [after - before for before, after in zip(*peaks, strict=True)]
-    assert max(grown) < allowed, peaks
+    assert max(grown) < AWAY // 2 * 200, peaks  # an operation that is kept takes 300 bytes
     # The replica ends up with the same state as its peers, so its peak may be slightly above or below theirs.
     assert memory_peak(pids[3]) < 1.1 * max(peaks[1]), peaks
 

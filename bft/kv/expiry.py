@@ -200,6 +200,7 @@ class Expiry:
 
     def _update(self, tenant: bytes, granted: int, *, has_had_turn: bool) -> None:
         store = self._store
+        store.surcharge(store.rules.prices.tenant_turn)
         queue = EXPIRY_QUEUE + tenant + b"\0"
         turn_ns, leases = self._account(tenant)
         first = next(store.range(queue, prefix_end(queue)), None)

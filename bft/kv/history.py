@@ -151,10 +151,12 @@ class History:
             high = end[:INDEXED_BYTES] + b"\0"
         else:
             high = end
+        prices = self._store.rules.prices
+        self._store.surcharge(prices.index_segment)
         found: set[int] = set()
         for number in range(bisect_left(fences, low, 1) - 1, min(bisect_right(fences, high), len(fences) - 1)):
             keys, positions = _read_piece(self._store.get(piece_key(segment, number)) or b"")
-            self._store.charge(self._store.rules.prices.index_entry * len(keys))
+            self._store.charge(prices.index_entry * len(keys))
             found.update(positions[bisect_left(keys, low) : bisect_left(keys, high)])
         return found
 
@@ -165,7 +167,8 @@ class History:
 
     def _events_in(self, record: bytes) -> list[Change]:
         events = [event for part in read_record(record)[1] for event in part.events]
-        self._store.charge(self._store.rules.prices.event * len(events))
+        prices = self._store.rules.prices
+        self._store.charge(prices.history_record + prices.event * len(events))
         return events
 
     def _unlogged(self) -> list[Change]:

@@ -69,8 +69,11 @@ class Prices:
     logged_event: int  # to append an event to the history, and to index it later
     transaction_part: int
     kept_byte: int  # a value that a put keeps is written again, and costs as much as a value in a request
+    history_record: int  # to decode a record of the history, besides its events
     event: int  # to decode an event of the history and look at it
+    index_segment: int  # to decode a segment of the history's index, and look for a range of keys in it
     index_entry: int
+    tenant_turn: int  # to recompute a tenant's turn after its expiry queue has changed, besides the reads and writes
     tenant_update: int  # the maximum work to update a tenant's turn and its number of leases
 
     # --- typed services
@@ -92,6 +95,7 @@ class Prices:
     scalar: int  # for each of them
     check_factor: int  # times the work of decoding, to check the arguments of a call
     checked_value: int  # in addition, for each bracket, brace and comma of the call
+    checked_text: int  # in addition, for each string, if the arguments' type contains a date, a UUID or a decimal
     free_check: int  # arguments are checked for free if their decoding takes at most this much work
 
     # --- admin commands
@@ -145,8 +149,11 @@ VERSION_1: Final = Prices(
     logged_event=256,
     transaction_part=1024,
     kept_byte=8,
+    history_record=0,
     event=256,
+    index_segment=0,
     index_entry=16,
+    tenant_turn=0,
     tenant_update=12 << 10,
     call=0,
     table_key=0,
@@ -166,6 +173,7 @@ VERSION_1: Final = Prices(
     scalar=3072,
     check_factor=8,
     checked_value=0,
+    checked_text=0,
     free_check=2048,
     signature=32 << 10,
     policy_byte=64,
@@ -186,6 +194,8 @@ VERSION_2: Final = replace(
     kept_write=3072,
     range=4096,
     changed_key=4,
+    paid_path=1024,
+    path_node=2048,
     operation=11264,
     put=1536,
     page=1536,
@@ -199,7 +209,10 @@ VERSION_2: Final = replace(
     expiry_entry=2048,
     logged_event=2048,
     transaction_part=3584,
-    tenant_update=32 << 10,
+    history_record=2048,
+    index_segment=2560,
+    tenant_turn=12288,
+    tenant_update=44 << 10,
     call=12288,
     table_key=768,
     table_range=4096,
@@ -210,6 +223,7 @@ VERSION_2: Final = replace(
     decoding=256,
     encoding=768,
     checked_value=1024,
+    checked_text=4096,
     free_check=0,
 )
 

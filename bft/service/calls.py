@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.canonical import BACKSLASH, dumps, dumps_in_order, loads, values_in, work_of
+from bft.service.canonical import BACKSLASH, dumps, dumps_in_order, loads, strings_in, values_in, work_of
 from bft.service.marks import require_version
 from bft.service.newer_values import as_json, holds_newer
 from bft.service.python_values import require_python_type
@@ -157,6 +157,8 @@ class Method:
         work = work_of(call, prices)
         if work > prices.free_check:
             ctx.store.surcharge(prices.check_factor * work + prices.checked_value * values_in(call))
+        if ctx.version >= self.arguments.scalars_since:
+            ctx.store.surcharge(prices.checked_text * strings_in(call))
         if ctx.version >= self._plain_since and len(call) <= DIGITS_MAX and BACKSLASH not in call:
             try:
                 decoded = self._decode_call(call)

@@ -81,6 +81,11 @@ def values_in(data: bytes) -> int:
     return len(data) - len(data.translate(None, b",[{"))
 
 
+def strings_in(data: bytes) -> int:
+    """Return an upper bound on the number of strings in `data`, including the keys of objects."""
+    return data.count(b'"') // 2
+
+
 class Call(NamedTuple):
     """The parts of a typed call."""
 

@@ -52,7 +52,7 @@ class Codec(Generic[T]):
         self._dumps: Final = dumps if self.write_scalars is None else self._dumps_with_scalars
         versions = range(1, self.newest + 1)
         # The first version that is charged for scalars.  The code of an earlier version may not have declared any.
-        self._scalars_since: Final = next((each for each in versions if writer_for(self.schema(each))), inf)
+        self.scalars_since: Final = next((each for each in versions if writer_for(self.schema(each))), inf)
         self.decode: Final[Callable[[bytes], T]] = decoder.decode
         """Decode a value, skipping any fields from later versions.  Raises ValueError."""
 
@@ -99,7 +99,7 @@ class Codec(Generic[T]):
         rules = ctx.store.rules
         if len(data) > rules.prices.free_json_bytes:
             ctx.store.charge(rules.prices.encoding + rules.prices.encoding_factor * work_of(data, rules.prices))
-        if ctx.version >= self._scalars_since:
+        if ctx.version >= self.scalars_since:
             ctx.store.charge(rules.prices.scalar_walk + rules.prices.scalar * scalars_in(data))
         # These checks are free of charge, because the code of the earlier version may not need them.
         if rules.checks_python_values and decoded != value:

@@ -33,6 +33,8 @@ SHARES = {"single": 3, "transactions": 4, "both": 2, "imports": 0.3, "typed": 3}
 _CHARGE_MIN = 2_000_000  # less is too short to time
 _PARENTS = 8
 _RUNS = 5
+_RUNS_NEAR_THE_LIMIT = 15
+_NEAR_THE_LIMIT = 0.85 * RATIO_MAX
 
 
 class Found(NamedTuple):
@@ -74,12 +76,14 @@ class Search:
         """Measure a plan again, each time between two runs of the reference, because a machine's speed can drift."""
         measurements = []
         ratios = []
-        for _ in range(_RUNS):
+        for _ in range(_RUNS_NEAR_THE_LIMIT):
             replica = Replica(found.generator(Choices(found.choices.made)), self._version)
             before = self._reference.measure()
             measurements.append(replica.measure())
             after = self._reference.measure()
             ratios.append(measurements[-1].per_unit / statistics.mean([before.per_unit, after.per_unit]))
+            if len(ratios) == _RUNS and statistics.median(ratios) < _NEAR_THE_LIMIT:
+                break
         return found._replace(ratio=statistics.median(ratios), measurement=min(measurements))
 
 

@@ -10,9 +10,11 @@ from msgpack import packb
 from bft import kv
 from bft.kv import Opcode
 from bft.rules.versions import NEWEST
+from bft.service.canonical import dumps_in_order
 from tests.prices.measure import Replica, reference
 from tests.prices.plans import Choices, Scene
 from tests.prices.run import GENERATORS, RATIO_MAX, SHARES, main
+from tests.prices.typed import Bulk
 
 
 def calls(action: Callable[[], object]) -> float:
@@ -41,7 +43,23 @@ def test_events_with_their_previous_entries_call_no_more_functions_for_their_cha
     assert with_previous.per_unit <= without.per_unit
 
 
-@pytest.mark.campaign
+def test_a_call_with_too_many_datetimes_is_refused_before_they_are_parsed():
+    """`make prices` found that parsing and storing 11,584 of them took twice as long as the reference."""
+    value = {"moments": ["2027-01-01T01:01:01.000001Z"] * 11_000}
+    call = dumps_in_order(["keep_dated", {"value": value, "count": 4}])
+    assert ratio_of(Scene(Bulk(), [], [call]), NEWEST) < 0.1
+
+
+@pytest.mark.parametrize("key_bytes", [6, 3000])
+def test_deleting_keys_with_a_ttl_one_by_one_calls_fewer_functions_for_its_charge_than_the_reference(key_bytes):
+    """These calls are slow: with long keys and 0.93 times as many calls, `make prices` measured twice the time."""
+    keys = [(b"k%05d" % number).ljust(key_bytes, b".") for number in range(1000)]
+    writes = [kv.encode_put(key, b"", 3600) for key in keys]
+    deletions = [kv.encode_delete(key) for key in keys[:200]]
+    assert ratio_of(Scene(kv.KeyValue(), writes, deletions), NEWEST) < 0.75
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("generator", SHARES)
 def test_no_drawn_request_calls_many_more_functions_for_its_charge_than_the_reference(generator):
     limit = RATIO_MAX * Replica(reference(), NEWEST).measure(calls).per_unit

@@ -109,6 +109,15 @@ def test_the_work_of_an_ordered_query_does_not_depend_on_earlier_fast_reads():
     assert reading.root() == idle.root()
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_under_version_1_writes_that_are_sent_as_queries_are_refused_too(count):
+    """Version 1 executes a query inside its batch, so it takes a different path through the code."""
+    executor = executor_of(kv.KeyValue())
+    executor.state.in_force.use_versions(FIRST)
+    assert told(executor, query(1, *[kv.encode_put(b"a", b"1")] * count)) == ["bad_operation"] * count
+    assert told(executor, query(2, kv.encode_get(b"a"))) == [b"\xc0"]
+
+
 def test_under_version_1_a_query_that_runs_out_of_memory_stops_the_replica_because_its_result_is_part_of_the_state():
     executor = executor_of(Evaluating())
     executor.state.in_force.use_versions(FIRST)

@@ -25,7 +25,7 @@ from tests.e2e.harness import ENVIRONMENT, Cluster, make, stop, wait_until
 from tests.unit.cli.commands import COMMANDS
 from tests.unit.cli.dashboard import fetch, served
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
 EPOCH: Final = 3
 # A command line, a part of its output, and its exit code.  BFT_CLUSTER names a new copy of the oldest directory.
@@ -173,7 +173,6 @@ def test_a_backup_right_after_a_change_is_verified_with_the_oldest_files(scene: 
     assert "valid" in scene.present.bft("backup", "verify", backup, "--cluster", scene.oldest / "cluster.toml")
 
 
-@pytest.mark.slow
 def test_such_a_backup_is_restored_with_the_oldest_files(scene: Scene, tmp_path: Path) -> None:
     new, backup = Cluster(tmp_path / "new"), scene.oldest.with_name("backup-2")
     port = str(free_base_port(4))
@@ -227,7 +226,6 @@ def test_a_fresh_backup_without_the_right_names_the_right(scene: Scene, tmp_path
     cluster.bft(*apply)
 
 
-@pytest.mark.slow
 def test_a_benchmark_and_a_rotation_work_from_the_oldest_directory(scene: Scene, tmp_path: Path) -> None:
     """Comes last, because the rotation begins another epoch."""
     bft = scene.present.bft

@@ -74,6 +74,7 @@ async def test_the_doctors_way_out_of_low_disks_works_on_an_idle_cluster_also_af
         assert entry.value == value
 
 
+@pytest.mark.slow
 async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluster: Cluster) -> None:
     for path in cluster.directory.glob("**/cluster.toml"):
         path.write_text(f"{path.read_text()}\n[service_options]\nhistory_bytes = 100000\n")

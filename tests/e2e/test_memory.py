@@ -12,6 +12,7 @@ pytestmark = pytest.mark.e2e
 BATCHES = 30  # in each of three views: nine times the budget
 
 
+@pytest.mark.slow
 def test_batches_beyond_the_budget_are_executed_from_the_wal_also_after_a_crash(tmp_path: Path) -> None:
     peaks: dict[str, int] = {}
     asyncio.run(play(Siege(tmp_path / "c", "largest"), BATCHES, peaks.__setitem__))

@@ -53,6 +53,7 @@ def pids(cluster: Cluster) -> list[int]:
     return [cluster.pid(replica) for replica in range(4)]
 
 
+@pytest.mark.slow
 async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs_no_call(cluster: Cluster) -> None:
     make_patient(cluster)
     cluster.up()

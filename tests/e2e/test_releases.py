@@ -155,6 +155,7 @@ def test_a_misspelt_suspension_is_refused(found: Found, tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()

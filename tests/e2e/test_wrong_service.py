@@ -223,9 +223,10 @@ def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_sta
     assert call(shop, "sell", "item=vase") == "200"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "endless",
-    [pytest.param("while True: time.sleep(1)", marks=pytest.mark.slow), "re.match('(a+)+$', 'a' * 99 + 'b')"],
+    ["while True: time.sleep(1)", "re.match('(a+)+$', 'a' * 99 + 'b')"],
     ids=["asleep", "holding the interpreter"],
 )
 def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(

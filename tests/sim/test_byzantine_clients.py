@@ -20,6 +20,7 @@ def fault_free():
     return scenario(fault_phase_ns=SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", NAMES)
 def test_three_byzantine_clients_change_no_view_and_take_at_most_half_of_the_goodput(behaviour, fault_free):
     """No view change by clients alone, and bounded tables: the checker holds every size to its limit."""

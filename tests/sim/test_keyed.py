@@ -17,7 +17,7 @@ def test_messages_as_bytes_keep_every_promise_under_drawn_faults():
     simulate(SimOptions.draw(100, 4))
 
 
-@pytest.mark.campaign
+@pytest.mark.slow
 @pytest.mark.sim
 @pytest.mark.parametrize("behaviour", NAMES)
 def test_a_byzantine_primary_stops_nothing_when_what_it_sends_are_bytes(behaviour):

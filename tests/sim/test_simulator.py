@@ -124,7 +124,7 @@ def test_one_byzantine_backup_changes_no_view(behaviour):
     assert run.view_changes == 0
 
 
-@pytest.mark.campaign
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", [entry.name for entry in CATALOGUE if entry.role is not MeasuredRole.SOURCE])
 def test_a_byzantine_primary_stops_nothing_even_while_messages_are_lost(behaviour):
     scenario(byzantine=((0, behaviour),), loss=0.05, partitions=1)

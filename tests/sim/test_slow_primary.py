@@ -39,7 +39,8 @@ def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     assert {host.core.view for host in ran.hosts[1:] if host.core is not None} == {1}
 
 
-@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("n", [4, 7])
 @pytest.mark.parametrize(
     "trouble",
     [

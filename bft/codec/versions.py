@@ -14,7 +14,7 @@ from typing import Final
 from bft.codec.wire import MessageType
 
 FIRST_WIRE_VERSION: Final = 10  # used by release 0.1
-WIRE_VERSIONS: Final = (11, 10)  # the supported versions, newest first; 11 may still change until 0.2.0
+WIRE_VERSIONS: Final = (11, 10)  # the supported versions, newest first; 11 was released with 0.2.0
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
 # Each type that release 0.1 does not have, with its wire version.

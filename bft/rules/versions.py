@@ -64,7 +64,7 @@ _VERSION_2: Final = replace(
 RULES: Final = MappingProxyType(
     {
         1: _VERSION_1,  # released with 0.1.0
-        2: _VERSION_2,  # may change until 0.2.0 is released
+        2: _VERSION_2,  # released with 0.2.0
     }
 )
 NEWEST: Final = max(RULES)  # the newest version that this code knows

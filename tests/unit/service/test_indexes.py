@@ -323,7 +323,7 @@ def test_a_subclass_cannot_add_an_index_to_the_table_of_its_base():
 
 
 def test_the_state_and_the_work_of_indexes_and_a_migration_are_frozen():
-    """Once 0.2.0 is released, other values require a new version of execution."""
+    """These values were released with 0.2.0, so other ones require a new version of execution."""
     store = Store(BY_TONS, DOUBLING)
     store.save({key: ("ab"[key % 2], key - 20) for key in range(-600, 30)})
     store.harness.version = 2

@@ -155,6 +155,7 @@ class KeyTable:
         place = value_key(stored)
         if place is None:
             return entry_of(stored, None)
+        self.store.surcharge(self.store.rules.prices.long_value)
         value = self.store.get(place)
         if value is None:
             raise LookupError("a value is missing")

@@ -63,6 +63,7 @@ class Prices:
     old_version: int  # for each step back along a key's chain of versions
     batch_note: int  # for each earlier operation of the batch, whenever the history's newest events are read
     item: int  # an entry or an event in a result, or an entry that is compared
+    long_value: int  # in addition, to look up an entry's value that is stored under a key of its own
     previous_entry: int  # in addition, for an event that comes with the entry that it replaced
     listed_item: int  # a lease or a lease's key in a result
     expiry_entry: int  # to add or remove a key's ttl or lease, or a lease's place in its queue
@@ -143,6 +144,7 @@ VERSION_1: Final = Prices(
     old_version=256,
     batch_note=0,
     item=256,
+    long_value=0,
     previous_entry=0,
     listed_item=0,
     expiry_entry=0,
@@ -192,7 +194,7 @@ VERSION_2: Final = replace(
     budget_stretch=6,
     refusal=8192,
     kept_write=3072,
-    range=4096,
+    range=5632,
     changed_key=4,
     paid_path=1024,
     path_node=2048,
@@ -204,18 +206,21 @@ VERSION_2: Final = replace(
     old_version=1536,
     batch_note=32,
     item=1536,
+    long_value=2048,
     previous_entry=1536,
     listed_item=512,
-    expiry_entry=2048,
+    expiry_entry=3072,
     logged_event=2048,
     transaction_part=3584,
     history_record=2048,
     index_segment=2560,
     tenant_turn=12288,
-    tenant_update=44 << 10,
+    tenant_update=46 << 10,
     call=12288,
     table_key=768,
     table_range=4096,
+    page_row=3584,
+    index_part=3584,
     timer=8192,
     savepoint=3072,
     json_escape=8,

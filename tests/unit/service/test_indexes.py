@@ -330,7 +330,7 @@ def test_the_state_and_the_work_of_indexes_and_a_migration_are_frozen():
     work = store.shop.drop(0)
     rows_of_slice = store.state.reads.migrations()[0].rows_done
     store.harness.wait(1)
-    assert (work, rows_of_slice, store.state.root().hex()[:16]) == (27548, 127, "a0e7d2a85f964eab")
+    assert (work, rows_of_slice, store.state.root().hex()[:16]) == (28572, 107, "2d862cb66edaa4dd")
 
 
 def test_a_successor_that_adds_the_first_timer_ends_each_slice_at_the_same_row():

@@ -150,8 +150,8 @@ class Method:
         """Decode the arguments of a call, which may be any bytes that begin with `head`.  Raises ApplicationError.
 
         Our own validation is authoritative.  It is skipped in the common case where it cannot disagree with msgspec: a
-        short call without escapes that is already in canonical form.  The work charged depends only on the bytes,
-        because code that knows a later version may validate a call that earlier code skips.
+        short call without escapes that is already in canonical form.  The work charged depends only on the bytes and
+        the declaration in force, because code that knows a later version may validate a call that earlier code skips.
         """
         prices = ctx.store.rules.prices
         work = work_of(call, prices)

@@ -53,6 +53,7 @@ class Prices:
     path_node: int  # to walk any other path, for each node
     loaded_node_bytes_per_unit: int
     written_node_bytes_per_unit: int
+    deleted_key_byte: int  # so that the owner of long keys pays for deleting them, and other tenants do not
 
     # --- the key-value service
     operation: int  # to decode an operation, check the rights and encode the result; not for plain puts in a row
@@ -136,6 +137,7 @@ VERSION_1: Final = Prices(
     path_node=512,
     loaded_node_bytes_per_unit=8,
     written_node_bytes_per_unit=2,
+    deleted_key_byte=0,
     operation=0,
     put=0,
     page=0,
@@ -185,7 +187,7 @@ VERSION_1: Final = Prices(
     session=64,
 )
 
-# `make prices` finds no request that takes more than 1.4 times as long as the manual's reference, for an equal charge.
+# `make prices` searches for requests that take over 1.4 times as long as the manual's reference for the same charge.
 VERSION_2: Final = replace(
     VERSION_1,
     free=9216,
@@ -196,8 +198,7 @@ VERSION_2: Final = replace(
     kept_write=3072,
     range=5632,
     changed_key=4,
-    paid_path=1024,
-    path_node=2048,
+    deleted_key_byte=4,
     operation=11264,
     put=1536,
     page=1536,

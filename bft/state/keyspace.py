@@ -251,6 +251,7 @@ class KeySpace:
         self.charge(self.rules.prices.write)
         if self._paid is not None:
             self.charge(self._tree.path_work(key, self._paid, is_write=True))
+            self.surcharge(self.rules.prices.deleted_key_byte * len(key))
         old = self._size_of(key)
         if old is None:
             return False

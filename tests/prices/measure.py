@@ -52,11 +52,16 @@ class Replica:
         done = 0
         while done < len(scene.before):
             request = one_request(islice(scene.before, done, None)) or [scene.before[done]]
-            done += len(self._execute(request, is_query=False)[0])
+            done += len(self.execute(request, is_query=False)[0])
         self._state.set_policy(Policy(scene.policy))
         self._state.checkpoints.take(self._seq)
 
-    def _execute(self, operations: list[bytes], *, is_query: bool) -> tuple[list[bytes], int]:
+    def upgrade(self, version: int) -> None:
+        """Switch to another version of execution."""
+        self._state.in_force.use_versions(Versions(version, self._scene.service.version))
+
+    def execute(self, operations: list[bytes], *, is_query: bool) -> tuple[list[bytes], int]:
+        """Execute one request in a batch of its own, and return its results and its work in units of cost."""
         self._seq += 1
         self._state.pass_time(seq=self._seq, time_ns=self._seq)
         executed = self._apply(self._state, operations, is_query=is_query)
@@ -95,7 +100,7 @@ class Replica:
         is_query, executed = self._scene.is_query, []
         # A dry run loads the tree's nodes into memory, where those of the repeated reference are.
         self._apply(self._state.operations.scratch(), operations, is_query=is_query)
-        spent = meter(lambda: executed.append(self._execute(operations, is_query=is_query)))
+        spent = meter(lambda: executed.append(self.execute(operations, is_query=is_query)))
         results, work = executed[0]
         sizes = [len(operation) for operation in operations[: len(results)]]
         declared = REQUEST_COST + OPERATION_COST * len(sizes) + REQUEST_BYTE_COST * sum(sizes)

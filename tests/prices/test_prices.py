@@ -11,6 +11,7 @@ from bft import kv
 from bft.kv import Opcode
 from bft.rules.versions import NEWEST
 from bft.service.canonical import dumps_in_order
+from bft.service.results import Ok, decode_result
 from tests.prices.measure import Replica, reference
 from tests.prices.plans import Choices, Scene
 from tests.prices.run import GENERATORS, RATIO_MAX, SHARES, main
@@ -41,6 +42,20 @@ def test_events_with_their_previous_entries_call_no_more_functions_for_their_cha
     pages = [[kv.encode_events(1, b"key", b"kez", previous=previous)] for previous in (False, True)]
     without, with_previous = [Replica(Scene(kv.KeyValue(), writes, page), NEWEST).measure(calls) for page in pages]
     assert with_previous.per_unit <= without.per_unit
+
+
+def test_a_large_revision_of_version_1_can_be_watched_after_the_upgrade_despite_another_tenants_long_keys():
+    """A revision is never split, so a watch could not get past one whose events need too much work."""
+    long_keys = [kv.encode_put((b"z%05d" % number).ljust(3900, b"."), b"") for number in range(1500)]
+    scattered = [kv.encode_put(b"k%05d" % (number * 7919 % 2900), bytes(449)) for number in range(2900)]
+    writes = [*long_keys, *scattered, kv.encode_txn([], [kv.DeleteRange(b"k", b"l")])]
+    replica = Replica(Scene(kv.KeyValue(), writes, []), 1)
+    replica.upgrade(NEWEST)
+    watch = kv.encode_events(len(writes) + 1, b"k", b"l", previous=True)
+    results, _ = replica.execute([watch], is_query=True)
+    result = decode_result(results[0])
+    assert isinstance(result, Ok)
+    assert len(result.value) > 2900 * 449
 
 
 def test_a_call_with_too_many_datetimes_is_refused_before_they_are_parsed():

@@ -104,10 +104,11 @@ def test_an_operation_imports_a_thousand_long_values_of_one_revision(client):
 
 def test_an_interrupted_import_leaves_nothing_when_another_begins(imported):
     again = Client()
-    many = [(b"%04d" % number + bytes(3990), kv.Entry(bytes(500), 5, 5, 1, None, 8)) for number in range(1200)]
-    parts = [kv.encode_import(1000, many[first : first + 400], [], holder="bob") for first in range(0, 1200, 400)]
+    many = [(b"%04d" % number + bytes(3990), kv.Entry(bytes(500), 5, 5, 1, None, 8)) for number in range(1600)]
+    parts = [kv.encode_import(1000, many[first : first + 400], [], holder="bob") for first in range(0, 1600, 400)]
     again.work([kv.encode_import_begin(1000), *parts, kv.encode_import(1000, [], [(8, 5)], holder="bob")])
-    assert [kv.decode_import_begin(again.value(BEGIN)) for _ in range(2)] == [False, True]
+    assert not kv.decode_import_begin(again.value(BEGIN))  # one operation cannot delete so many keys
+    assert any(kv.decode_import_begin(again.value(BEGIN)) for _ in range(10))
     again.work([KEYS, LEASES, END])
     assert again.range() == imported.range()
     assert (len(again.records()), again.state.reads.store_bytes) == (

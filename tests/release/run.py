@@ -30,7 +30,7 @@ _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
 # Other steps do what the slow tests of these files do, and CI runs test_install.py.
 ELSEWHERE: Final = [
     f"tests/e2e/test_{name}.py"
-    for name in ("attacks", "control_plane", "crash", "install", "kubelet", "old_release", "soak", "witness")
+    for name in ("control_plane", "crash", "install", "kubelet", "old_release", "soak", "witness")
 ]
 
 

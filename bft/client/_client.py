@@ -399,8 +399,9 @@ class Client(KeyValueClient):
 
         The watch starts at revision ``since``, or at the next change by default. ``start`` and ``end`` restrict the
         keys in the same way as for `range`. If ``previous`` is true, each event includes the entry that it replaced,
-        unless that entry was very large. If ``progress`` is true and only other keys are changing, the watch yields a
-        change with no events about once a second to report the revision that it has reached.
+        unless the revision replaced more than a megabyte or thousands of keys. If ``progress`` is true and only other
+        keys are changing, the watch yields a change with no events about once a second to report the revision that it
+        has reached.
 
         To avoid missing or repeating changes, resume after the last revision that you read or handled:
 

@@ -123,8 +123,8 @@ def encode_events(
     """Encode an operation that reads the events for start <= key < end, from revision `since` (at least 1) to `until`.
 
     It can also be sent as a query.  If `previous` is true, each event includes the key's previous entry.  Previous
-    entries are omitted if a revision replaced too much data to fit in one answer; to get them, read a range at the
-    preceding revision.
+    entries may be omitted if a revision replaced thousands of keys, or too much data to fit in one answer; to get them,
+    read a range at the preceding revision.
     """
     return _packed([Opcode.EVENTS, since, *_bounds(start, end), previous, until])
 

@@ -257,7 +257,7 @@ class Event(_Result, frozen=True):
     kind: EventKind
     key: bytes
     entry: Entry | None  #: The new entry for a PUT, and None for any other kind.
-    previous: Entry | None = None  #: The key's previous entry, if it was requested and is not too large.
+    previous: Entry | None = None  #: The key's previous entry, if requested and the revision is not too large.
 
 
 class Events(_Result, frozen=True):

@@ -9,7 +9,8 @@ from msgpack import packb
 
 from bft import kv
 from bft.kv import Opcode
-from bft.rules.versions import NEWEST
+from bft.rules.limits import OPERATION_WORK_MAX
+from bft.rules.versions import NEWEST, RULES
 from bft.service.canonical import dumps_in_order
 from bft.service.results import Ok, decode_result
 from tests.prices.measure import Replica, reference
@@ -44,18 +45,38 @@ def test_events_with_their_previous_entries_call_no_more_functions_for_their_cha
     assert with_previous.per_unit <= without.per_unit
 
 
-def test_a_large_revision_of_version_1_can_be_watched_after_the_upgrade_despite_another_tenants_long_keys():
-    """A revision is never split, so a watch could not get past one whose events need too much work."""
-    long_keys = [kv.encode_put((b"z%05d" % number).ljust(3900, b"."), b"") for number in range(1500)]
-    scattered = [kv.encode_put(b"k%05d" % (number * 7919 % 2900), bytes(449)) for number in range(2900)]
-    writes = [*long_keys, *scattered, kv.encode_txn([], [kv.DeleteRange(b"k", b"l")])]
-    replica = Replica(Scene(kv.KeyValue(), writes, []), 1)
+def watch_a_large_deletion(version: int, *, long_values: int, short_values: int) -> tuple[list[kv.Event], int]:
+    """Delete a range under `version` next to another tenant's long keys, and read its events under the newest one.
+
+    Returns the events, and the work of reading them in units of cost.
+    """
+    writes = [kv.encode_put((b"z%05d" % number).ljust(3900, b"."), b"") for number in range(1500)]
+    writes += [kv.encode_put(b"k%05d" % (number * 7919 % long_values), bytes(449)) for number in range(long_values)]
+    writes += [kv.encode_put(b"ks%04d" % number, b"") for number in range(short_values)]
+    writes.append(kv.encode_txn([], [kv.DeleteRange(b"k", b"l")]))
+    replica = Replica(Scene(kv.KeyValue(), writes, []), version)
     replica.upgrade(NEWEST)
-    watch = kv.encode_events(len(writes) + 1, b"k", b"l", previous=True)
-    results, _ = replica.execute([watch], is_query=True)
+    results, work = replica.execute([kv.encode_events(len(writes) + 1, b"k", b"l", previous=True)], is_query=True)
     result = decode_result(results[0])
     assert isinstance(result, Ok)
-    assert len(result.value) > 2900 * 449
+    page = kv.decode_events(result.value)
+    assert isinstance(page, kv.Events)
+    return list(page.events), work
+
+
+def test_the_previous_entries_of_a_huge_revision_never_use_up_the_work_that_its_events_need():
+    """A revision is never split, so a watch could not get past one whose events need too much work.
+
+    With all of its previous entries, this one needed 86% of the limit, and more in a taller tree.
+    """
+    events, work = watch_a_large_deletion(1, long_values=2400, short_values=2500)
+    assert len(events) == 4900
+    assert work * RULES[NEWEST].prices.work_per_cost_unit < 0.55 * OPERATION_WORK_MAX
+
+
+def test_a_deletion_of_1500_keys_with_long_values_is_watched_with_all_of_its_previous_entries():
+    events, _ = watch_a_large_deletion(NEWEST, long_values=1500, short_values=0)
+    assert [event.previous and event.previous.value for event in events] == [bytes(449)] * 1500
 
 
 def test_a_call_with_too_many_datetimes_is_refused_before_they_are_parsed():

@@ -68,6 +68,7 @@ EVENT_STEP_BYTES: Final = PAGE_EVENTS_MAX * EVENT_OVERHEAD_BYTES  # read for one
 
 JSON_DEPTH_MAX: Final = 16  # of nested arrays and objects
 DIGITS_MAX: Final = 256  # of an integer
+LONG_JSON_BYTES: Final = 512  # beyond this length, encoding a value takes longer for its bytes than for the call
 KEY_DIGITS_MAX: Final = 20  # of an integer in a table's key: enough for every number of 64 bits
 SCALAR_KEY_WEIGHT: Final = 3  # a date, UUID or decimal in a key costs as much as this many other parts
 QUOTED_NAME_LENGTH_MAX: Final = 40  # of a name or a choice that a refusal quotes

@@ -93,6 +93,7 @@ class Prices:
     decoding: int  # a longer value, besides its items and bytes
     encoding: int
     encoding_factor: int  # times the work of decoding: a value is encoded, decoded and encoded again
+    long_json_byte: int  # in addition, to encode each byte beyond `LONG_JSON_BYTES`, at the rate of the slowest text
     scalar_walk: int  # in addition, to encode a value whose type contains a date, a UUID or a decimal
     scalar: int  # for each of them
     check_factor: int  # times the work of decoding, to check the arguments of a call
@@ -173,6 +174,7 @@ VERSION_1: Final = Prices(
     decoding=0,
     encoding=0,
     encoding_factor=2,
+    long_json_byte=0,
     scalar_walk=3072,
     scalar=3072,
     check_factor=8,
@@ -228,6 +230,7 @@ VERSION_2: Final = replace(
     free_json_bytes=48,
     decoding=256,
     encoding=768,
+    long_json_byte=2,
     checked_value=1024,
     checked_text=4096,
     free_check=0,

@@ -10,7 +10,7 @@ import msgspec.json
 from msgspec import inspect as kinds
 
 from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX
+from bft.rules.limits import DIGITS_MAX, LONG_JSON_BYTES
 from bft.rules.prices import FREE_JSON_BYTES_MIN
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
@@ -99,6 +99,8 @@ class Codec(Generic[T]):
         rules = ctx.store.rules
         if len(data) > rules.prices.free_json_bytes:
             ctx.store.charge(rules.prices.encoding + rules.prices.encoding_factor * work_of(data, rules.prices))
+        if len(data) > LONG_JSON_BYTES:
+            ctx.store.surcharge(rules.prices.long_json_byte * (len(data) - LONG_JSON_BYTES))
         if ctx.version >= self.scalars_since:
             ctx.store.charge(rules.prices.scalar_walk + rules.prices.scalar * scalars_in(data))
         # These checks are free of charge, because the code of the earlier version may not need them.

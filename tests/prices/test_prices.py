@@ -86,6 +86,13 @@ def test_a_call_with_too_many_datetimes_is_refused_before_they_are_parsed():
     assert ratio_of(Scene(Bulk(), [], [call]), NEWEST) < 0.1
 
 
+def test_storing_a_long_text_costs_more_than_two_units_for_each_byte():
+    """At 1.25 units, non-ASCII text took 1.5 times as long as the reference, and a text of digits twice as long."""
+    call = dumps_in_order(["keep", {"value": {"text": "1" * 35_000}, "count": 100}])
+    _, work = Replica(Scene(Bulk(), [], []), NEWEST).execute([call], is_query=False)
+    assert work > 2 * 35_000 * 100
+
+
 @pytest.mark.parametrize("key_bytes", [6, 3000])
 def test_deleting_keys_with_a_ttl_one_by_one_calls_fewer_functions_for_its_charge_than_the_reference(key_bytes):
     """These calls are slow: with long keys and 0.93 times as many calls, `make prices` measured twice the time."""

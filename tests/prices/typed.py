@@ -152,14 +152,15 @@ def _value(choose: Choices) -> dict[str, Any]:
         "choices": lambda: ["g"] * items,
         "words": lambda: [""] * items,
         "blobs": lambda: [""] * items,
+        "one blob": lambda: ["AAAA" * items],
         "lists": lambda: [[[[]]]] * items,
         "shapes": lambda: [{"type": "c", "radius": 0}] * items,
         "places": lambda: [{}] * items,
         "table": lambda: dict.fromkeys(sorted(map(str, range(items))), 0),
-        "text": lambda: choose.pick("character", 'a\n"\U0001fa77') * items,
+        "text": lambda: choose.pick("character", 'a1\n"\u00e9\U0001fa77') * items,
     }
     name = choose.named("field", {name: name for name in fields})
-    value = {name: fields[name]()}
+    value = {"blobs" if name == "one blob" else name: fields[name]()}
     if name != "text" and choose.flag("has an escape"):
         value["text"] = "\n"
     return value

@@ -162,6 +162,7 @@ class Expiry:
         if owner:
             self._dequeue(owner, end, _A_KEY + key)
         else:
+            self._store.surcharge(self._store.rules.prices.detached_key)
             self._store.delete(KEYS_OF_LEASE + _LEASE.pack(end) + key)
 
     # --- queues and turns ---------------------------------------------------------------------------------------------

@@ -210,12 +210,17 @@ class KeyTable:
         position instead, together with that position.
         """
         count = 0
+        unpaid = 0  # events since the last charge
         if position < self.position:
             for until, change in self.history.changes(start, end, position + 1):
                 if change is not None:
                     _, stored, previous = change
                     count += is_tombstone(stored) - (previous is None or is_tombstone(previous))
-                elif self.store.work > COUNT_WORK_MAX:
+                    unpaid += 1
+                    continue
+                self.store.surcharge(self.store.rules.prices.counted_event * unpaid)
+                unpaid = 0
+                if self.store.work > COUNT_WORK_MAX:
                     return count, until
         return count + self.store.count(*within(TABLE, start, end))[0], 0
 

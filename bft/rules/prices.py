@@ -39,8 +39,12 @@ class Prices:
     read: int  # a path through the tree, whose leaf comes from the page cache
     write: int  # the leaf is hashed and goes to the disk
     kept_write: int  # for each changed key of an operation that is not undone, to put it into the tree
+    kept_delete: int  # in addition, for each key that such an operation deletes, because nodes shrink and merge
+    quota: int  # to count a write or a deletion towards a quota, for each quota that covers the key
     range: int
     range_key: int  # also for a key that the range skips, because the operation has deleted it
+    merged_key: int  # in addition, if the operation has changed any key in the range
+    sorted_key: int  # once for each key that the operation has changed, if it reads or counts a range afterwards
     changed_key: int  # for each key in a range that the operation has changed, however few keys the caller reads
     count: int  # two paths, with the sums along them
     bytes_per_unit: int  # of keys and values
@@ -62,12 +66,14 @@ class Prices:
     old_page: int  # in addition, for a page of an earlier revision
     old_key: int  # for each key or tombstone that such a page visits
     old_version: int  # for each step back along a key's chain of versions
+    counted_event: int  # to count the keys at an earlier revision, for each later event in the range
     batch_note: int  # for each earlier operation of the batch, whenever the history's newest events are read
     item: int  # an entry or an event in a result, or an entry that is compared
     long_value: int  # in addition, to look up an entry's value that is stored under a key of its own
     previous_entry: int  # in addition, for an event that comes with the entry that it replaced
     listed_item: int  # a lease or a lease's key in a result
-    expiry_entry: int  # to add or remove a key's ttl or lease, or a lease's place in its queue
+    expiry_entry: int  # to add or remove a key's ttl, or a lease's place in its queue
+    detached_key: int  # to detach a key from its lease
     logged_event: int  # to append an event to the history, and to index it later
     transaction_part: int
     kept_byte: int  # a value that a put keeps is written again, and costs as much as a value in a request
@@ -126,8 +132,12 @@ VERSION_1: Final = Prices(
     read=1024,
     write=2048,
     kept_write=0,
+    kept_delete=0,
+    quota=0,
     range=1024,
     range_key=512,
+    merged_key=0,
+    sorted_key=0,
     changed_key=0,
     count=8192,
     bytes_per_unit=2,
@@ -145,12 +155,14 @@ VERSION_1: Final = Prices(
     old_page=0,
     old_key=0,
     old_version=256,
+    counted_event=0,
     batch_note=0,
     item=256,
     long_value=0,
     previous_entry=0,
     listed_item=0,
     expiry_entry=0,
+    detached_key=0,
     logged_event=256,
     transaction_part=1024,
     kept_byte=8,
@@ -196,9 +208,13 @@ VERSION_2: Final = replace(
     work_per_cost_unit=2,
     declared_operation=OPERATION_COST,
     budget_stretch=6,
-    refusal=8192,
+    refusal=12288,
     kept_write=3072,
+    kept_delete=3072,
+    quota=512,
     range=5632,
+    merged_key=256,
+    sorted_key=512,
     changed_key=4,
     deleted_key_byte=4,
     operation=11264,
@@ -207,12 +223,14 @@ VERSION_2: Final = replace(
     old_page=3072,
     old_key=1536,
     old_version=1536,
+    counted_event=512,
     batch_note=32,
     item=1536,
     long_value=2048,
     previous_entry=1536,
     listed_item=512,
     expiry_entry=3072,
+    detached_key=2048,
     logged_event=2048,
     transaction_part=3584,
     history_record=2048,

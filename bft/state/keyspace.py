@@ -75,6 +75,7 @@ class KeySpace:
         self._prefix: Final = prefix
         self._end: Final = _end_of(prefix)
         self._changed: dict[bytes, _Record] = {}  # not in the tree yet
+        self._deletions = 0  # in the current operation, including those that it has undone
         self._ordered: list[bytes] = []  # the keys that were changed first, sorted when a range needed them
         self._read_records: dict[bytes, _Record] = {}  # short values read in this operation; a write often follows
         # From the operation's first savepoint onwards: each written key, with the change that the write replaced.
@@ -109,7 +110,8 @@ class KeySpace:
     @property
     def keeping_work(self) -> int:
         """The work needed to apply the buffered writes to the tree.  See `ReadWriteStore.keeping_work`."""
-        return self.rules.prices.kept_write * len(self._changed)
+        prices = self.rules.prices
+        return prices.kept_write * len(self._changed) + prices.kept_delete * self._deletions
 
     def _charge_paths(self, keys: Iterable[bytes]) -> None:
         if self._paid is not None:
@@ -182,7 +184,9 @@ class KeySpace:
         places: Iterator[tuple[bytes, TreeNode | None, int]] = (
             (leaf.keys[at], leaf, at) for leaf, run in runs for at in run
         )
+        key_work = prices.range_key
         if written := self._changed_keys(low, high):
+            key_work += prices.merged_key
             self.surcharge(prices.changed_key * len(written))
             in_order = reversed(written) if reverse else written
             unplaced = ((key, None, 0) for key in in_order)
@@ -194,7 +198,7 @@ class KeySpace:
             previous = key
             # Returning to a savepoint may have undone a write since iteration began.
             value = changed.get(key, _NONE)[0] if leaf is None or key in changed else tree.value_at(leaf, at)
-            self.charge(prices.range_key + (len(key) + len(value or b"")) // prices.bytes_per_unit)
+            self.charge(key_work + (len(key) + len(value or b"")) // prices.bytes_per_unit)
             if value is not None:
                 yield key[strip:], value
 
@@ -204,7 +208,9 @@ class KeySpace:
 
     def _changed_keys(self, low: bytes, high: bytes) -> list[bytes]:
         ordered = self._ordered
-        for key in islice(reversed(self._changed), len(self._changed) - len(ordered)):
+        unsorted = len(self._changed) - len(ordered)
+        self.surcharge(self.rules.prices.sorted_key * unsorted)
+        for key in islice(reversed(self._changed), unsorted):
             insort(ordered, key)
         return ordered[bisect_left(ordered, low) : bisect_left(ordered, high)]
 
@@ -228,6 +234,7 @@ class KeySpace:
         if self._paid is not None:
             self.charge(self._tree.path_work(key, self._paid, is_write=True))
         size = len(key) + (size if counts_as is None else counts_as)
+        quotas = 0
         if not key.startswith(self._uncounted):
             old = self._size_of(key)
             self.key_credit -= _PUT_DEBIT * size
@@ -239,10 +246,12 @@ class KeySpace:
             if grown:
                 self.size += grown
                 if self._quotas is not None:
-                    self._quotas.count(key, grown, old is None)
+                    quotas = self._quotas.count(key, grown, old is None)
         if self._undo is not None:
             self._undo.append((key, self._changed.get(key)))
         self._changed[key] = value, size
+        if quotas:
+            self.surcharge(prices.quota * quotas)
 
     def delete(self, key: bytes) -> bool:
         if not self._is_open:
@@ -255,15 +264,19 @@ class KeySpace:
         old = self._size_of(key)
         if old is None:
             return False
+        quotas = 0
         if not key.startswith(self._uncounted):
             size = old + STORE_KEY_OVERHEAD_BYTES
             self.size -= size
             self.key_credit += len(key) + _KEY_CREDIT
             if self._quotas is not None:
-                self._quotas.count(key, -size, -1)
+                quotas = self._quotas.count(key, -size, -1)
         if self._undo is not None:
             self._undo.append((key, self._changed.get(key)))
         self._changed[key] = _NONE
+        self._deletions += 1
+        if quotas:
+            self.surcharge(self.rules.prices.quota * quotas)
         return True
 
     def defer(self, note: object, size: int) -> None:
@@ -348,6 +361,7 @@ class KeySpace:
 
     def _close(self) -> None:
         self._changed = {}
+        self._deletions = 0
         self._ordered = []
         self._read_records = {}
         self._is_open = False

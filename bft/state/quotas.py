@@ -52,16 +52,22 @@ class Quotas:
         self._used.update(self._before)
         self._used.update(savepoint)
 
-    def count(self, key: bytes, grown: int, keys: int) -> None:
-        """Record that the entry for `key` grew by `grown` bytes, and that the number of keys changed by `keys`."""
+    def count(self, key: bytes, grown: int, keys: int) -> int:
+        """Record that the entry for `key` grew by `grown` bytes, and that the number of keys changed by `keys`.
+
+        Returns the number of quotas that cover the key.
+        """
+        covering = 0
         for length in self._lengths:
             if length > len(key):
-                return
+                break
             prefix = key[:length]
             used = self._used.get(prefix)
             if used is not None:
                 self._before.setdefault(prefix, used)
                 self._used[prefix] = Usage(used.bytes + grown, used.keys + keys)
+                covering += 1
+        return covering
 
     @property
     def exceeded(self) -> Excess | None:

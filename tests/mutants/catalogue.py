@@ -1216,7 +1216,7 @@ MUTANTS = (
     Mutant(
         "quotas: a short key counts for a longer prefix",
         _QUOTAS,
-        "            if length > len(key):\n                return\n",
+        "            if length > len(key):\n                break\n",
         "",
     ),
     Mutant(

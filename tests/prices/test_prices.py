@@ -13,7 +13,7 @@ from bft.rules.limits import OPERATION_WORK_MAX
 from bft.rules.versions import NEWEST, RULES
 from bft.service.canonical import dumps_in_order
 from bft.service.results import Ok, decode_result
-from tests.prices.measure import Replica, reference
+from tests.prices.measure import CLIENT, Replica, reference
 from tests.prices.plans import Choices, Scene
 from tests.prices.run import GENERATORS, RATIO_MAX, SHARES, main
 from tests.prices.typed import Bulk
@@ -89,8 +89,7 @@ def test_a_call_with_too_many_datetimes_is_refused_before_they_are_parsed():
 def test_storing_a_long_text_costs_more_than_two_units_for_each_byte():
     """At 1.25 units, non-ASCII text took 1.5 times as long as the reference, and a text of digits twice as long."""
     call = dumps_in_order(["keep", {"value": {"text": "1" * 35_000}, "count": 100}])
-    _, work = Replica(Scene(Bulk(), [], []), NEWEST).execute([call], is_query=False)
-    assert work > 2 * 35_000 * 100
+    assert work_of(Scene(Bulk(), [], [call])) > 2 * 35_000 * 100
 
 
 @pytest.mark.parametrize("key_bytes", [6, 3000])
@@ -100,6 +99,40 @@ def test_deleting_keys_with_a_ttl_one_by_one_calls_fewer_functions_for_its_charg
     writes = [kv.encode_put(key, b"", 3600) for key in keys]
     deletions = [kv.encode_delete(key) for key in keys[:200]]
     assert ratio_of(Scene(kv.KeyValue(), writes, deletions), NEWEST) < 0.75
+
+
+def work_of(scene: Scene) -> int:
+    """Return the work of the scene's request under the newest version, in units of cost."""
+    return Replica(scene, NEWEST).execute(scene.request, is_query=False)[1]
+
+
+def test_counting_at_an_old_revision_pays_for_each_later_event_in_the_range():
+    """`make prices` found that such counts took 1.6 times as long as the reference."""
+    writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(1000)]
+    wide, narrow = [
+        work_of(Scene(kv.KeyValue(), writes, [packb([Opcode.RANGE, b"k", end, 0, 3, 0, True, True])]))
+        for end in (b"l", b"k00002")
+    ]
+    assert wide - narrow > 200 * 990
+
+
+def test_deleting_leased_keys_with_one_range_after_another_calls_fewer_functions_for_its_charge_than_the_reference():
+    """`make prices` found that this took 1.6 times as long as the reference."""
+    writes = [kv.encode_lease_grant(1, 3600), *[kv.encode_put(b"k%05d" % n, b"", None, 1) for n in range(1000)]]
+    deletions = kv.encode_txn([], [*[kv.DeleteRange(b"k", b"l")] * 4, kv.Range(b"k", b"l", revision=1 << 46)])
+    assert ratio_of(Scene(kv.KeyValue(), writes, [deletions]), NEWEST) < 0.9
+
+
+def test_deleting_keys_costs_more_for_each_quota_that_covers_them():
+    """`make prices` found that deletions under six nested quotas took 1.6 times as long as the reference."""
+    writes = [kv.encode_put(b"key%03d" % number, b"") for number in range(100)]
+    deletion = [kv.encode_delete_range(b"key", b"kez")]
+    rules = [("access-control",), ("grant", CLIENT, "root")]
+    covering, elsewhere = [
+        work_of(Scene(kv.KeyValue(), writes, deletion, [*rules, ("quota", prefix, 1 << 40, None)]))
+        for prefix in (b"key", b"other")
+    ]
+    assert covering - elsewhere == 100 * RULES[NEWEST].prices.quota // RULES[NEWEST].prices.work_per_cost_unit > 0
 
 
 @pytest.mark.slow

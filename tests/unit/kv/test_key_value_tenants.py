@@ -262,7 +262,7 @@ def test_counts_at_an_old_revision_pay_for_the_writes_of_their_own_transaction()
         count = kv.Range(limit=0, count=True, revision=client.status().revision)
         return client.work([kv.encode_txn([], [kv.DeleteRange(), *[count] * counts])])
 
-    assert work(10) - work(0) > 10 * 1000 * 100
+    assert work(5) - work(0) > 5 * 1000 * 100
 
 
 def test_a_range_with_expiring_keys_of_very_many_names_can_be_deleted():

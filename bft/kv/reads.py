@@ -103,10 +103,17 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
         if changes := [change for _, change in group if change is not None]:
             new = sum([len(key) + size_of(stored) + ITEM_OVERHEAD_BYTES for key, stored, _ in changes])
             old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
-            has_previous = asked.previous and new + old <= REVISION_BYTES_MAX
+            # This must depend only on the revision, because a client compares the events that the replicas report.
+            has_previous = (
+                asked.previous
+                and new + old <= REVISION_BYTES_MAX
+                and len(changes) <= table.store.rules.events_with_previous_max
+            )
             size += new
             if has_previous:
                 size += old
+                replaced = [previous for _, _, previous in changes if previous]
+                table.store.charge(prices.previous_entry * len(replaced))
             table.store.charge(prices.item * len(changes))
             found += [
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
@@ -135,22 +142,10 @@ def changed_keys(table: KeyTable, since: int) -> Changes | None:
 
 
 def _event(table: KeyTable, revision: int, key: bytes, stored: bytes, previous: bytes | None) -> Event:
-    before = None if previous is None else _previous_entry(table, previous)
+    before = None if previous is None or is_tombstone(previous) else table.entry(previous)
     if is_tombstone(stored):
         return Event(revision, EventKind(header_of(stored).end), key, None, before)
     return Event(revision, EventKind.PUT, key, table.entry(stored), before)
-
-
-def _previous_entry(table: KeyTable, previous: bytes) -> Entry | None:
-    """Return the entry that an event replaced, unless the remaining work is needed for the revision's other events.
-
-    A revision is never split, so a watch could not get past one that is refused with `too_much_work`.
-    """
-    store = table.store
-    if store.work > store.rules.previous_entries_work_max:
-        return None
-    store.surcharge(store.rules.prices.previous_entry)
-    return None if is_tombstone(previous) else table.entry(previous)
 
 
 def _first_whole(floor: int) -> int:

@@ -7,7 +7,7 @@ from typing import Final
 
 from bft.errors import ApplicationError
 from bft.rules import prices
-from bft.rules.limits import OPERATION_WORK_MAX
+from bft.rules.limits import REVISION_EVENTS_MAX
 from bft.rules.messages import fields_of, text_of
 from bft.rules.prices import Prices
 
@@ -29,7 +29,7 @@ class Rules:
     fixes_arithmetic: bool  # each call into a service begins with the same context for decimals
     has_users: bool  # a typed call may specify a user: see `bft.service.users`
     refuses_inherited_keys: bool  # a card must not contain a key that was retired before a restore
-    previous_entries_work_max: int  # after this much work, the remaining events of an answer have no previous entry
+    events_with_previous_max: int  # a larger revision is read without previous entries, which could be too much work
 
 
 _VERSION_1: Final = Rules(
@@ -46,7 +46,7 @@ _VERSION_1: Final = Rules(
     fixes_arithmetic=False,
     has_users=False,
     refuses_inherited_keys=False,
-    previous_entries_work_max=OPERATION_WORK_MAX,
+    events_with_previous_max=REVISION_EVENTS_MAX,
 )
 _VERSION_2: Final = replace(
     _VERSION_1,
@@ -62,7 +62,7 @@ _VERSION_2: Final = replace(
     fixes_arithmetic=True,
     has_users=True,
     refuses_inherited_keys=True,
-    previous_entries_work_max=OPERATION_WORK_MAX // 2,
+    events_with_previous_max=2048,
 )
 
 RULES: Final = MappingProxyType(

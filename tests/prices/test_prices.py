@@ -45,8 +45,8 @@ def test_events_with_their_previous_entries_call_no_more_functions_for_their_cha
     assert with_previous.per_unit <= without.per_unit
 
 
-def watch_a_large_deletion(version: int, *, long_values: int, short_values: int) -> tuple[list[kv.Event], int]:
-    """Delete a range under `version` next to another tenant's long keys, and read its events under the newest one.
+def watch_a_large_deletion(*, long_values: int, short_values: int) -> tuple[list[kv.Event], int]:
+    """Delete a range under version 1 next to another tenant's long keys, and read its events under the newest one.
 
     Returns the events, and the work of reading them in units of cost.
     """
@@ -54,9 +54,14 @@ def watch_a_large_deletion(version: int, *, long_values: int, short_values: int)
     writes += [kv.encode_put(b"k%05d" % (number * 7919 % long_values), bytes(449)) for number in range(long_values)]
     writes += [kv.encode_put(b"ks%04d" % number, b"") for number in range(short_values)]
     writes.append(kv.encode_txn([], [kv.DeleteRange(b"k", b"l")]))
-    replica = Replica(Scene(kv.KeyValue(), writes, []), version)
+    replica = Replica(Scene(kv.KeyValue(), writes, []), 1)
     replica.upgrade(NEWEST)
-    results, work = replica.execute([kv.encode_events(len(writes) + 1, b"k", b"l", previous=True)], is_query=True)
+    return read_events(replica, len(writes) + 1)
+
+
+def read_events(replica: Replica, since: int) -> tuple[list[kv.Event], int]:
+    """Return one page of events with their previous entries, and the work of reading it in units of cost."""
+    results, work = replica.execute([kv.encode_events(since, b"k", b"l", previous=True)], is_query=True)
     result = decode_result(results[0])
     assert isinstance(result, Ok)
     page = kv.decode_events(result.value)
@@ -64,19 +69,35 @@ def watch_a_large_deletion(version: int, *, long_values: int, short_values: int)
     return list(page.events), work
 
 
+def test_the_events_of_a_huge_revision_are_the_same_wherever_the_answer_begins():
+    """A watch waits until f + 1 replicas report the same events, and it may have asked them for different pages."""
+    writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(5400)]
+    replica = Replica(Scene(kv.KeyValue(), [*writes, kv.encode_delete_range(b"k", b"l")], []), 1)
+    replica.upgrade(NEWEST)
+    revision = len(writes) + 2
+    answers = [
+        [event for event in read_events(replica, since)[0] if event.revision == revision]
+        for since in (revision, revision - 7)
+    ]
+    assert len(answers[0]) > 5000
+    assert answers[0] == answers[1]
+
+
 def test_the_previous_entries_of_a_huge_revision_never_use_up_the_work_that_its_events_need():
     """A revision is never split, so a watch could not get past one whose events need too much work.
 
     With all of its previous entries, this one needed 86% of the limit, and more in a taller tree.
     """
-    events, work = watch_a_large_deletion(1, long_values=2400, short_values=2500)
+    events, work = watch_a_large_deletion(long_values=2400, short_values=2500)
     assert len(events) == 4900
     assert work * RULES[NEWEST].prices.work_per_cost_unit < 0.55 * OPERATION_WORK_MAX
 
 
-def test_a_deletion_of_1500_keys_with_long_values_is_watched_with_all_of_its_previous_entries():
-    events, _ = watch_a_large_deletion(NEWEST, long_values=1500, short_values=0)
-    assert [event.previous and event.previous.value for event in events] == [bytes(449)] * 1500
+def test_the_largest_revision_with_previous_entries_leaves_room_for_a_taller_tree():
+    most = RULES[NEWEST].events_with_previous_max
+    events, work = watch_a_large_deletion(long_values=most, short_values=0)
+    assert [event.previous and event.previous.value for event in events] == [bytes(449)] * most
+    assert work * RULES[NEWEST].prices.work_per_cost_unit < 0.55 * OPERATION_WORK_MAX
 
 
 def test_a_call_with_too_many_datetimes_is_refused_before_they_are_parsed():

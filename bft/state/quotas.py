@@ -1,5 +1,7 @@
 """Quotas, which limit the bytes and keys stored under a prefix, and the tracking of their usage."""
 
+import copy
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
@@ -28,12 +30,20 @@ class Quotas:
     def __init__(self, limits: Mapping[bytes, Limits], used: Mapping[bytes, Usage]) -> None:
         """Start tracking from `used`, which contains the current usage under each prefix in `limits`."""
         self._limits: Final = dict(limits)
-        self._used: Final = {prefix: used[prefix] for prefix in limits}
-        self._lengths: Final = sorted({len(prefix) for prefix in limits})
+        self._used = {prefix: used[prefix] for prefix in limits}
+        self._prefixes: Final = sorted(limits)
+        # For each prefix, all the prefixes that it starts with, from the shortest up to the prefix itself.
+        self._enclosing: Final = [
+            [outer for outer in self._prefixes if prefix.startswith(outer)] for prefix in self._prefixes
+        ]
         self._before: dict[bytes, Usage] = {}  # the usage that the current operation changed
 
     def copy(self) -> "Quotas":
-        return Quotas(self._limits, self._used)
+        """Return an independent copy with the same usage and no operation in progress."""
+        other: Quotas = copy.copy(self)
+        other._used = dict(self._used)
+        other.begin()
+        return other
 
     def begin(self) -> None:
         """Start an operation."""
@@ -55,18 +65,22 @@ class Quotas:
     def count(self, key: bytes, grown: int, keys: int) -> int:
         """Record that the entry for `key` grew by `grown` bytes, and that the number of keys changed by `keys`.
 
-        Returns the number of quotas that cover the key.
+        Returns the number of quotas that cover the key.  The caller charges only for those, so the time must not depend
+        on the others.
         """
+        # Every prefix of the key is also a prefix of whatever sorts between the two.  It is therefore enough to examine
+        # the nearest prefix before the key, and those that enclose it.
+        nearest = bisect_right(self._prefixes, key) - 1
+        if nearest < 0:
+            return 0
         covering = 0
-        for length in self._lengths:
-            if length > len(key):
+        for prefix in self._enclosing[nearest]:
+            if not key.startswith(prefix):
                 break
-            prefix = key[:length]
-            used = self._used.get(prefix)
-            if used is not None:
-                self._before.setdefault(prefix, used)
-                self._used[prefix] = Usage(used.bytes + grown, used.keys + keys)
-                covering += 1
+            used = self._used[prefix]
+            self._before.setdefault(prefix, used)
+            self._used[prefix] = Usage(used.bytes + grown, used.keys + keys)
+            covering += 1
         return covering
 
     @property

@@ -1214,9 +1214,9 @@ MUTANTS = (
         'operation."""\n        self._before = {}',
     ),
     Mutant(
-        "quotas: a short key counts for a longer prefix",
+        "quotas: a key counts for a prefix that only sorts before it",
         _QUOTAS,
-        "            if length > len(key):\n                break\n",
+        "            if not key.startswith(prefix):\n                break\n",
         "",
     ),
     Mutant(

@@ -8,7 +8,7 @@ from msgpack import packb
 from bft import kv
 from bft.governance.policy import Rule
 from bft.kv import Opcode, Relation, Target
-from bft.rules.limits import TXN_NESTED_MAX
+from bft.rules.limits import QUOTAS_MAX, TXN_NESTED_MAX
 from tests.prices.measure import CLIENT
 from tests.prices.plans import Choices, Scene, one_request
 
@@ -53,13 +53,15 @@ class _Store:
         return [b"kz", b"l"] if width == 0 else [b"k%05d" % first, b"k%05d" % (first + width)]
 
     def policy(self) -> list[Rule]:
-        rights = self._choose.pick("rights", ("none", "root", "prefix", "quotas", "many ranges"))
+        rights = self._choose.pick("rights", ("none", "root", "prefix", "quotas", "other quotas", "many ranges"))
         rules: list[Rule] = [("access-control",), ("role", "r"), ("grant", CLIENT, "root" if rights == "root" else "r")]
         if rights == "many ranges":
             rules += [("permit", "r", "readwrite", b"k%05d" % n, b"k%05d/" % n) for n in range(min(self.keys, 2000))]
             return [*rules, ("permit", "r", "readwrite", b"k02000", b"l")]
         if rights == "quotas":
             rules += [("quota", self.key(0)[:length], 1 << 40, None) for length in range(1, 7)]
+        if rights == "other quotas":
+            rules += [("quota", b"a" * length, 1 << 40, None) for length in range(1, QUOTAS_MAX + 1)]
         return [] if rights == "none" else [*rules, ("permit", "r", "readwrite", b"k", b"l")]
 
 

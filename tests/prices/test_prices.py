@@ -144,8 +144,18 @@ def test_deleting_leased_keys_with_one_range_after_another_calls_fewer_functions
     assert ratio_of(Scene(kv.KeyValue(), writes, [deletions]), NEWEST) < 0.9
 
 
+def test_quotas_that_do_not_cover_a_key_add_no_calls_to_its_deletion():
+    """With 100 prefixes of different lengths, such a deletion used to take three times as long as the reference."""
+    writes = [kv.encode_put(b"key%097d" % number, b"") for number in range(100)]
+    deletion = [kv.encode_delete_range(b"key", b"kez")]
+    spent = []
+    for count in (1, 100):
+        rules = [("quota", b"a" * length, 1 << 40, None) for length in range(1, count + 1)]
+        spent.append(Replica(Scene(kv.KeyValue(), writes, deletion, rules), NEWEST).measure(calls).spent)
+    assert spent[1] < 1.1 * spent[0]
+
+
 def test_deleting_keys_costs_more_for_each_quota_that_covers_them():
-    """`make prices` found that deletions under six nested quotas took 1.6 times as long as the reference."""
     writes = [kv.encode_put(b"key%03d" % number, b"") for number in range(100)]
     deletion = [kv.encode_delete_range(b"key", b"kez")]
     rules = [("access-control",), ("grant", CLIENT, "root")]

@@ -206,7 +206,9 @@ class _Exchange:
     def _respond(self, response: bytes) -> None:
         self._is_complete = True
         self._socket.write(response)
-        if not self._socket.unsent:
+        if self._socket.unsent:
+            self._strangers.on_buffered(self)
+        else:
             self.close()
 
 

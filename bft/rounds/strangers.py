@@ -32,7 +32,10 @@ class Stranger(Protocol):
 
     @property
     def buffered_bytes(self) -> int:
-        """The size of the unread input and the unsent output, which is charged in addition to `STRANGER_BYTES`."""
+        """The size of the unread input and the unsent output, which is charged in addition to `STRANGER_BYTES`.
+
+        It is read after each turn.  A stranger whose buffers grow at any other time must call `Strangers.on_buffered`.
+        """
         ...
 
     def advance(self) -> None:
@@ -51,6 +54,7 @@ class Strangers:
         self._bytes_max = bytes_max
         self._places: dict[Stranger, tuple[str, str]] = {}  # network and address, the oldest first
         self._counts: Counter[str] = Counter()  # by network, and by address
+        self._buffered: dict[Stranger, int] = {}  # in bytes, as last reported
         self._ready: OrderedDict[str, dict[Stranger, None]] = OrderedDict()  # by network, in serving order
         self._allowance = Allowance()
 
@@ -72,6 +76,7 @@ class Strangers:
         place = self._places.pop(stranger, None)
         if place is None:
             return
+        self._buffered.pop(stranger, None)
         for counted in place:
             self._counts[counted] -= 1
             if not self._counts[counted]:
@@ -91,6 +96,12 @@ class Strangers:
         self._ready.setdefault(self._places[stranger][0], {})[stranger] = None
         self._wake()
 
+    def on_buffered(self, stranger: Stranger) -> None:
+        """Charge a stranger for its current buffers, evicting strangers if necessary, possibly including this one."""
+        if stranger in self._places:
+            self._buffered[stranger] = stranger.buffered_bytes
+            self._make_room(0)
+
     def serve(self) -> int | None:
         """Give some strangers a turn, and return the monotonic time at which to call again.
 
@@ -104,8 +115,7 @@ class Strangers:
             if ready:
                 self._ready[network] = ready
             stranger.advance()
-            if stranger.buffered_bytes:
-                self._make_room(0)
+            self.on_buffered(stranger)
             before_ns = now_ns
             now_ns = self._clock.monotonic_ns()
             self._allowance.charge(now_ns - before_ns, part=_PART, now_ns=now_ns)
@@ -115,19 +125,31 @@ class Strangers:
         return until_ns if until_ns > now_ns else 0
 
     def _make_room(self, size: int) -> None:
-        """Evict strangers until `size` more bytes fit.
-
-        The victim is from the network with the most strangers, and from the address with the most in that network.
-        Silent connections go first, and then the oldest.
-        """
-        places = self._places
-        counts = self._counts
-        size += sum([STRANGER_BYTES + stranger.buffered_bytes for stranger in places])
-        while places and size > self._bytes_max:
-            evicted = max(places, key=lambda each: (counts[places[each][0]], counts[places[each][1]], each.is_silent))
-            size -= STRANGER_BYTES + evicted.buffered_bytes
+        """Evict strangers until `size` more bytes fit."""
+        while self._places and self._used_bytes() + size > self._bytes_max:
+            evicted = self._next_to_evict()
             self.remove(evicted)
             evicted.close(EVICTED)
+
+    def _used_bytes(self) -> int:
+        return STRANGER_BYTES * len(self._places) + sum(self._buffered.values())
+
+    def _next_to_evict(self) -> Stranger:
+        """Choose from the network with the most strangers, and from the address with the most in that network.
+
+        Silent connections go first, and then the oldest.  During a flood this runs for every new connection and is not
+        charged to anyone, so it narrows down the candidates by their counts before it asks any of them a question.
+        """
+        counts = self._counts
+        most_in_a_network = max(counts.values())  # an address never has more than its network
+        by_network = [
+            (each, counts[address])
+            for each, (network, address) in self._places.items()
+            if counts[network] == most_in_a_network
+        ]
+        most_at_an_address = max([count for _, count in by_network])
+        candidates = [each for each, count in by_network if count == most_at_an_address]
+        return next((each for each in candidates if each.is_silent), candidates[0])
 
 
 def network_of(address: str) -> str:

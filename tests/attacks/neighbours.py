@@ -5,6 +5,7 @@ process prints the seconds of CPU time that the neighbours' work took, and exits
 """
 
 import asyncio
+import logging
 import os
 import sys
 import time
@@ -77,4 +78,5 @@ async def main(directory: Path, attack: Attack, kind: str) -> None:
 
 if __name__ == "__main__":
     allow_open_files(65_536)
+    logging.getLogger("asyncio").setLevel(logging.ERROR)  # it warns about every write to a closed connection
     asyncio.run(main(Path(sys.argv[1]), ATTACKS[sys.argv[2]], sys.argv[3]))

@@ -2516,8 +2516,13 @@ MUTANTS = (
         "shares.on_work(self._now_ns - began_ns, cpu_ns - began_cpu_ns)",
         "pass",
     ),
-    Mutant("strangers: the oldest is evicted, whatever its network", _STRANGERS, "counts[places[each][0]], ", ""),
-    Mutant("strangers: a silent socket evicts a handshake", _STRANGERS, ", each.is_silent))", "))"),
+    Mutant(
+        "strangers: the oldest is evicted, whatever its network",
+        _STRANGERS,
+        "            if counts[network] == most_in_a_network\n",
+        "",
+    ),
+    Mutant("strangers: a silent socket evicts a handshake", _STRANGERS, " if each.is_silent)", ")"),
     Mutant("strangers: they take any part of the time", _STRANGERS, "part=_PART", "part=1"),
     Mutant(
         "net: a read decrypts all that has arrived",

@@ -124,6 +124,17 @@ async def test_a_request_with_long_headers_is_refused_after_a_few_kilobytes():
         writer.close()
 
 
+async def test_a_caller_whose_late_answer_exceeds_the_strangers_memory_is_evicted():
+    async def huge() -> Document:
+        return Document("text/plain", bytes(2 * STRANGERS_BYTES_MAX))
+
+    async with served({"/": huge}) as address:
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        assert len(await reader.read()) < STRANGERS_BYTES_MAX
+        writer.close()
+
+
 async def test_callers_that_wait_together_share_a_page_and_a_later_caller_gets_a_new_one():
     numbers = count()
     async with served({"/": lambda: Document.of(next(numbers))}) as address:

@@ -102,6 +102,42 @@ def test_unsent_answers_count_towards_the_limit():
     assert 10 < sum(not caller.is_closed for caller in callers) <= STRANGERS_BYTES_MAX >> 20
 
 
+def test_an_answer_that_is_written_outside_a_turn_counts_immediately():
+    port = Port()
+    callers = crowd(port, ["10.0.0.2"] * 100)
+    for caller in callers:
+        caller.buffered_bytes = 1 << 20
+        port.strangers.on_buffered(caller)
+    assert 10 < len(port.strangers) <= STRANGERS_BYTES_MAX >> 20
+
+
+def test_the_buffers_of_a_stranger_that_has_left_no_longer_count():
+    port = Port()
+    caller = Caller(port, "10.0.0.1")
+    caller.buffered_bytes = 1 << 20
+    port.strangers.on_buffered(caller)
+    port.strangers.remove(caller)
+    port.strangers.on_buffered(caller)
+    crowd(port, ["10.0.0.2"] * 1000)
+    assert len(port.strangers) == PLACES
+
+
+def test_making_room_for_a_newcomer_does_not_question_every_stranger():
+    """That time is not charged to anyone, and under a flood it used up much of what the replica needed for clients."""
+    questions = []
+
+    class Questioned(Caller):
+        def __getattribute__(self, name: str) -> Any:
+            if name in ("is_silent", "buffered_bytes"):
+                questions.append(name)
+            return super().__getattribute__(name)
+
+    port = Port()
+    for number in range(PLACES + 1):
+        Questioned(port, f"10.0.{number % 16}.{number // 16}")
+    assert questions == ["is_silent"]
+
+
 def test_strangers_that_never_stop_get_an_eighth_of_the_time():
     port = Port()
     callers = crowd(port, ["10.0.0.2"] * 10, is_silent=False, floods=True)

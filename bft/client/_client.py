@@ -399,9 +399,9 @@ class Client(KeyValueClient):
 
         The watch starts at revision ``since``, or at the next change by default. ``start`` and ``end`` restrict the
         keys in the same way as for `range`. If ``previous`` is true, each event includes the entry that it replaced,
-        unless the revision replaced more than a megabyte or thousands of keys. If ``progress`` is true and only other
-        keys are changing, the watch yields a change with no events about once a second to report the revision that it
-        has reached.
+        unless the revision is too large: more than 1.75 MiB with those entries or, under version 2 of execution, more
+        than 2,048 events. If ``progress`` is true and only other keys are changing, the watch yields a change with no
+        events about once a second to report the revision that it has reached.
 
         To avoid missing or repeating changes, resume after the last revision that you read or handled:
 

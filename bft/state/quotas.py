@@ -24,6 +24,18 @@ class Excess(NamedTuple):
     used: int  # including the operation
 
 
+def _enclosing_prefixes(prefixes: list[bytes]) -> list[tuple[bytes, ...]]:
+    """For each of the sorted prefixes, return those that it starts with, from the shortest up to the prefix itself."""
+    enclosing = []
+    path: list[bytes] = []
+    for prefix in prefixes:
+        while path and not prefix.startswith(path[-1]):
+            path.pop()
+        path.append(prefix)
+        enclosing.append(tuple(path))
+    return enclosing
+
+
 class Quotas:
     """The usage under each prefix that has a quota.  The key space reports every change to it."""
 
@@ -32,10 +44,7 @@ class Quotas:
         self._limits: Final = dict(limits)
         self._used = {prefix: used[prefix] for prefix in limits}
         self._prefixes: Final = sorted(limits)
-        # For each prefix, all the prefixes that it starts with, from the shortest up to the prefix itself.
-        self._enclosing: Final = [
-            [outer for outer in self._prefixes if prefix.startswith(outer)] for prefix in self._prefixes
-        ]
+        self._enclosing: Final = _enclosing_prefixes(self._prefixes)
         self._before: dict[bytes, Usage] = {}  # the usage that the current operation changed
 
     def copy(self) -> "Quotas":

@@ -93,8 +93,11 @@ class Strangers:
             stranger.close()
 
     def on_readable(self, stranger: Stranger) -> None:
-        self._ready.setdefault(self._places[stranger][0], {})[stranger] = None
-        self._wake()
+        """Queue a stranger for a turn, unless it has left.  A connection can report input while it is closing."""
+        if stranger in self._places:
+            network, _ = self._places[stranger]
+            self._ready.setdefault(network, {})[stranger] = None
+            self._wake()
 
     def on_buffered(self, stranger: Stranger) -> None:
         """Charge a stranger for its current buffers, evicting strangers if necessary, possibly including this one."""

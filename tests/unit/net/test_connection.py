@@ -1,9 +1,11 @@
 """Connections over real TLS on loopback: who is admitted, and what the bytes below a frame can cost."""
 
 import asyncio
+import select
 import socket
 import ssl
 import struct
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -23,7 +25,7 @@ from bft.net.connection import RECORD_BYTES, ConnectionSettings, TlsConnection
 from bft.net.lazy_socket import LazySocket
 from bft.node import Node
 from bft.protocol.messages import Batch, Bodies, FetchBatches, Refusal
-from bft.rounds.strangers import EVICTED, STRANGER_BYTES, STRANGERS_BYTES_MAX
+from bft.rounds.strangers import EVICTED, STRANGER_BYTES, STRANGERS_BYTES_MAX, Strangers
 from bft_crypto import asn1, tls
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
@@ -342,6 +344,31 @@ async def test_silent_sockets_from_many_addresses_keep_no_client_out(directory, 
         await until(lambda: node.network.listeners[port].refused[EVICTED] >= 10)
         async with sending(node.config.listen_client, client_context(directory), HELLO + QUERY):
             await until(lambda: node.rounds.gate.received)
+
+
+async def test_a_stranger_can_be_evicted_just_after_the_other_end_has_reset_the_connection(directory):
+    """Closing writes a TLS alert, and the failed write reports input.  That used to raise and stop the replica."""
+    identity = replica_identity(directory, 0)
+    config = replica_config(directory, 0).cluster
+    limits = Limits.of(config.parameters)
+
+    def wake() -> None:
+        asyncio.get_running_loop().call_soon(strangers.serve)
+
+    strangers = Strangers(time, wake, bytes_max=2 * STRANGER_BYTES - 1)
+    settings = ConnectionSettings(config, identity.subject, limits, limits.client, strangers=strangers)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        dialled = socket.create_connection(server.getsockname())
+        sock, _ = server.accept()
+    sock.setblocking(False)
+    connection = TlsConnection(sock, "127.0.0.1", identity.server_context(), settings, Mock())
+    with await asyncio.to_thread(client_context(directory).wrap_socket, dialled) as other_end:
+        await until(lambda: connection.has_shaken_hands and not connection.is_readable)
+        other_end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    select.select([sock], [], [], 30)  # wait for the reset, without letting the event loop notice it
+    strangers.add(Mock(), "127.0.0.2")
+    assert connection.reason == EVICTED
+    assert connection.lost.done()
 
 
 async def test_a_port_in_use_is_said_with_what_to_do(directory):

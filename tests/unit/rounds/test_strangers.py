@@ -162,6 +162,20 @@ def test_a_stranger_that_has_left_gets_no_turn():
     assert (port.strangers.serve(), caller.turns, len(port.strangers)) == (None, 0, 0)
 
 
+def test_a_stranger_that_reports_input_while_it_is_being_evicted_gets_no_turn():
+    class Reset(Caller):
+        def close(self, reason: str = "") -> None:
+            port.strangers.on_readable(self)
+            super().close(reason)
+
+    port = Port()
+    caller = Reset(port, "10.0.0.2")
+    crowd(port, ["10.0.0.2"] * PLACES)
+    port.serve(SECOND)
+    assert caller.is_closed
+    assert caller.turns == 0
+
+
 def test_an_ipv4_address_behind_an_ipv6_socket_and_a_scoped_address_have_their_networks():
     assert network_of("::ffff:10.0.0.1") == network_of("::ffff:10.0.0.2") != network_of("::ffff:10.0.1.1")
     assert network_of("fe80::1%eth0") == network_of("fe80::2") != network_of("2001:db8::1")

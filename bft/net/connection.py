@@ -273,13 +273,15 @@ class TlsConnection:
 
     @property
     def is_readable(self) -> bool:
-        return self._socket.is_readable or (self._splitter.has_more and not self._is_closed)
+        return not self._is_closed and (self._socket.is_readable or self._splitter.has_more)
 
     @property
     def unfinished_bytes(self) -> int:
         return self._splitter.unfinished_bytes
 
     def read(self) -> Frames:
+        if self._is_closed:
+            return []
         try:
             return [frame for frame in self._next_frames(_FRAMES_MAX) if frame[0] != MessageType.HEARTBEAT]
         except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
@@ -295,7 +297,7 @@ class TlsConnection:
             self._loop.call_soon(self.advance)
 
     def _next_frames(self, most: int) -> Frames:
-        if self._splitter.has_more and not self._is_closed:
+        if self._splitter.has_more:
             return self._splitter.feed(b"", most)
         self._receive()
         data = self._decrypt()

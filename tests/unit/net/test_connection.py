@@ -425,6 +425,18 @@ async def test_one_read_returns_a_bounded_number_of_frames_and_no_heartbeat(dire
         assert (max(counts), sum(counts), connection.is_readable) == (32, 200, False)
 
 
+async def test_a_closed_connection_does_not_become_readable_again(directory):
+    """Its owner keeps reading while it is readable, so a damaged record used to keep the event loop busy forever."""
+    async with accepted(directory) as (connection, client):
+        damaged = client.encrypt(QUERY)[:-16] + bytes(16)
+        await client.write(damaged + client.encrypt(QUERY))
+        await until(lambda: connection.is_readable)
+        connection.read()
+        connection.close()
+        assert connection.read() == []
+        assert not connection.is_readable
+
+
 @pytest.mark.parametrize("ending", ["close_notify", "a damaged record"])
 @pytest.mark.parametrize("last_frames", [b"", QUERY, QUERY[:-1]], ids=["no frame", "a frame", "part of a frame"])
 async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending, last_frames):

@@ -49,7 +49,7 @@ demo: $(READY) ## Show four replica processes surviving an equivocating primary 
 quick: $(READY) ## Run the tests of the pure protocol (half a minute)
 	@$(PYTEST) -m 'not slow and not campaign' tests/paper tests/datadriven tests/unit/core tests/unit/protocol
 
-test: $(READY) ## Run the tests, with a real cluster and random seeds (about ten minutes of CPU time); ARGS=tests/sim runs a subset, ARGS='-m "not slow"' what CI runs
+test: $(READY) ## Run the tests, with a real cluster and random seeds (10 to 15 minutes of CPU time); ARGS=tests/sim runs a subset, ARGS='-m "not slow"' what CI runs
 	@$(PYTEST) -m '$(SELECTED)' $(ARGS)
 
 docs: .venv-docs/.deps ## Build the manual as a searchable site in build/docs

@@ -106,6 +106,7 @@ def test_the_replicas_know_how_far_an_archive_has_come(working: Cluster, tmp_pat
     assert [[(each["name"], each["size"]) for each in said] for said in reports].count([("admin", size)]) >= 2
 
 
+@pytest.mark.slow
 def test_a_client_and_an_archive_refuse_a_cluster_whose_disks_were_all_put_back(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -64,7 +64,7 @@ async def test_an_upgrade_proposed_in_a_session_that_ends_meanwhile_deposes_no_p
     assert target.view_changes() == {}
 
 
-@pytest.mark.parametrize("attack", ["forwards", "below-and-member"])
+@pytest.mark.parametrize("attack", ["forwards", pytest.param("below-and-member", marks=pytest.mark.slow)])
 async def test_attacks_below_the_frame_stop_no_client_and_fill_no_memory(target: Target) -> None:
     async with target.victim() as victim:
         await victim.put(KEY, b"before")

@@ -46,6 +46,7 @@ def proposals(page: Transcript) -> list[dict[str, str]]:
     return found
 
 
+@pytest.mark.slow
 def test_a_fifth_member_joins_only_once_its_replica_runs_while_another_is_down(page, monkeypatch):
     monkeypatch.setattr(approvals, "_ROLL_CALL_S", 0)
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.e2e
 START = (Path(__file__).parents[2] / "docs" / "start.md").read_text()
 
 
+@pytest.mark.slow
 def test_on_the_first_page_a_killed_primary_is_replaced_and_a_lying_one_is_convicted(
     running: Cluster, tmp_path: Path
 ) -> None:

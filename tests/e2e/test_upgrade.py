@@ -16,6 +16,7 @@ from tests.releases import code_digest
 pytestmark = pytest.mark.e2e
 
 
+@pytest.mark.slow
 def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_and_goes_on_with_new_code(
     shop: Cluster, code: ShopCode
 ) -> None:

@@ -131,6 +131,7 @@ def resume(cluster: Cluster, *options: str, code: int = 0) -> str:
     return cluster.bft("cluster", "resume", cluster.directory, *options, code=code)
 
 
+@pytest.mark.slow
 def test_the_doctor_names_the_cause_of_a_halt_and_resume_ends_the_halt_once_the_service_is_corrected(
     shop: Cluster, code: ShopCode
 ) -> None:
@@ -205,6 +206,7 @@ def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: l
     ],
     ids=["MemoryError", "exit", "crash"],
 )
+@pytest.mark.slow
 def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_start_before_a_correction(
     shop: Cluster, code: ShopCode, deadly: str, finding: str
 ) -> None:

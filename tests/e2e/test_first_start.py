@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -52,11 +53,21 @@ class Pods:
         self.start(*replicas)
 
     def status(self, replica: Path) -> dict[str, Any]:
-        try:
-            status: dict[str, Any] = fetch_json(load_replica(self.home(replica), {}).listen_admin, "/status")
-        except OSError:
-            return {}
+        """Wait until the replica answers, because `start` returns before it is listening, and return its status."""
+        address = load_replica(self.home(replica), {}).listen_admin
+        status: dict[str, Any] = {}
+
+        def has_answered() -> bool:
+            with suppress(OSError):
+                status.update(fetch_json(address, "/status"))
+            return bool(status)
+
+        wait_until(has_answered)
         return status
+
+    def await_listening(self, *replicas: Path) -> None:
+        for replica in replicas:
+            self.status(replica)
 
     def await_ready(self, replica: Path) -> None:
         wait_until(lambda: not why_not_ready(load_replica(self.home(replica), {}).listen_admin))
@@ -94,6 +105,7 @@ def test_a_cluster_begins_once_and_never_again_after_its_volumes_are_lost(cluste
     assert begin(cluster) == "your replicas are ready\n"
 
     pods.lose_volumes(*replicas)  # as when the namespace is deleted
+    pods.await_listening(*replicas)  # otherwise `begin` would give up after seeing only two of them
     assert "restore a backup" in begin(cluster, code=ExitCode.UNAVAILABLE)
     assert not any("first start" in each for each in cluster.status()["findings"])
     assert all(pods.status(replica)["blank_volume"] for replica in replicas)
@@ -111,14 +123,14 @@ def test_a_replica_that_has_rejoined_gets_no_first_start_from_an_old_copy_of_the
 
     launcher.stop([pods.home(others[0])])  # so that it cannot rejoin again
     pods.lose_volumes(last)
-    wait_until(lambda: bool(pods.status(last).get("blank_volume")))
+    wait_until(lambda: bool(pods.status(last)["blank_volume"]))
     assert "too late" in begin(old, "--timeout", "3", code=ExitCode.UNAVAILABLE)
     assert pods.status(last)["blank_volume"]
 
 
 def test_a_lone_replica_is_not_begun_and_keeps_its_marker(cluster, pods):
     pods.start(cluster.replica(0))
-    wait_until(lambda: bool(pods.status(cluster.replica(0))))
+    pods.await_listening(cluster.replica(0))
     assert "3 replicas have to confirm" in begin(cluster, "--timeout", "0.1", code=ExitCode.UNAVAILABLE)
     assert Marker.of(cluster.replica(0)).is_unused
 
@@ -172,7 +184,6 @@ def test_another_member_cannot_order_a_first_start_even_with_the_right_signature
     east, hostile, *_ = consortium
     (replica,), config = replicas_of(east), load_cluster(east.directory)
     pods.start(replica)
-    wait_until(lambda: bool(pods.status(replica)))
     volume = pods.status(replica)["blank_volume"]
 
     def order(*, sender: Cluster, signer: Cluster) -> Any:
@@ -193,8 +204,9 @@ def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_onl
     *founders, silent, new = consortium
     for member in founders:
         pods.start(*replicas_of(member))
+    for member in founders:
+        pods.await_listening(*replicas_of(member))
     for member in founders[:-1]:
-        wait_until(lambda: bool(pods.status(replicas_of(founders[-1])[0])))
         assert "accepted its first start" in begin(member, "--timeout", "5", code=ExitCode.UNAVAILABLE)
     begin(founders[-1])
 

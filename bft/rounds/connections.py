@@ -197,9 +197,10 @@ class Connections:
         """Return the connections on which to answer a session.
 
         This is the connection that the session used last or, if that is unknown, all connections of the client.
+        The result is a copy, because making room for an answer can evict one of these connections.
         """
         known = self._clients.get(client)
         if known is None or not self.knows_admitted:
             return ()
         connection = known.sessions.get(session)
-        return known.connections if connection is None else (connection,)
+        return tuple(known.connections) if connection is None else (connection,)

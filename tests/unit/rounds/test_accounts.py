@@ -156,6 +156,16 @@ def test_at_the_limit_of_all_a_tenant_that_holds_more_makes_room_for_one_that_ho
     assert {pipe.reason for pipe in hostile} == {None, EVICTED}
 
 
+def test_a_reply_reaches_all_other_connections_of_a_key_when_it_evicts_one_of_them(machine):
+    evicted = machine.client("ada", key="shared")
+    others = [machine.client("bob", key="shared") for _ in range(2)]
+    (connection,) = machine.account("ada").connections
+    machine.rounds.accounts.add(connection, OUTGOING, TENANTS_MAX[OUTGOING] + 1)
+    machine.order(machine.request(evicted))
+    assert evicted.reason == EVICTED
+    assert [len(pipe.heard(Replies)) for pipe in others] == [1, 1]
+
+
 def test_at_the_limit_of_all_a_tenant_that_would_hold_as_much_as_any_other_waits_and_evicts_nobody(machine):
     others = [begin_frames(machine, f"tenant-{number}", 1)[0] for number in range(TENANTS_MAX[INCOMING] // MIB)]
     (last,) = begin_frames(machine, "last", 1)

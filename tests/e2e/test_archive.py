@@ -22,10 +22,11 @@ from tests.e2e.transcript import Transcript
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
 PAGE = Path(__file__).parents[2] / "docs/operating/archive.md"
+INTERVAL = 4  # batches between two checkpoints
 
 
 def started(cluster: Cluster) -> Cluster:
-    set_protocol(cluster, checkpoint_interval=4, window=8, request_timeout_ms=20_000)
+    set_protocol(cluster, checkpoint_interval=INTERVAL, window=8, request_timeout_ms=20_000)
     cluster.up()
     return cluster
 
@@ -51,6 +52,18 @@ def size_of(archive: Path) -> int:
     return int(note.read_text().split("\n")[1]) if note.exists() else 0
 
 
+def await_journal(cluster: Cluster, replica: int) -> None:
+    """Wait until the replica keeps the whole journal, signed up to the last checkpoint that any replica has reached."""
+    executed = max(row["last_executed"] or 0 for row in cluster.status()["replicas"])
+    checkpoint = executed - executed % INTERVAL
+
+    def keeps_all() -> bool:
+        kept = cluster.status()["replicas"][replica]["journal"]
+        return kept is not None and (kept["first"], kept["missing"]) == (1, 0) and kept["signed"] >= checkpoint
+
+    wait_until(keeps_all)
+
+
 @pytest.fixture(scope="module")
 def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = make(tmp_path_factory.mktemp("journal") / "c")
@@ -66,7 +79,9 @@ def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def test_the_cluster_and_a_replicas_directory_give_the_same_archive(working: Cluster, tmp_path: Path) -> None:
+    await_journal(working, 2)  # a replica saves the next signed checkpoint only if it already has a segment
     assert "has all" in journal(working, "sync", tmp_path / "a", "--fresh")
+    await_journal(working, 2)  # a sync from its directory fails while it has a gap
 
     def is_same() -> bool:
         working.bft("journal", "sync", tmp_path / "b", "--from", working.replica(2))
@@ -167,7 +182,11 @@ def test_a_gap_is_filled_when_the_replica_that_keeps_more_is_back(cluster: Clust
     for replica in range(3):
         settings = cluster.replica(replica) / "replica.toml"
         settings.write_text(f'journal_size = "20 KiB"\n{settings.read_text()}')
-    put(started(cluster), 60)
+    with sync.connect(started(cluster).directory, timeout=120) as client:
+        for number in range(1, 61):
+            client.put(b"key", b"value %d" % number)
+            if number % INTERVAL == 0:
+                await_journal(cluster, 3)  # if it lagged, the others could drop batches before it has fetched them
     cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
     for name in ("a", "b"):
         assert "is missing batches 1 to" in journal(cluster, "sync", tmp_path / name, "--fresh", code=ExitCode.GAP)

@@ -265,6 +265,11 @@ def caught_up(cluster: Cluster, replica: int) -> bool:
 # --- a damaged disk
 
 
+def has_sent_a_commit(cluster: Cluster, replica: int) -> bool:
+    """Whether a peer has received a COMMIT from the replica, which wrote it to its log after the group of its start."""
+    return any(isinstance(statement, Commit) and statement.replica == replica for statement in said(cluster))
+
+
 @pytest.mark.slow
 async def test_a_replica_with_a_damaged_log_refuses_to_start_is_repaired_and_takes_part_again(
     recorded: Cluster,
@@ -273,6 +278,8 @@ async def test_a_replica_with_a_damaged_log_refuses_to_start_is_repaired_and_tak
     replica_dir = recorded.replica(victim)
     async with connect(recorded.directory, timeout=100.0) as client, load(client) as work:
         await work.grows(by=50)
+        # The other three may have done all the work, and damage to a log's only group looks like a torn write.
+        await asyncio.to_thread(wait_until, lambda: has_sent_a_commit(recorded, victim))
         await asyncio.to_thread(kill_at_once, recorded, [victim])
         segment = replica_dir / "data" / "log-0000000001"
         with segment.open("r+b") as file:

@@ -12,8 +12,10 @@ import pytest
 
 import bft
 from bft.errors import ApplicationError
+from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
+from bft.ops.status.observation import observe
 from tests.e2e.harness import ROOT, Cluster, wait_until
 from tests.e2e.transcript import Transcript
 from tests.unit.storage.full_disks import fill
@@ -93,6 +95,11 @@ def blocks_under(page: Transcript, heading: str) -> list[str]:
     return re.findall(r"^```\n(.*?)^```$", part, re.MULTILINE | re.DOTALL)
 
 
+def all_refuse_writes(directory: Path) -> bool:
+    disks = [each.get("disk") for each in observe(ClusterDirectory.open(directory))]
+    return all(disk and disk["writes_refused"] for disk in disks)
+
+
 def test_a_member_frees_full_disks_by_deleting_its_own_keys(small: Transcript) -> None:
     north, value = Cluster(small.root / "north" / "north"), os.urandom(900_000)
     (small.root / "north" / "report.pdf").write_bytes(value)
@@ -102,6 +109,7 @@ def test_a_member_frees_full_disks_by_deleting_its_own_keys(small: Transcript) -
                 client.put(b"north/old/%d" % number, value)
         for member in MEMBERS:  # so that the next checkpoint does not end the shortage
             fill(data_of(small, member), but=2 << 20)
+    wait_until(lambda: all_refuse_writes(north.directory))  # a checkpoint may have ended the shortage before the fill
     symptoms, remedy, afterwards = blocks_under(small, "The cluster refuses writes")
     small.run(symptoms)
     deleting, compacting = remedy.split("revision 57\n")
@@ -120,6 +128,7 @@ def test_a_replica_that_a_full_disk_stopped_catches_up_on_a_larger_disk(small: T
         for number in range(100):
             client.put(b"north/%d" % number, os.urandom(900_000))
     wait_until(lambda: re.search(r"^error: .*(full|space)", log.read_text(), re.MULTILINE) is not None)
+    wait_until(lambda: launcher.find(log.parent) is None)  # `bft cluster up` leaves a running process alone
     subprocess.check_call(["mount", "-o", "remount,size=1g", data_of(small, "west")])
     (remedy,) = blocks_under(small, "A replica has stopped")
     small.run(remedy)

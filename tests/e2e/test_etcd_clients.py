@@ -17,7 +17,7 @@ import pytest
 from bft.gateways.etcd.messages import PutRequest
 from bft.sync import connect
 from tests.e2e.etcd import gateway
-from tests.e2e.harness import Cluster, kill
+from tests.e2e.harness import Cluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -171,6 +171,7 @@ def test_a_watch_misses_and_repeats_nothing_while_gateway_and_primary_are_replac
             kill(running, 0)
             seen += values(watch, 20)
             stop.set()
+            wait_until(written.done)  # otherwise the writer's pending put could be ordered after the next one
             told(address, "put", "watched", "the last")
             while seen[-1] != "the last":
                 seen += values(watch, 1)

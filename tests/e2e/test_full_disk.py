@@ -83,6 +83,9 @@ async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluste
     async with connect(cluster.directory, timeout=60.0) as client:
         for number in range(40):
             await client.put(b"old%d" % number, bytes(500_000))
+        # A replica that lagged until after the delete could skip these values, and would have nothing to free.
+        files = [cluster.replica(replica) / "data" / "state" / "blocks" for replica in range(4)]
+        await asyncio.to_thread(wait_until, lambda: all(file.stat().st_size > 3 << 20 for file in files))
         await client.delete_range(b"old", b"ole")
         async with load(client, concurrency=1) as writing:
             await writing.grows(by=50)

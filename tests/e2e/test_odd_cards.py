@@ -11,7 +11,7 @@ from bft.config.cards import Card, CardReplica
 from bft.ops.provisioning import MemberPlan, create_member
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import Cluster, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -44,7 +44,9 @@ def test_no_command_fails_because_of_an_odd_card(cluster: Cluster, tmp_path: Pat
     Path("odd.card").write_text(card.dump())
     cluster.up()
     cluster.bft("member", "admit", "odd.card", "--anyway")
+    wait_until(lambda: cluster.status()["progress"])  # the command only waits until its client knows of the new epoch
     for line in LINES:
         cluster.bft(*shlex.split(line.format(cluster.directory)))
     cluster.bft("member", "remove", name, "--anyway")
+    wait_until(lambda: cluster.status()["reachable"] == 4)  # a replica in the old epoch still has a stable checkpoint
     assert "no stable checkpoint yet" in cluster.bft("kv", "get", "greeting", "--consistency", "stale", code=8)

@@ -11,7 +11,9 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops import launcher
+from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
+from bft.ops.status.observation import observe
 from tests.e2e.harness import Cluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call, make_shop
 from tests.releases import code_digest
@@ -39,6 +41,17 @@ def findings(shop: Cluster) -> str:
 
 def releases_of(shop: Cluster) -> list[dict[str, object]]:
     return [replica.get("release") or {} for replica in shop.status()["replicas"]]
+
+
+def saved_checkpoint(shop: Cluster, replica: int) -> int:
+    """The checkpoint on the replica's disk, or 0 while the replica does not answer."""
+    (observation,) = observe(ClusterDirectory.open(shop.directory), [replica])
+    return observation.get("snapshot_seq") or 0
+
+
+def until_all_take_part(shop: Cluster) -> None:
+    """Wait until all replicas are connected and vote in one view, because a start only waits for a quorum."""
+    wait_until(lambda: not re.search(r"(?m)^(replica \d|views differ)", findings(shop)))
 
 
 def audited(shop: Cluster, tmp_path: Path, code: int = 0) -> str:
@@ -90,9 +103,12 @@ def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_execut
     for replica in "012":
         shop.bft("cluster", "restart", shop.directory, "--together", "--replica", replica)
     wait_until(lambda: call(shop, "rules") == "2")
+    switched = max([replica["last_executed"] or 0 for replica in shop.status()["replicas"]])
 
     shop.up("--replica", "3")  # with the new release, of whose approval its state knows nothing
     wait_until(lambda: call(shop, "sell", "item=lamp") != "" and all(each["may_execute"] for each in releases_of(shop)))
+    # A mere successor may execute too, and a kill loses the latest commits, so wait until the switch is saved.
+    wait_until(lambda: call(shop, "sell", "item=lamp") != "" and saved_checkpoint(shop, 3) >= switched)
 
     code.install(version=1)
     kill(shop, 3)
@@ -125,6 +141,7 @@ def test_a_changed_result_without_a_version_takes_effect_as_the_refusal_advises(
     code.install(price=90)
     assert f"`bft cluster upgrade {shop.directory} --together`" in upgrade(shop, ExitCode.SERVICE)
     shop.bft("cluster", "upgrade", shop.directory, "--together")
+    until_all_take_part(shop)
     assert (call(shop, "sell", "item=vase"), findings(shop)) == ("190", "")
 
 
@@ -133,7 +150,8 @@ def test_a_restore_does_not_execute_the_last_batches_with_a_release_that_is_not_
 ) -> None:
     shop = found()
     shop.up()
-    call(shop, "sell", "item=vase")
+    sale = json.loads(call(shop, "sell", "item=vase", "--json"))["seq"]
+    wait_until(lambda: (shop.status()["replicas"][1]["last_executed"] or 0) >= sale)
     stop(shop)
     shop.bft("backup", shop.replica(1), "--out", tmp_path / "backup")
     code.install(price=90)
@@ -258,6 +276,7 @@ def test_a_release_stays_in_force_through_a_new_replica_and_a_restore(
         port = str(free_base_port(7))
         shop.bft("restore", tmp_path / "backup", "--cluster", shop.directory, "--out", restored.directory, "-p", port)
         restored.up()
+        until_all_take_part(restored)
         assert (call(restored, "sell", "item=vase"), call(restored, "rules"), findings(restored)) == ("200", "3", "")
         code.install(version=3, price=90)
         restored.bft("cluster", "restart", restored.directory, code=ExitCode.SERVICE)
@@ -279,4 +298,6 @@ def test_a_class_of_0_1_runs_under_version_1_with_a_warning_and_the_upgrade_wait
     source.write_text(mended)
     shop.bft("cluster", "restart", shop.directory, "--together")
     assert f"version 2.1, with the code {code_digest(SERVICE)}" in upgrade(shop)
+    until_all_take_part(shop)
+    wait_until(lambda: all(each.get("is_published") for each in releases_of(shop)))  # early replies precede execution
     assert findings(shop) == ""

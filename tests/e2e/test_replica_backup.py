@@ -35,6 +35,11 @@ def verified(cluster: Cluster, *files: Path) -> Any:
     return json.loads(said[said.index("{") :])
 
 
+def until_all_have_a_batch(cluster: Cluster) -> None:
+    """A quorum acknowledges writes without a slow replica, and a replica that has nothing yet cannot be backed up."""
+    wait_until(lambda: all(row["last_executed"] for row in cluster.status()["replicas"]))
+
+
 @contextmanager
 def restored(cluster: Cluster, files: list[Path]) -> Iterator[Cluster]:
     new = Cluster(cluster.directory.with_name(f"{cluster.directory.name}-2"))
@@ -61,7 +66,7 @@ def _crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
         put(cluster, 12)
         wait_until(lambda: all(row["stable_checkpoint"] == 8 for row in cluster.status()["replicas"]))
         wait_until(lambda: len({row["last_executed"] for row in cluster.status()["replicas"]}) == 1)
-        wait_until(lambda: verified(cluster, *back_up(cluster, 1))["checkpoint"] == 8)
+        wait_until(lambda: all(verified(cluster, file)["checkpoint"] == 8 for file in back_up(cluster, 1, 2)))
         for replica in range(4):
             kill(cluster, replica)
     finally:
@@ -111,6 +116,7 @@ def test_an_own_service_is_restored_before_any_checkpoint_and_so_is_the_restored
     first.bft("cluster", "init", first.directory, "--service", "counter:Counter", "-p", str(free_base_port(4)))
     try:
         first.up()
+        until_all_have_a_batch(first)  # `up` has published the release
         first.bft("call", "add", "name=visits", "--cluster", first.directory)
         files = back_up(first, 0, 1)
     finally:
@@ -138,6 +144,7 @@ async def test_a_busy_replica_is_backed_up_while_it_replaces_its_state_and_wal(c
         files: list[Path] = []
         churn = asyncio.create_task(overwrite())
         async with load(client, concurrency=2) as writing:
+            await asyncio.to_thread(until_all_have_a_batch, cluster)
             for _ in range(3):
                 await writing.grows(by=20)
                 acknowledged = dict(writing.done)

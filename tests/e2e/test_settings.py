@@ -74,6 +74,7 @@ def test_a_change_reaches_a_replica_that_was_down_and_outlasts_a_restart_and_a_r
     assert (settings["request_timeout_ms"], settings["leases_per_tenant"]) == (9000, 500)
     cluster.up()
     wait_until(lambda: request_timeouts_ms(cluster) == [9000] * 4)
+    wait_until(lambda: cluster.status()["tolerates"] == 1)  # only once the state that replica 3 fetched is on its disk
     cluster.bft("cluster", "restart", cluster.directory, "--together")
     assert request_timeouts_ms(cluster) == [9000] * 4
 

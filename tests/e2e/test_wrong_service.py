@@ -10,6 +10,7 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops import launcher, rolling_restart
 from bft.ops.directory import ClusterDirectory
+from bft.ops.status.observation import observe
 from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
@@ -28,6 +29,12 @@ def runs(cluster: Cluster) -> list[bool]:
     return [launcher.find(cluster.replica(replica)) is not None for replica in range(cluster.n)]
 
 
+def are_wals_written(cluster: Cluster) -> bool:
+    """A replica can execute a batch on its peers' COMMITs while its own records still wait for the disk."""
+    queues = [each.get("queues") or {} for each in observe(ClusterDirectory.open(cluster.directory))]
+    return all(each.get("rounds_waiting_for_disk") == 0 for each in queues)
+
+
 # --- changed code
 
 
@@ -36,6 +43,7 @@ def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_sta
 ) -> None:
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
+    wait_until(lambda: executed(shop) == [2] * 4)
     code.install(price=90)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
     assert re.search(r"refusing to start.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
@@ -83,6 +91,7 @@ def test_replicas_that_were_killed_start_with_other_results_only_once_those_are_
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
     wait_until(lambda: executed(shop) == [2] * 4)
+    wait_until(lambda: are_wals_written(shop))
     shop.bft("replica", "accept-results", shop.replica(0), code=ExitCode.ENVIRONMENT)  # it runs
     for replica in range(4):
         kill(shop, replica)

@@ -154,7 +154,8 @@ async def test_a_query_is_answered_by_one_replica(tmp_path):
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
         await client.call(encode_put(b"a", b"1"))
-        await until(lambda: nodes[2].core.last_executed == 2)
+        # A replica that is still recovering from its start executes batches, but drops queries.
+        await until(lambda: nodes[2].core.last_executed == 2 and nodes[2].core.readable)
         client.writers[2].write(encode_frame(Query(7, (encode_get(b"a"),))))
         await until(lambda: client.answers)
         (answer,) = client.answers

@@ -112,12 +112,28 @@ class AdminConnection:
     def on_readable(self, connection: TlsConnection) -> None:
         """Read one piece per loop iteration, so that a flood of data cannot keep timeouts from firing."""
         for frame in connection.read():
+            if self._belongs_to_a_session(*frame):
+                continue
             if self.unanswered:
                 self.unanswered.popleft().set_result(frame)
             else:
                 self._unasked = self._unasked or frame
         if connection.is_readable:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
+
+    def _belongs_to_a_session(self, kind: int, body: bytes) -> bool:
+        """Return whether a frame answers a signed request, which another connection with the same key has sent.
+
+        A replica sends such a frame to all of the key's connections if it did not receive the request from the client,
+        for example because it is catching up.
+        """
+        if kind != MessageType.REFUSAL:
+            return kind in (MessageType.REPLIES, MessageType.EARLY_REPLY)
+        try:
+            refusal = decode_body(kind, body, self._limits).unverified
+        except InvalidMessage:
+            return False  # `ask` reports it to the caller
+        return bool(refusal.session or refusal.number)
 
     def on_open(self, connection: TlsConnection) -> None:
         pass

@@ -87,6 +87,7 @@ def _may_use_keys(table: KeyTable, grants: Grants, access: Access, lease: int) -
 
     This reads only one key from each granted range.
     """
+    table.store.surcharge(table.store.rules.prices.lease_check)
     start: bytes | None = b""
     while start is not None and (key := next(table.expiry.keys_of(lease, start, foreign=access == "read"), None)):
         granted = grants.around(access, key)

@@ -92,6 +92,7 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
     if since < floor:
         return (_first_whole(floor),)
     prices = table.store.rules.prices
+    table.store.surcharge(prices.listing)
     found: list[Event] = []
     size = 0
     steps = table.history.changes(asked.start, asked.end, since)
@@ -185,7 +186,8 @@ def lease_status(table: KeyTable, asked: op.LeaseStatus) -> LeaseStatus:
             following = key
             break
         keys.append(key)
-    table.store.charge(table.store.rules.prices.listed_item * len(keys))
+    prices = table.store.rules.prices
+    table.store.charge(prices.listing + prices.listed_item * len(keys))
     return LeaseStatus(table.expiry.remaining_ns(lease), lease.ttl_ns, tuple(keys), following)
 
 
@@ -193,5 +195,6 @@ def leases(table: KeyTable, asked: op.Leases) -> Leases:
     """Return one page of the list of leases."""
     found = table.expiry.leases(asked.first)
     page = dict(islice(found, asked.limit))
-    table.store.charge(table.store.rules.prices.listed_item * len(page))
+    prices = table.store.rules.prices
+    table.store.charge(prices.listing + prices.listed_item * len(page))
     return Leases(tuple(page), tuple(page.values()), next((lease for lease, _ in found), None))

@@ -71,7 +71,9 @@ class Prices:
     item: int  # an entry or an event in a result, or an entry that is compared
     long_value: int  # in addition, to look up an entry's value that is stored under a key of its own
     previous_entry: int  # in addition, for an event that comes with the entry that it replaced
+    listing: int  # to begin a page of events, of leases or of a lease's keys
     listed_item: int  # a lease or a lease's key in a result
+    lease_check: int  # to check a client's rights to a lease's keys, besides the ranges that are read
     expiry_entry: int  # to add or remove a key's ttl, or a lease's place in its queue
     detached_key: int  # to detach a key from its lease
     logged_event: int  # to append an event to the history, and to index it later
@@ -160,7 +162,9 @@ VERSION_1: Final = Prices(
     item=256,
     long_value=0,
     previous_entry=0,
+    listing=0,
     listed_item=0,
+    lease_check=0,
     expiry_entry=0,
     detached_key=0,
     logged_event=256,
@@ -228,7 +232,9 @@ VERSION_2: Final = replace(
     item=1536,
     long_value=2048,
     previous_entry=1536,
+    listing=5120,
     listed_item=512,
+    lease_check=8192,
     expiry_entry=3072,
     detached_key=2048,
     logged_event=2048,

@@ -122,9 +122,27 @@ def test_deleting_keys_with_a_ttl_one_by_one_calls_fewer_functions_for_its_charg
     assert ratio_of(Scene(kv.KeyValue(), writes, deletions), NEWEST) < 0.75
 
 
+def test_a_bundle_of_empty_pages_of_a_lease_calls_fewer_functions_for_its_charge_than_the_reference():
+    """These calls are slow: with 0.8 times as many calls, `make prices` (seed 157166) measured 1.5 times the time."""
+    writes = [kv.encode_lease_grant(1, 3600), *[kv.encode_put(b"k%05d" % n, bytes(100)) for n in range(2000)]]
+    pages = [packb([Opcode.LEASE_STATUS, 1, b"", 0])] * 500
+    assert ratio_of(Scene(kv.KeyValue(), writes, pages), NEWEST) < 0.72
+
+
 def work_of(scene: Scene) -> int:
     """Return the work of the scene's request under the newest version, in units of cost."""
     return Replica(scene, NEWEST).execute(scene.request, is_query=False)[1]
+
+
+def test_a_put_with_a_lease_pays_for_checking_the_rights_to_the_keys_of_that_lease():
+    """With only its range to pay for, a bundle of such puts took 1.4 times as long as the reference."""
+    grant = [kv.encode_lease_grant(1, 3600)]
+    put = [kv.encode_put(b"key", b"", None, 1)]
+    rules = [("access-control",), ("role", "r"), ("permit", "r", "readwrite", b"k", b"l")]
+    checked = work_of(Scene(kv.KeyValue(), grant, put, [*rules, ("grant", CLIENT, "r")]))
+    unchecked = work_of(Scene(kv.KeyValue(), grant, put, [*rules, ("grant", CLIENT, "root")]))
+    prices = RULES[NEWEST].prices
+    assert (checked - unchecked) * prices.work_per_cost_unit > 2 * prices.range
 
 
 def test_counting_at_an_old_revision_pays_for_each_later_event_in_the_range():

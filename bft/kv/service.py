@@ -29,6 +29,7 @@ _READS: Final[dict[type, _Handler]] = {
     op.LeaseStatus: reads.lease_status,
     op.Leases: reads.leases,
 }
+_WRITES: Final = (op.Put, op.Delete, op.DeleteRange, op.Cas, op.Txn)
 _IMPORTS: Final = (op.ImportBegin, op.Import, op.ImportEnd)
 
 
@@ -96,6 +97,8 @@ class KeyValue(StoreHooks, StateMachine):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         asked = op.decode(operation, ctx.store.rules)
         table = KeyTable(ctx, self._retention)
+        if isinstance(asked, _WRITES):
+            ctx.store.surcharge(ctx.store.rules.prices.writing_operation)
         result = self._execute(table, asked)
         # Each tenant removes as many expired items as it adds, so that expiry keeps up with any load.
         if table.expiry.added > 0 and not table.head.is_importing:

@@ -51,6 +51,7 @@ def is_read_only(asked: op.Txn) -> bool:
 
 def execute(table: KeyTable, asked: op.Txn) -> TxnResult:
     """Evaluate a transaction's conditions and execute the branch that they select."""
+    table.store.surcharge(table.store.rules.prices.transaction)
     nested = iter(asked.nested)
     root = _checked(table, (asked.compares, asked.then, asked.otherwise), nested, 0)
     if next(nested, None) is not None:

@@ -61,6 +61,7 @@ class Prices:
 
     # --- the key-value service
     operation: int  # to decode an operation, check the rights and encode the result; not for plain puts in a row
+    writing_operation: int  # in addition, if the operation can write keys, to log and commit its revision
     put: int  # to check a put and create its entry; not for plain puts in a row
     page: int
     old_page: int  # in addition, for a page of an earlier revision
@@ -77,6 +78,7 @@ class Prices:
     expiry_entry: int  # to add or remove a key's ttl, or a lease's place in its queue
     detached_key: int  # to detach a key from its lease
     logged_event: int  # to append an event to the history, and to index it later
+    transaction: int  # to plan a transaction and build its result, besides its parts
     transaction_part: int
     kept_byte: int  # a value that a put keeps is written again, and costs as much as a value in a request
     history_record: int  # to decode a record of the history, besides its events
@@ -152,6 +154,7 @@ VERSION_1: Final = Prices(
     written_node_bytes_per_unit=2,
     deleted_key_byte=0,
     operation=0,
+    writing_operation=0,
     put=0,
     page=0,
     old_page=0,
@@ -168,6 +171,7 @@ VERSION_1: Final = Prices(
     expiry_entry=0,
     detached_key=0,
     logged_event=256,
+    transaction=0,
     transaction_part=1024,
     kept_byte=8,
     history_record=0,
@@ -222,8 +226,9 @@ VERSION_2: Final = replace(
     changed_key=4,
     deleted_key_byte=4,
     operation=11264,
+    writing_operation=18432,
     put=1536,
-    page=1536,
+    page=3584,
     old_page=3072,
     old_key=1536,
     old_version=1536,
@@ -236,8 +241,9 @@ VERSION_2: Final = replace(
     listed_item=512,
     lease_check=8192,
     expiry_entry=3072,
-    detached_key=2048,
+    detached_key=5120,
     logged_event=2048,
+    transaction=5120,
     transaction_part=3584,
     history_record=2048,
     index_segment=2560,

@@ -145,6 +145,22 @@ def test_a_put_with_a_lease_pays_for_checking_the_rights_to_the_keys_of_that_lea
     assert (checked - unchecked) * prices.work_per_cost_unit > 2 * prices.range
 
 
+@pytest.mark.parametrize(
+    "encode",
+    [
+        kv.encode_delete,
+        lambda key: kv.encode_delete_range(key, key + b"/"),
+        lambda key: kv.encode_txn([], [kv.Put(key, b"")]),
+    ],
+    ids=["delete", "range", "transaction"],
+)
+def test_a_bundle_of_small_scattered_writes_calls_fewer_functions_for_its_charge_than_the_reference(encode):
+    """Each write commits its own revision.  Without a price for that, they took up to 1.9 times as long."""
+    writes = [kv.encode_put(b"k%05d" % number, bytes(448)) for number in range(1000)]
+    bundle = [encode(b"k%05d" % (number * 7919 % 1000)) for number in range(200)]
+    assert ratio_of(Scene(kv.KeyValue(), writes, bundle), NEWEST) < 0.55
+
+
 def test_counting_at_an_old_revision_pays_for_each_later_event_in_the_range():
     """`make prices` found that such counts took 1.6 times as long as the reference."""
     writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(1000)]

@@ -115,7 +115,7 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
                 size += old
                 replaced = [previous for _, _, previous in changes if previous]
                 table.store.charge(prices.previous_entry * len(replaced))
-            table.store.charge(prices.item * len(changes))
+            table.store.charge(prices.listed_revision + prices.item * len(changes))
             found += [
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
             ]

@@ -73,6 +73,7 @@ class Prices:
     long_value: int  # in addition, to look up an entry's value that is stored under a key of its own
     previous_entry: int  # in addition, for an event that comes with the entry that it replaced
     listing: int  # to begin a page of events, of leases or of a lease's keys
+    listed_revision: int  # for each revision in a page of events, besides its events
     listed_item: int  # a lease or a lease's key in a result
     lease_check: int  # to check a client's rights to a lease's keys, besides the ranges that are read
     expiry_entry: int  # to add or remove a key's ttl, or a lease's place in its queue
@@ -166,6 +167,7 @@ VERSION_1: Final = Prices(
     long_value=0,
     previous_entry=0,
     listing=0,
+    listed_revision=0,
     listed_item=0,
     lease_check=0,
     expiry_entry=0,
@@ -238,6 +240,7 @@ VERSION_2: Final = replace(
     long_value=2048,
     previous_entry=1536,
     listing=5120,
+    listed_revision=768,
     listed_item=512,
     lease_check=8192,
     expiry_entry=3072,

@@ -161,6 +161,15 @@ def test_a_bundle_of_small_scattered_writes_calls_fewer_functions_for_its_charge
     assert ratio_of(Scene(kv.KeyValue(), writes, bundle), NEWEST) < 0.55
 
 
+def test_events_cost_more_if_each_has_its_own_revision():
+    """`make prices` (seed 679159) found that a page of such events took 1.5 times as long as the reference."""
+    keys = [b"k%05d" % number for number in range(200)]
+    page = [kv.encode_events(1, b"k", b"l")]
+    separate = work_of(Scene(kv.KeyValue(), [kv.encode_put(key, b"") for key in keys], page))
+    together = work_of(Scene(kv.KeyValue(), [kv.encode_txn([], [kv.Put(key, b"") for key in keys])], page))
+    assert separate > 1.2 * together
+
+
 def test_counting_at_an_old_revision_pays_for_each_later_event_in_the_range():
     """`make prices` found that such counts took 1.6 times as long as the reference."""
     writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(1000)]

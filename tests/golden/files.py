@@ -6,9 +6,14 @@ import bft
 from bft_crypto.digests import sha256
 from bft_crypto.keys import PrivateKey
 
+
+def release_order(name: str) -> tuple[int, ...]:
+    return tuple(map(int, name.split(".")))
+
+
 GOLDEN = Path(__file__).parent
 PRESENT = GOLDEN / ".".join(bft.__version__.split(".")[:2])
-RELEASES = sorted(GOLDEN.glob("[0-9]*"), key=lambda path: tuple(map(int, path.name.split("."))))
+RELEASES = sorted(GOLDEN.glob("[0-9]*"), key=lambda path: release_order(path.name))
 
 
 def is_released(version: str) -> bool:

@@ -4,45 +4,67 @@ import sys
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 from pathlib import Path
+from typing import NamedTuple
 
-from tests.golden.executions import key_value, refusals, typed
-from tests.golden.files import GOLDEN
+from tests.golden.executions import depot_history, depths, key_value, large_store, refusals, typed
+from tests.golden.files import GOLDEN, release_order
 
+
+class Recording(NamedTuple):
+    lines: Callable[[int], Iterator[str]]  # executes the history under a version of execution
+    since: str  # the release that first recorded it
+
+
+PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 # The release that introduced each version of execution.  Its folder has the version's files.
 RELEASE_OF_VERSION = {1: "0.1", 2: "0.2"}
-RECORDINGS: dict[str, Callable[[int], Iterator[str]]] = {
-    "execution.txt": key_value.lines,
-    "work.txt": key_value.work_lines,
-    "typed-execution.txt": typed.lines,
-    "refusals.txt": refusals.lines,
+RECORDINGS = {
+    "execution.txt": Recording(key_value.lines, since="0.1"),
+    "work.txt": Recording(key_value.work_lines, since="0.1"),
+    "typed-execution.txt": Recording(typed.lines, since="0.1"),
+    "refusals.txt": Recording(refusals.lines, since="0.1"),
+    "large-store.txt": Recording(large_store.lines, since="0.2"),
+    "depot.txt": Recording(depot_history.lines, since="0.2"),
+    f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 
 
 def path_of(name: str, version: int) -> Path:
-    return GOLDEN / RELEASE_OF_VERSION[version] / name
+    """A history that is newer than the version of execution is in the folder of the release that recorded it."""
+    introduced = RELEASE_OF_VERSION[version]
+    recorded = RECORDINGS[name].since
+    if release_order(recorded) > release_order(introduced):
+        return GOLDEN / recorded / f"version-{version}" / name
+    return GOLDEN / introduced / name
 
 
 def record_missing() -> None:
     for version in RELEASE_OF_VERSION:
-        for name, lines in RECORDINGS.items():
+        for name, recording in RECORDINGS.items():
             if not (path := path_of(name, version)).exists():
-                path.write_text("".join([f"{line}\n" for line in lines(version)]))
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_text("".join([f"{line}\n" for line in recording.lines(version)]))
 
 
 def difference(name: str, version: int) -> str | None:
     """The first line in which today's code differs from the recording; None if there is none."""
     path = path_of(name, version)
-    for recorded, executed in zip_longest(path.read_text().splitlines(), RECORDINGS[name](version)):
+    if not path.exists():
+        return f"{path.relative_to(GOLDEN)} is missing: run `make test-pythons OTHER_PYTHON={PYTHON} ARGS=--record`"
+    pairs = zip_longest(path.read_text().splitlines(), RECORDINGS[name].lines(version))
+    for number, (recorded, executed) in enumerate(pairs, 1):
         if recorded != executed:
-            return f"{path.relative_to(GOLDEN)} has\n    {recorded}\nbut today's code gives\n    {executed}"
+            return f"{path.relative_to(GOLDEN)}:{number} has\n    {recorded}\nbut today's code gives\n    {executed}"
     return None
 
 
 def main() -> int:
+    if sys.argv[1:] == ["--record"]:
+        record_missing()
     found = [difference(name, version) for version in RELEASE_OF_VERSION for name in RECORDINGS]
     differences = [each for each in found if each is not None]
-    verdict = "\n".join(differences) or "the same results and roots"
-    sys.stdout.write(f"Python {sys.version_info.major}.{sys.version_info.minor}: {verdict}\n")
+    verdict = "\n".join(differences) or "the same results, roots and depths"
+    sys.stdout.write(f"Python {PYTHON}: {verdict}\n")
     return 1 if differences else 0
 
 

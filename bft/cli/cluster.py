@@ -145,8 +145,7 @@ def init(
     metavar="BFT.SERVICE",
     default=f"{NEWEST}.1",
     show_default=True,
-    help=f"The initial execution versions. Use {NEWEST}.2 for a service with `version = 2`, or 1.1 if a member runs "
-    "bft 0.1.",
+    help=f"The initial execution versions. Use {NEWEST}.2 for a service with `version = 2`.",
 )
 @anyway_option
 def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, execution: str, **terms: Any) -> None:

@@ -6,15 +6,15 @@ the wire version that introduced its type.  A frame therefore has the same bytes
 The dialling side offers its versions through TLS ALPN, and the listener selects the newest one that it also supports.
 The handshake authenticates both the offer and the selection, so a man in the middle who modifies either one breaks the
 connection.  Each connection negotiates separately and is never retried with a lower offer, so a faulty peer can
-downgrade only its own connections.  Release 0.1 neither offers nor selects anything, which implies version 10.
+downgrade only its own connections.  Release 0.1 neither offers nor selects anything, so it is refused.
 """
 
 from typing import Final
 
 from bft.codec.wire import MessageType
 
-FIRST_WIRE_VERSION: Final = 10  # used by release 0.1
-WIRE_VERSIONS: Final = (11, 10)  # the supported versions, newest first; 11 was released with 0.2.0
+FIRST_WIRE_VERSION: Final = 10  # no longer negotiated, but still in the header of each type that release 0.1 had
+WIRE_VERSIONS: Final = (11,)  # the supported versions, newest first; 11 was released with 0.2.0
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
 # Each type that release 0.1 does not have, with its wire version.
@@ -37,5 +37,5 @@ def alpn_protocols() -> list[str]:
 
 def agreed_version(selected: str | None) -> int | None:
     """Return the wire version for the name that ALPN selected, or None if this release does not support it."""
-    versions = dict(zip(alpn_protocols(), WIRE_VERSIONS, strict=True))
-    return versions.get(f"bft/{FIRST_WIRE_VERSION}" if selected is None else selected)
+    versions: dict[str | None, int] = dict(zip(alpn_protocols(), WIRE_VERSIONS, strict=True))
+    return versions.get(selected)

@@ -229,8 +229,7 @@ class AgreedClock:
         """Return a reading for the primary to propose that a quorum will accept.
 
         A peer that is far behind even the executed time is ignored until it has learned the time, because the others
-        would complain about its reading.  This happens to replicas of release 0.1, which count from a batch's reading
-        no matter how old it is.
+        would complain about its reading.
         """
         least_ns = self._execution.executor.time_ns - self._lag_max_ns // 2 - self._context.now_ns
         offsets_ns = sorted([offset_ns for _, offset_ns in self._claims.values() if offset_ns >= least_ns])

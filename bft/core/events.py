@@ -101,7 +101,6 @@ class Connected(Struct, frozen=True, gc=False):
     """The connections to and from a peer are both established, so the peer can receive and answer queries."""
 
     peer: ReplicaId
-    is_old_release: bool = False  # the peer runs release 0.1, which supports neither COMPLAINT nor VIEW-CHANGE-ACK
 
 
 Event: TypeAlias = (

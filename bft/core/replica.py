@@ -297,9 +297,8 @@ class Replica:
             case ReleaseCheckpoint(root):
                 self._checkpoints.release(root)
                 self._vote_for_checkpoints()
-            case Connected(peer, is_old_release):
-                self._complaints.on_connected(peer, is_old_release=is_old_release)
-                self._view_changes.acks.on_connected(peer, is_old_release=is_old_release)
+            case Connected(peer):
+                self._view_changes.acks.on_connected(peer)
                 self._retransmission.on_connected(peer)
                 self._amnesia.on_connected(peer)
             case Start(nonce, amnesiac):

@@ -15,8 +15,6 @@ peer.  The traffic grows with n³, although each peer has already received nearl
 Safety does not depend on any of this, because any quorum of VIEW-CHANGEs will do and the signed NEW-VIEW is unchanged.
 A replica that acknowledges too much merely fails to rebuild its own copy.
 
-Release 0.1 does not send acknowledgements.  Its replicas receive the full NEW-VIEW, so rule 2 treats them as holders.
-
 Deviation (§3.2.4): the paper needs the acknowledgements as proof, because its VIEW-CHANGEs are not signed.
 """
 
@@ -37,7 +35,7 @@ class ViewChangeAcks:
         self._context = context
         self._current = current
         self.held: dict[Digest, Authenticated[ViewChange]] = {}  # for the current view; at most one per replica
-        self.acknowledging_peers: set[ReplicaId] = set()  # peers whose wire version is known to support VIEW-CHANGE-ACK
+        self.acknowledging_peers: set[ReplicaId] = set()  # the peers that have connected since this replica started
         self._acks: dict[ReplicaId, ViewChangeAck] = {}
         self._patient_until_ns: int | None = None  # as the next primary, once a quorum of VIEW-CHANGEs is widely held
 
@@ -65,13 +63,10 @@ class ViewChangeAcks:
 
     # --- the peers' acknowledgements
 
-    def on_connected(self, peer: ReplicaId, *, is_old_release: bool) -> None:
+    def on_connected(self, peer: ReplicaId) -> None:
         """Forget a reconnected peer's acknowledgement, since it may have restarted and lost those VIEW-CHANGEs."""
         self._acks.pop(peer, None)
-        if is_old_release:
-            self.acknowledging_peers.discard(peer)
-        else:
-            self.acknowledging_peers.add(peer)
+        self.acknowledging_peers.add(peer)
 
     def on_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
         self._acks[sender] = ack

@@ -232,12 +232,13 @@ class TlsConnection:
         """Return the wire version that the handshake selected.  Raises ConnectionRefused if there is none."""
         version = agreed_version(self._tls.selected_alpn_protocol())
         if version is None:
-            # The other end cannot tell this end from release 0.1, and would otherwise only see a closed connection.
+            # The other end may take this one for release 0.1, and would otherwise only see a closed connection.
             oldest = min(WIRE_VERSIONS)
             self._enqueue(version_notice(oldest))
+            supported = " or ".join(map(str, WIRE_VERSIONS))
             raise ConnectionRefused(
-                f"no common wire version: this end supports versions {oldest} to {max(WIRE_VERSIONS)}, but the other "
-                f"end supports none of them; {UPGRADE_ADVICE}"
+                f"no common wire version: this end requires version {supported}, but the other end runs bft 0.1 or "
+                f"another release without it; {UPGRADE_ADVICE}"
             )
         return version
 

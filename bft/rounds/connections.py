@@ -9,7 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from bft.codec import FIRST_WIRE_VERSION, Limits
+from bft.codec import Limits
 from bft.core.effects import Rejection
 from bft.core.events import ClientGone, Connected, Event
 from bft.governance.ports import RevokedCertificates
@@ -82,8 +82,7 @@ class Connections:
         if connection := self.accounts.open(transport):
             side[peer] = self._open[transport] = connection
         if self.is_connected(peer):
-            is_old_release = self.inbound[peer].transport.wire_version == FIRST_WIRE_VERSION
-            self._post(Connected(peer, is_old_release))
+            self._post(Connected(peer))
 
     def on_readable(self, transport: Transport) -> None:
         if connection := self._open.get(transport):

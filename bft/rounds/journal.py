@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, MessageType, Records
-from bft.codec.versions import INTRODUCED_IN
+from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Records
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.journal.archived import ArchiveReports
@@ -55,7 +54,7 @@ class JournalKeeper:
         )
         self.hash_fetch: Final = HashFetch(
             self.kept,
-            lambda: [peer for peer in peers if _has_hashes(connections, peer)],
+            lambda: [peer for peer in peers if connections.is_connected(peer)],
             lambda peer, question: outgoing.send((peer,), question),
         )
         self.archives: Final = ArchiveReports(journal.files.load_reports())
@@ -148,8 +147,3 @@ class JournalKeeper:
         except NotKept:
             pass
         return Entries(question.seq, b"", b"")
-
-
-def _has_hashes(connections: Connections, peer: ReplicaId) -> bool:
-    version = connections.wire_version(peer) or 0
-    return connections.is_connected(peer) and version >= INTRODUCED_IN[MessageType.FETCH_HASHES]

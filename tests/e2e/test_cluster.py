@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from bft.client import connect
-from bft.codec import FIRST_WIRE_VERSION, Hello, encode_frame
+from bft.codec import FIRST_WIRE_VERSION, Hello, alpn_protocols, encode_frame
 from bft.config import load_cluster
 from bft.config.first_values import first_values
 from bft.errors import ExitCode
@@ -225,7 +225,9 @@ def test_garbage_without_tls_is_counted_and_harms_nobody(shared: Cluster) -> Non
 def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
     config_dir = shared.directory / "clients" / "default"
-    context = tls.client_context(certificate=config_dir / "client.crt", key=config_dir / "client.key")
+    context = tls.client_context(
+        certificate=config_dir / "client.crt", key=config_dir / "client.key", protocols=alpn_protocols()
+    )
     hello = encode_frame(Hello(config.cluster, config.epoch, Role.CLIENT, "default"))
     address = config.replicas[0].client
     with (
@@ -242,7 +244,9 @@ def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: C
 def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
     config_dir = shared.replica(3)
-    context = tls.client_context(certificate=config_dir / "replica.crt", key=config_dir / "replica.key")
+    context = tls.client_context(
+        certificate=config_dir / "replica.crt", key=config_dir / "replica.key", protocols=alpn_protocols()
+    )
     name = Certificate.from_pem((config_dir / "replica.crt").read_bytes()).subject_identity.name
     hello = encode_frame(Hello(config.cluster, config.epoch, Role.REPLICA, name, first_values(config)))
     address = config.replicas[0].peer
@@ -266,7 +270,9 @@ def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: C
     assert text.startswith("error: ")
     assert text.count("\n") == 1
     config = load_cluster(shared.directory)
-    context = tls.client_context(certificate=identity / "client.crt", key=identity / "client.key")
+    context = tls.client_context(
+        certificate=identity / "client.crt", key=identity / "client.key", protocols=alpn_protocols()
+    )
     address = config.replicas[0].client
     with (
         contextlib.suppress(OSError),

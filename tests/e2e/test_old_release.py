@@ -1,7 +1,6 @@
-"""The real release 0.1.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
+"""The real release 0.2.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
 
 import itertools
-import json
 import os
 from pathlib import Path
 from typing import Final
@@ -10,7 +9,7 @@ import pytest
 
 from tests.programs import skip_unless_required
 from tests.upgrade import scenario
-from tests.upgrade.releases import NEW, MissingHistory, Release, old_release
+from tests.upgrade.releases import MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
@@ -26,17 +25,9 @@ def old() -> Release:
         skip_unless_required(str(error))
 
 
-@pytest.mark.timeout(900)  # the first test may have to install the old release
-def test_a_service_is_too_deep_at_the_same_depth_in_both_releases(old: Release) -> None:
-    """Otherwise a client that controls the depth could split a mixed cluster with one call."""
-    before, now = [json.loads(release.run("-m", "depths").stdout) for release in (old, NEW)]
-    assert now == before
-    assert all(480 < depth < 500 for depth in now.values())
-
-
-@pytest.mark.parametrize("workload", [STORE, pytest.param(TYPED, marks=pytest.mark.slow)], ids=lambda each: each.name)
+@pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
 @pytest.mark.timeout(900)
-def test_a_cluster_of_0_1_0_is_upgraded_under_load_and_no_call_fails(
+def test_a_cluster_of_0_2_0_is_upgraded_under_load_and_no_call_fails(
     old: Release, workload: Workload, tmp_path: Path
 ) -> None:
     """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short."""

@@ -169,8 +169,8 @@ MUTANTS = (
     Mutant(
         "complaints: f + 1 end the view",
         _COMPLAINTS,
-        "self._old_peers) >= quorums.quorum",
-        "self._old_peers) >= quorums.weak",
+        ">= self._context.quorums.quorum",
+        ">= self._context.quorums.weak",
     ),
     Mutant(
         "slow primary: full batches count as slowness",
@@ -184,12 +184,6 @@ MUTANTS = (
         _COMPLAINTS,
         "has_reason or len(self._complainers()) >= self._context.quorums.weak",
         "has_reason",
-    ),
-    Mutant(
-        "complaints: old peers count towards f + 1",
-        _COMPLAINTS,
-        "return len(complainers) >= quorums.weak and ",
-        "return ",
     ),
     Mutant(
         "short new view: the primary uses a VIEW-CHANGE that only it holds",
@@ -2580,12 +2574,17 @@ MUTANTS = (
         "if version != INTRODUCED_IN[frame_type]:",
         "if version < FIRST_WIRE_VERSION:",
     ),
-    Mutant("wire: a listener prefers the oldest version", _WIRE_VERSIONS, "(11, 10)", "(10, 11)"),
+    Mutant(
+        "wire: a listener prefers the oldest version",
+        _WIRE_VERSIONS,
+        "for version in WIRE_VERSIONS]",
+        "for version in sorted(WIRE_VERSIONS)]",
+    ),
     Mutant(
         "wire: an end without ALPN counts as new",
         _WIRE_VERSIONS,
-        'f"bft/{FIRST_WIRE_VERSION}" if',
-        'f"bft/{max(WIRE_VERSIONS)}" if',
+        "versions.get(selected)",
+        "versions.get(selected, max(WIRE_VERSIONS))",
     ),
     Mutant(
         "wire: a connection sends frames that are too new",

@@ -12,7 +12,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.sim.linearizability.checks import check
 from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall
 from tests.e2e.harness import wait_until
-from tests.upgrade.releases import OLD_VERSION, PROGRAMS, Release
+from tests.upgrade.releases import PROGRAMS, Release
 from tests.upgrade.workloads import Workload
 
 Record = dict[str, Any]  # a line that programs/clients.py wrote
@@ -21,7 +21,7 @@ _STOP_MAX_S: Final = 150
 
 
 class Load:
-    """Each release runs a gateway and programs/clients.py.  A client is named as in `0.1.0/sdk` or `0.1.0/gateway`."""
+    """Each release runs a gateway and programs/clients.py.  A client is named as in `0.2.0/sdk` or `0.2.0/gateway`."""
 
     def __init__(self, workload: Workload, folder: Path, pause_s: float) -> None:
         self.sdks: list[str] = []
@@ -105,27 +105,15 @@ class Load:
         for stream in streams:
             assert stream == longest[: len(stream)]
 
-    def assert_refusals_of_version_1(self) -> None:
-        """Every refusal so far has the text of 0.1.0, whichever release replied or asked."""
-        for record in self._refusals(since_ns=0):
-            assert record["message"] == self._workload.refusals[record["cause"]].text, record
-
-    def assert_refusals_of_version_2(self, since_ns: int) -> None:
-        for record in self._refusals(since_ns):
+    def assert_refusals(self) -> None:
+        """Every refusal has occurred, with its code and any promised text, whichever release replied or asked."""
+        records = self.records("refusal")
+        assert {record["cause"] for record in records} == self._workload.refusals.keys()
+        for record in records:
             expected = self._workload.refusals[record["cause"]]
-            if expected.fields is None:
-                assert record["message"] == expected.text, record
-            elif record["client"].startswith(f"{OLD_VERSION}/"):
-                assert record["message"] == expected.fields, record
-            else:
-                assert not record["message"].startswith("bft:"), record  # a sentence, in any wording
-
-    def _refusals(self, since_ns: int) -> list[Record]:
-        """Also check that every refusal occurred, with its code."""
-        records = self.records("refusal", since_ns=since_ns)
-        expected = {(cause, refusal.code) for cause, refusal in self._workload.refusals.items()}
-        assert {(record["cause"], record["code"]) for record in records} == expected
-        return records
+            assert record["code"] == expected.code, record
+            assert expected.text in (None, record["message"]), record
+            assert not record["message"].startswith("bft:"), record  # a sentence, not the refusal's name and fields
 
     # --- processes
 

@@ -1,6 +1,6 @@
-"""Today's code and release 0.1.0, each run as a separate program.
+"""Today's code and release 0.2.0, each run as a separate program.
 
-Release 0.1.0 comes from the repository's history, and is installed once into the user's cache.
+Release 0.2.0 comes from the repository's history, and is installed once into the user's cache.
 `python -m tests.upgrade.releases` does that ahead of the tests.
 """
 
@@ -10,16 +10,16 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Final
 
 import bft
 
-OLD_VERSION: Final = "0.1.0"
-OLD_COMMIT: Final = "80c810fe7b0c27909107e735dbe643db8296f9ab"
+OLD_VERSION: Final = "0.2.0"
+OLD_COMMIT: Final = "b3d54d987cc949c7c2e4853ad23a01ab43c4dc0d"
 ROOT: Final = Path(__file__).resolve().parents[2]
-PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases import these
+PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases run these
 
 _LOCK: Final = "deploy/requirements-dev.lock"  # the only lock that includes the gateways' dependencies
 _PIP_INSTALL: Final = ("-I", "-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input", "install")
@@ -37,6 +37,10 @@ class Release:
     version: str
     python: Path
     import_path: tuple[Path, ...]
+
+    def with_service(self, folder: Path) -> "Release":
+        """The same installation, which finds the service's code in `folder`."""
+        return replace(self, import_path=(folder, *self.import_path))
 
     def start(self, *arguments: str | Path, log: Path) -> subprocess.Popen[bytes]:
         """Start Python in the background, with a pipe as its input."""
@@ -76,11 +80,11 @@ class Release:
         return inherited | {"PYTHONPATH": os.pathsep.join(map(str, self.import_path))}
 
 
-NEW: Final = Release(bft.__version__, Path(sys.executable), (PROGRAMS, ROOT, ROOT / "crypto"))
+NEW: Final = Release(bft.__version__, Path(sys.executable), (ROOT, ROOT / "crypto"))
 
 
 def old_release() -> Release:
-    """Return release 0.1.0, and install it first if necessary.  Raises MissingHistory."""
+    """Return release 0.2.0, and install it first if necessary.  Raises MissingHistory."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft"
     cache.mkdir(parents=True, exist_ok=True)
     name = f"release-{OLD_COMMIT[:8]}-{sys.implementation.cache_tag}"
@@ -93,7 +97,7 @@ def old_release() -> Release:
             ready.unlink(missing_ok=True)
             _install(environment, lock)
             ready.touch()
-    release = Release(OLD_VERSION, python, (PROGRAMS,))
+    release = Release(OLD_VERSION, python, ())
     _assert_isolated(release, environment)
     return release
 

@@ -1,6 +1,7 @@
-"""The life of a cluster that release 0.1.0 founds, and that today's code takes over."""
+"""The life of a cluster that release 0.2.0 founds, and that today's code takes over."""
 
 import json
+import shutil
 import time
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -8,13 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from bft.config import load_cluster
-from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import Cluster, set_protocol, stop
+from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
-from tests.upgrade.releases import NEW, Release
-from tests.upgrade.workloads import STORE, Workload
+from tests.upgrade.releases import NEW, PROGRAMS, Release
+from tests.upgrade.workloads import TYPED, Workload
 
 _VIEW_CHANGES_MAX: Final = 8
 
@@ -29,6 +30,10 @@ class Form:
 
 
 def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
+    code = folder / "code"
+    shutil.copytree(Path(depot.__file__).parent, code / "depot")
+    old = old.with_service(code)
+    new = NEW.with_service(code)
     with ExitStack() as stack:
         cluster = Cluster(folder / "cluster")
         stack.callback(stop, cluster)
@@ -39,80 +44,95 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
 
         load = stack.enter_context(closing(Load(workload, folder, form.pause_s)))
         load.start(old, cluster.directory)
-        load.start(NEW, cluster.directory)
+        load.start(new, cluster.directory)
         mixed = MixedCluster(cluster, old, load)
         mixed.settle()
-        files = OldFiles(old, workload, cluster.directory, folder)
+        files = OldFiles(old, new, workload, cluster.directory, folder)
         files.make()
-        if workload is STORE:  # with a typed service, the command would approve the code
-            _assert_the_restart_is_missed(cluster.directory)
+        if workload is TYPED:
+            _begin_migration(mixed, old, code)
 
-        for pair in form.first_upgraded:
+        for number, pair in enumerate(form.first_upgraded):
             for replica in pair:
-                mixed.install(replica, NEW)
-            _work_half_and_half(mixed, load, old)
+                mixed.install(replica, new)
+            if workload is TYPED and number == 0:
+                _finish_migration(mixed, old, new)
+            _work_half_and_half(mixed, load, old, new)
             for replica in mixed.replicas_of(old):
-                mixed.install(replica, NEW)
+                mixed.install(replica, new)
             mixed.install_everywhere(old)  # the rollback
-        mixed.install_everywhere(NEW)
-        load.assert_refusals_of_version_1()
+        mixed.install_everywhere(new)
 
-        _switch_to_version_2(mixed, load, old)
         _finish_load(mixed, load)
-        files.assert_archive_continues()
+        files.assert_archive_continues(mixed.status()["execution"]["active"])
         files.assert_proofs_verify()
+    _select_release(code, "first")
     files.assert_backup_restores()
 
 
-def _assert_the_restart_is_missed(cluster: Path) -> None:
-    """Today's commands notice that the replicas still run the old release."""
-    error = NEW.bft_error("cluster", "upgrade", cluster, code=ExitCode.UNAVAILABLE)
-    assert "newer than the one running at replica 0, 1, 2, 3" in error
+def _select_release(code: Path, module: str) -> None:
+    source = Path(depot.__file__).read_text()
+    (code / "depot" / "__init__.py").write_text(source.replace("from .first ", f"from .{module} "))
 
 
-def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release) -> None:
+def _begin_migration(mixed: MixedCluster, old: Release, code: Path) -> None:
+    """The old bft brings the depot's second release into force.  Its migration stops at a row that fails."""
+    options = ("--cluster", mixed.directory, *PATIENT)
+    old.bft("call", "stock", "count=300", *options)
+    old.bft("call", "accept", "number=20", 'parcel={"owner":"bob","tons":20,"note":"stolen"}', *options)
+    old.run(PROGRAMS / "tour.py", mixed.directory)
+    _select_release(code, "second")
+    old.bft("cluster", "upgrade", mixed.directory, *PATIENT)
+    assert mixed.settle()["execution"]["active"] == "2.3"
+
+
+def _finish_migration(mixed: MixedCluster, old: Release, new: Release) -> None:
+    """Both releases of bft execute the whole tour during the migration and after it, and convert the other rows."""
+    options = ("--cluster", mixed.directory, *PATIENT)
+
+    def is_migrating() -> bool:
+        return "migrating" in new.bft("query", "inspect", "probe=self.by_tons.count(ctx)", *options)
+
+    new.run(PROGRAMS / "tour.py", mixed.directory)
+    assert is_migrating()
+    new.bft("call", "discard", "number=20", *options)
+    mixed.wait_until("the migration has finished", lambda: not is_migrating())
+    assert json.loads(new.bft("query", "heaviest", *options)) == [598, 596, 594]
+    old.run(PROGRAMS / "tour.py", mixed.directory)
+    mixed.settle()
+
+
+def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release, new: Release) -> None:
     """With two replicas of each release, every quorum includes both releases."""
     since_ns = time.monotonic_ns()
     mixed.wait_until("both SDKs have made a fast read", lambda: load.has_every_sdk_read_fast(since_ns))
 
     new_primaries: list[Release] = []
-    while set(new_primaries) != {old, NEW}:
+    while set(new_primaries) != {old, new}:
         assert len(new_primaries) < _VIEW_CHANGES_MAX, f"only {new_primaries[0].version} ever becomes the primary"
         new_primaries.append(mixed.kill_primary())
 
-    for release in (old, NEW):
+    for release in (old, new):
         mixed.transfer_state(to=release)
-    for release in (old, NEW):
+    for release in (old, new):
         mixed.replace(mixed.replicas_of(release)[0])
-
-
-def _switch_to_version_2(mixed: MixedCluster, load: Load, old: Release) -> None:
-    assert mixed.status()["execution"]["active"] == "1.1"
-    NEW.bft("cluster", "upgrade", mixed.directory, *PATIENT)
-    upgraded_ns = time.monotonic_ns()
-    assert mixed.settle()["execution"]["active"] == "2.1"
-
-    mixed.stop(3)
-    error = old.bft_error("replica", "run", mixed.directory / "replica-3", code=ExitCode.OUTDATED)
-    assert "the cluster executes by version 2.1, this replica knows 1.1" in error
-    mixed.start(3)
-    mixed.settle()
-    load.assert_refusals_of_version_2(upgraded_ns)
 
 
 def _finish_load(mixed: MixedCluster, load: Load) -> None:
     expected = load.expected_events()
     mixed.wait_until("both SDKs have all events", lambda: all(expected <= {*load.events_of(sdk)} for sdk in load.sdks))
     load.finish()
+    load.assert_refusals()
     load.assert_events_agree()
     load.assert_linearizable()
 
 
 class OldFiles:
-    """Files that 0.1.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
+    """Files that 0.2.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
 
-    def __init__(self, old: Release, workload: Workload, cluster: Path, folder: Path) -> None:
+    def __init__(self, old: Release, new: Release, workload: Workload, cluster: Path, folder: Path) -> None:
         self._old = old
+        self._new = new
         self._workload = workload
         self._cluster = cluster
         self._of_cluster = ("--cluster", cluster)
@@ -131,29 +151,34 @@ class OldFiles:
         self._old.bft("backup", self._cluster, "--fresh", "--out", self._backup)
         self._old.bft("journal", "sync", self._archive, *options)
 
-    def assert_archive_continues(self) -> None:
-        begun = json.loads(NEW.bft("journal", "verify", self._archive, "--json", *self._of_cluster))
-        NEW.bft("journal", "sync", self._archive, "--fresh", *self._of_cluster, *PATIENT)
-        verified = json.loads(NEW.bft("journal", "verify", self._archive, "--json", *self._of_cluster))
+    def assert_archive_continues(self, version: str) -> None:
+        begun = json.loads(self._new.bft("journal", "verify", self._archive, "--json", *self._of_cluster))
+        self._new.bft("journal", "sync", self._archive, "--fresh", *self._of_cluster, *PATIENT)
+        verified = json.loads(self._new.bft("journal", "verify", self._archive, "--json", *self._of_cluster))
         assert 0 < begun["size"] < verified["size"]
-        replayed = json.loads(NEW.bft("journal", "replay", self._archive, "--json", *self._of_cluster))
+        options: list[str | Path] = ["--json", *self._of_cluster]
+        if self._workload is TYPED:
+            releases = self._archive.with_name("releases")
+            self._new.bft("journal", "releases", self._archive, "--out", releases, *self._of_cluster)
+            options += ["--releases", releases]
+        replayed = json.loads(self._new.bft("journal", "replay", self._archive, *options))
         assert replayed["equal"]
-        assert (replayed["first"], replayed["last"], replayed["version"]) == (1, verified["size"], "2.1")
+        assert (replayed["first"], replayed["last"], replayed["version"]) == (1, verified["size"], version)
 
     def assert_proofs_verify(self) -> None:
         for receipt in (self._call_receipt, self._later_receipt):
-            assert NEW.bft("receipt", "verify", receipt, *self._of_cluster).startswith("valid")
+            assert self._new.bft("receipt", "verify", receipt, *self._of_cluster).startswith("valid")
 
     def assert_backup_restores(self) -> None:
         """The restored cluster has the data, and keeps the backup's version of execution."""
         directory = self._restored.directory
         port = str(free_base_port(len(REPLICAS)))
-        NEW.bft("restore", self._backup, "--out", directory, "--base-port", port, *self._of_cluster)
+        self._new.bft("restore", self._backup, "--out", directory, "--base-port", port, *self._of_cluster)
         try:
-            NEW.bft("cluster", "up", directory, *PATIENT)
-            assert "kept" in NEW.bft(*self._workload.read, "--cluster", directory, *PATIENT)
+            self._new.bft("cluster", "up", directory, *PATIENT)
+            assert "kept" in self._new.bft(*self._workload.read, "--cluster", directory, *PATIENT)
             statuses = [status_at(replica.admin) for replica in load_cluster(directory).replicas]
             versions = {(status["version"], status["execution"]["active"]) for status in statuses if status}
-            assert versions == {(NEW.version, "1.1")}
+            assert versions == {(NEW.version, "2.1")}
         finally:
             stop(self._restored)

@@ -6,8 +6,7 @@ from typing import Final, NamedTuple
 
 class ExpectedRefusal(NamedTuple):
     code: str
-    text: str  # under version 1 of execution
-    fields: str | None = None  # what a client of 0.1.0 shows under version 2; None if the text is promised for ever
+    text: str | None = None  # None if the wording is not promised
 
 
 @dataclass(frozen=True)
@@ -29,12 +28,8 @@ STORE: Final = Workload(
     write=("kv", "put", "marker", "kept"),
     read=("kv", "get", "marker"),
     refusals={
-        "missing lease": ExpectedRefusal(
-            "no_lease", "there is no lease 77, or it is over", 'bft:lease_missing {"lease":77}'
-        ),
-        "read that writes": ExpectedRefusal(
-            "bad_operation", "a query of the key-value service cannot write", "bft:query_writes"
-        ),
+        "missing lease": ExpectedRefusal("no_lease"),
+        "read that writes": ExpectedRefusal("bad_operation"),
         "etcd's missing lease": ExpectedRefusal("5", "etcdserver: requested lease not found"),
         "etcd's future revision": ExpectedRefusal("11", "etcdserver: mvcc: required revision is a future revision"),
     },
@@ -42,17 +37,13 @@ STORE: Final = Workload(
 
 TYPED: Final = Workload(
     name="typed",
-    implementation="registers:Registers",
+    implementation="depot:Depot",
     gateway="http",
     events=("written", "reminded"),
     write=("call", "put", "key=marker", "value=kept"),
     read=("query", "get", "key=marker"),
     refusals={
-        "missing role": ExpectedRefusal(
-            "permission_denied",
-            "this takes the role teller, and access control is disabled",
-            'bft:roles_disabled {"role":"teller"}',
-        ),
+        "missing role": ExpectedRefusal("permission_denied"),
         "the service's own": ExpectedRefusal("declined", "the service declines"),
         "long key": ExpectedRefusal("bad_argument", "put.key must have at most 16 characters"),
         "read without a key": ExpectedRefusal("bad_argument", "get needs key"),

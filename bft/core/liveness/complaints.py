@@ -12,9 +12,6 @@ continues to vote:
 A quorum includes f + 1 correct replicas, which repeat their complaints until they leave.  So when one correct replica
 leaves, all correct replicas complain, including the primary, and then all of them leave (Bracha 1987).  The faulty
 replicas cannot achieve anything on their own.  A VIEW-CHANGE for a later view is treated as a complaint by its sender.
-
-Release 0.1 does not support COMPLAINT, so a quorum could never be reached without counting its replicas.  They count
-towards the quorum, but not towards the f + 1.  At worst a backup then leaves alone, as every backup does in 0.1.
 """
 
 from __future__ import annotations
@@ -33,13 +30,6 @@ class Complaints:
         self._current = current
         self._view_changes = view_changes
         self._views: dict[ReplicaId, View] = {}  # by replica, including this one
-        self._old_peers: set[ReplicaId] = set()  # the peers that run release 0.1
-
-    def on_connected(self, peer: ReplicaId, *, is_old_release: bool) -> None:
-        if is_old_release:
-            self._old_peers.add(peer)
-        else:
-            self._old_peers.discard(peer)
 
     def on_complaint(self, sender: ReplicaId, complaint: Complaint) -> None:
         if complaint.view < self._current.view:
@@ -65,7 +55,7 @@ class Complaints:
         if not self.has_complained:
             return
         for peer in range(self._context.quorums.n):
-            if peer != self._context.id and peer not in self._old_peers:
+            if peer != self._context.id:
                 self._context.send(peer, Complaint(self._current.view))
 
     @property
@@ -73,9 +63,7 @@ class Complaints:
         """Whether enough replicas have complained for this one to leave the view."""
         if not self.has_complained or self._context.recovering:
             return False
-        complainers = self._complainers()
-        quorums = self._context.quorums
-        return len(complainers) >= quorums.weak and len(complainers | self._old_peers) >= quorums.quorum
+        return len(self._complainers()) >= self._context.quorums.quorum
 
     def _complainers(self) -> set[ReplicaId]:
         """Return the replicas that have complained about the current view or left it, provided any has complained."""

@@ -11,11 +11,12 @@ from bft.net.connection import ConnectionSettings
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster
 from tests.unit.codec.later_forms import ExamineTenant, add_later_forms
-from tests.unit.net.ends import NEW, RELEASE_0_1, End
+from tests.unit.net.ends import NEW, RELEASE_0_2, End
 
 
-@pytest.mark.parametrize(("known", "agreed"), [(NEW, 11), (RELEASE_0_1, 10)])
-async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, known, agreed):
+@pytest.mark.parametrize(("known", "agreed"), [(NEW, 12), (RELEASE_0_2, 11)])
+async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, monkeypatch, known, agreed):
+    add_later_forms(monkeypatch)
     make_cluster(tmp_path)
     replica = End(tmp_path, 0, known)
     cluster = replica.config.cluster
@@ -35,7 +36,7 @@ async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, known, a
 async def test_an_administrator_is_told_that_a_replica_is_too_old_for_a_request(tmp_path, monkeypatch):
     add_later_forms(monkeypatch)
     make_cluster(tmp_path)
-    old = End(tmp_path, 0, RELEASE_0_1)
+    old = End(tmp_path, 0, RELEASE_0_2)
     cluster = old.config.cluster
     identity = identity_of(tmp_path, "admin")
     async with old.listening(cluster.replicas[0].client), connected(cluster, 0, identity) as admin:

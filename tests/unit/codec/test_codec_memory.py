@@ -50,7 +50,6 @@ BATCHES = {
 }
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("name", BATCHES)
 def test_a_decoded_batch_takes_at_most_its_footprint(name: str) -> None:
     kind, body = encode_body(m.Bodies((BATCHES[name](),)))

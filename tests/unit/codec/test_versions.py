@@ -34,18 +34,19 @@ def test_only_the_types_of_release_0_1_have_version_10():
     assert max(INTRODUCED_IN.values()) <= max(WIRE_VERSIONS)
 
 
-def test_the_newest_version_is_preferred():
-    assert alpn_protocols() == ["bft/11", "bft/10"]
+def test_the_newest_version_is_preferred(later_forms):
+    assert alpn_protocols() == ["bft/12", "bft/11"]
 
 
 @pytest.mark.parametrize(
-    ("selected", "version"), [("bft/11", 11), ("bft/10", 10), (None, 10), ("bft/12", None), ("h2", None), ("", None)]
+    ("selected", "version"),
+    [("bft/11", 11), ("bft/10", None), (None, None), ("bft/12", None), ("h2", None), ("", None)],
 )
 def test_the_selected_name_determines_the_version(selected, version):
     assert agreed_version(selected) == version
 
 
-@pytest.mark.parametrize("wire_version", [10, 11])
+@pytest.mark.parametrize("wire_version", [11, 12])
 def test_an_old_form_keeps_its_bytes_and_passes_on_every_connection(later_forms, wire_version):
     frame = encode_frame(OLD)
     assert frame == bytes.fromhex("0000000a 0a 3d 93 01 02 c403") + b"key"
@@ -54,12 +55,12 @@ def test_an_old_form_keeps_its_bytes_and_passes_on_every_connection(later_forms,
 
 def test_an_added_field_passes_only_from_its_version_on(later_forms):
     frame = encode_frame(NEW)
-    assert received(frame, 11) == NEW
-    with pytest.raises(InvalidMessage, match=r"version 11.*version 10: upgrade"):
-        received(frame, 10)
+    assert received(frame, 12) == NEW
+    with pytest.raises(InvalidMessage, match=r"version 12.*version 11: upgrade"):
+        received(frame, 11)
 
 
-@pytest.mark.parametrize(("message", "claimed", "wire_version"), [(NEW, 10, 10), (NEW, 10, 11), (OLD, 11, 11)])
+@pytest.mark.parametrize(("message", "claimed", "wire_version"), [(NEW, 11, 11), (NEW, 10, 12), (OLD, 11, 11)])
 def test_a_frame_cannot_claim_another_version_than_its_type_has(later_forms, message, claimed, wire_version):
     with pytest.raises(InvalidMessage, match="must have wire version"):
         received(with_version(encode_frame(message), claimed), wire_version)

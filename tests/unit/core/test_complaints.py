@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.core.effects import Rejection, Send
+from bft.core.effects import Rejection
 from bft.core.events import Connected, Received
 from bft.protocol.messages import Complaint
 from bft.protocol.parameters import SECOND
@@ -75,29 +75,8 @@ def test_all_follow_if_the_faulty_replicas_complain_to_one_replica_only() -> Non
     assert {(stage.replica.view, stage.replica.active) for stage in cluster.alive.values()} == {(1, True)}
 
 
-def test_peers_of_release_0_1_count_towards_the_quorum() -> None:
-    """They cannot complain, and follow once f + 1 replicas have left."""
+def test_a_connected_peer_counts_towards_the_quorum_only_if_it_complains() -> None:
     stage = with_reason(4)
-    stage.step(Connected(3, is_old_release=True))
-    assert left(stage.receive(2, Complaint(0))) == [1]
-
-
-def test_peers_of_release_0_1_do_not_let_a_single_complaint_end_the_view() -> None:
-    stage = with_reason(4)
-    for peer in (0, 2, 3):
-        stage.step(Connected(peer, is_old_release=True))
-    assert left(stage.effects) == []
-
-
-def test_an_upgraded_peer_has_to_complain_itself() -> None:
-    stage = with_reason(4)
-    stage.step(Connected(3, is_old_release=True))
     stage.step(Connected(3))
     assert left(stage.receive(2, Complaint(0))) == []
-
-
-def test_a_peer_of_release_0_1_is_sent_no_complaint() -> None:
-    stage = with_reason(4)
-    stage.step(Connected(3, is_old_release=True))
-    sends = [effect for effect in stage.wait(SECOND) if isinstance(effect, Send)]
-    assert {send.to for send in sends if isinstance(send.message, Complaint)} == {0, 2}
+    assert left(stage.receive(3, Complaint(0))) == [1]

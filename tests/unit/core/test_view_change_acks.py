@@ -15,10 +15,10 @@ ALL_ARE_LARGE = Thresholds(large_batch_bytes=0)
 class ViewChangeScene:
     """Replica `me` of seven has joined the change to view 1, and holds the VIEW-CHANGEs of replicas 1 to 5."""
 
-    def __init__(self, me: int, *, old: tuple[int, ...] = (), slots: int = 0, **settings: Any) -> None:
+    def __init__(self, me: int, *, absent: tuple[int, ...] = (), slots: int = 0, **settings: Any) -> None:
         self.stage = stage = Stage(n=7, me=me, checkpoint_interval=128, **settings)
-        for peer in set(range(7)) - {me}:
-            stage.step(Connected(peer, is_old_release=peer in old))
+        for peer in set(range(7)) - {me, *absent}:
+            stage.step(Connected(peer))
         for seq in range(1, slots + 1):
             stage.commit_batch(seq)
         prepared = stage.replica._ordering.prepared_certificates()
@@ -70,8 +70,8 @@ def test_a_faulty_replica_cannot_take_an_acknowledged_view_change_back_with_a_la
     assert scene.votes[5].digest in scene.stage.replica.acknowledged_view_changes
 
 
-def test_a_replica_of_the_old_release_gets_no_acknowledgement() -> None:
-    effects = ViewChangeScene(me=2, old=(3,)).stage.effects
+def test_a_peer_that_has_never_connected_gets_no_acknowledgement() -> None:
+    effects = ViewChangeScene(me=2, absent=(3,)).stage.effects
     assert {effect.to for effect in effects if sent([effect], ViewChangeAck)} == {0, 1, 4, 5, 6}
 
 
@@ -145,8 +145,8 @@ def test_an_acknowledgement_for_another_view_does_not_count() -> None:
     assert not scene.stage.replica.active
 
 
-def test_replicas_of_the_old_release_need_not_acknowledge_and_get_the_whole_new_view_immediately() -> None:
-    scene = ViewChangeScene(me=1, old=(4, 5), slots=3, thresholds=ALL_ARE_LARGE)
+def test_the_primary_does_not_wait_for_peers_that_have_never_connected() -> None:
+    scene = ViewChangeScene(me=1, absent=(4, 5), slots=3, thresholds=ALL_ARE_LARGE)
     omitted = scene.digests(1, 2, 3, 4, 5)
     assert new_views(scene.ack_all(2, 3)) == {2: omitted, 3: omitted, 4: frozenset(), 5: frozenset()}
 
@@ -198,20 +198,21 @@ def test_a_flood_of_acknowledgements_and_changing_positions_gets_one_copy() -> N
 
 
 def test_a_peer_that_changes_its_position_gets_no_large_copy_while_another_is_in_transit() -> None:
-    scene = begun(slots=120, old=(0,))
+    scene = begun(slots=120, absent=(0,))
     for view in range(3):
         scene.stage.wait(100 * MS)
         assert 0 not in new_views(scene.status(0, view=view % 2))
 
 
 def test_a_new_view_that_found_no_connection_is_sent_once_there_is_one() -> None:
-    scene = begun(slots=120, old=(0,))
-    scene.stage.step(Connected(0, is_old_release=True))
+    scene = begun(slots=120, absent=(0,))
+    scene.stage.step(Connected(0))
+    scene.stage.wait(scene.stage.replica._view_changes.acks.patience_ns)
     assert 0 in new_views(scene.status(0))
 
 
 def test_the_short_copies_leave_before_the_whole_ones() -> None:
-    scene = ViewChangeScene(me=1, old=(0,), slots=120)
+    scene = ViewChangeScene(me=1, absent=(0,), slots=120)
     assert list(new_views(scene.ack_all(2, 3, 4))) == [2, 3, 4, 0]
 
 

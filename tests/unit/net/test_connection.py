@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from bft.codec import FIRST_WIRE_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, encode_frame
+from bft.codec import FIRST_WIRE_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, alpn_protocols, encode_frame
 from bft.config import Address, load_replica
 from bft.core.effects import Rejection
 from bft.errors import EnvironmentFailure
@@ -66,7 +66,7 @@ async def node(directory) -> AsyncIterator[Node]:
 def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:
     """For any certificate, also one that a client would refuse to use."""
     home = directory / "clients" / name
-    return tls.client_context(certificate=home / "client.crt", key=home / "client.key")
+    return tls.client_context(certificate=home / "client.crt", key=home / "client.key", protocols=alpn_protocols())
 
 
 @asynccontextmanager

@@ -7,21 +7,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from bft.client._admin_connection import connected
-from bft.codec import MessageType, alpn_protocols, encode_frame, versions
+from bft.codec import MessageType, encode_frame
 from bft.codec.auth import Authenticator, KeySigner
 from bft.codec.frames import version_notice
 from bft.config import Address
-from bft.net import connection as connections
 from bft.protocol.messages import FetchBatches
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster, replica_config, running
 from tests.unit.codec.later_forms import ShortNewView, add_later_forms
-from tests.unit.net.ends import NEW, RELEASE_0_1, End
+from tests.unit.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, End
 
-LATER = ("bft/12", "bft/11")
-MUCH_LATER = ("bft/13", "bft/12")
+LATER = ("bft/13", "bft/12")
 OLD_FORM = encode_frame(FetchBatches(7))
 
 
@@ -57,13 +56,13 @@ def short_new_view(end: End) -> Any:
 @pytest.mark.parametrize(
     ("offered", "known", "agreed"),
     [
-        (NEW, NEW, 11),
-        (NEW, RELEASE_0_1, 10),
-        (RELEASE_0_1, NEW, 10),
-        (LATER, NEW, 11),
-        (NEW, LATER, 11),
-        (NEW[::-1], NEW, 11),
-        (("bft/10",), NEW, 10),
+        (NEW, NEW, 12),
+        (NEW, RELEASE_0_2, 11),
+        (RELEASE_0_2, NEW, 11),
+        (LATER, NEW, 12),
+        (NEW, LATER, 12),
+        (NEW[::-1], NEW, 12),
+        (("bft/11",), NEW, 11),
     ],
 )
 async def test_both_ends_use_the_newest_version_that_both_speak(directory, offered, known, agreed):
@@ -80,13 +79,13 @@ async def test_replicas_and_administrators_offer_the_newest_version_and_the_stat
         async with connected(node.config.cluster, 0, identity_of(directory, "admin")):
             await until(lambda: node.rounds.connections.of_clients)
             status = node.status()
-    assert [peer["wire_version"] for peer in status["peers"]] == [11, None, None]
-    assert status["client_wire_versions"] == {"11": 1}
+    assert [peer["wire_version"] for peer in status["peers"]] == [12, None, None]
+    assert status["client_wire_versions"] == {"12": 1}
 
 
 async def test_a_peer_with_a_low_offer_affects_only_its_own_connection(directory):
     listener = End(directory, 1, NEW)
-    diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/10",)), End(directory, 2, NEW)]
+    diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/11",)), End(directory, 2, NEW)]
     async with listener.listening() as address:
         for dialler in diallers:
             await dialler.dial(address, 1)
@@ -94,7 +93,7 @@ async def test_a_peer_with_a_low_offer_affects_only_its_own_connection(directory
         agreed = {each.remote.replica: each.wire_version for each in listener.connections}
         for dialler in diallers:
             dialler.close()
-    assert agreed == {0: 11, 3: 10, 2: 11}
+    assert agreed == {0: 12, 3: 11, 2: 12}
 
 
 # --- a man in the middle
@@ -102,7 +101,7 @@ async def test_a_peer_with_a_low_offer_affects_only_its_own_connection(directory
 
 def _alpn_extension(hello: bytes) -> int:
     """Where the ALPN extension begins in a ClientHello: type, length, and length of the list precede the names."""
-    return hello.index(b"\x06bft/11") - 6
+    return hello.index(b"\x06bft/12") - 6
 
 
 def _without_offer(hello: bytes) -> bytes:
@@ -119,7 +118,7 @@ def _without_offer(hello: bytes) -> bytes:
 
 
 def _with_lower_offer(hello: bytes) -> bytes:
-    return hello.replace(b"bft/11", b"bft/09")
+    return hello.replace(b"bft/12", b"bft/09")
 
 
 @asynccontextmanager
@@ -146,7 +145,7 @@ async def man_in_the_middle(target: Address, edit: Callable[[bytes], bytes]) -> 
         await done.wait()
 
 
-@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/10")])
+@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/11")])
 async def test_the_handshake_fails_if_the_offer_is_changed_on_the_way(directory, edit, selected):
     dialler = End(directory, 0, NEW)
     listener = End(directory, 1, NEW)
@@ -165,7 +164,7 @@ async def test_a_proxy_that_changes_nothing_does_not_lower_the_version(directory
         await dialler.dial(address, 1)
         dialler.close()
     assert dialler.connection.was_open
-    assert dialler.connection.wire_version == 11
+    assert dialler.connection.wire_version == 12
 
 
 async def test_a_replica_repeats_its_whole_offer_however_often_the_handshake_fails(directory):
@@ -179,7 +178,7 @@ async def test_a_replica_repeats_its_whole_offer_however_often_the_handshake_fai
     peer = config.cluster.replicas[1].peer
     async with await asyncio.start_server(hang_up, peer.host, peer.port), running(config):
         await until(lambda: len(offers) >= 3)
-    assert all(b"\x06bft/11\x06bft/10" in offer for offer in offers[:3])
+    assert all(b"\x06bft/12\x06bft/11" in offer for offer in offers[:3])
 
 
 # --- a newer form
@@ -197,47 +196,45 @@ async def test_a_newer_form_of_new_view_passes_between_new_ends_and_verifies(dir
 
 
 async def test_a_newer_form_is_never_sent_to_an_old_end(directory):
-    async with pair(directory, NEW, RELEASE_0_1) as (dialler, listener):
+    async with pair(directory, NEW, RELEASE_0_2) as (dialler, listener):
         dialler.say(encode_frame(short_new_view(dialler)), OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert [kind for kind, _ in listener.frames] == [MessageType.FETCH_BATCHES]
 
 
 async def test_a_frame_above_the_agreed_version_closes_the_connection(directory):
-    async with pair(directory, ("bft/10",), NEW) as (dialler, listener):
+    async with pair(directory, ("bft/11",), NEW) as (dialler, listener):
         dialler.connection._enqueue(encode_frame(short_new_view(dialler)))
         dialler.say(OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert not listener.frames
-        assert "wire version 11" in listener.connection.reason
+        assert "wire version 12" in listener.connection.reason
 
 
 # --- no common version
 
 
-async def test_an_end_that_no_longer_speaks_version_10_refuses_release_0_1_and_says_why(directory, monkeypatch):
-    for module in (versions, connections):
-        monkeypatch.setattr(module, "WIRE_VERSIONS", (13, 12))
-    listener = End(directory, 1, alpn_protocols())
-    async with listener.listening() as address:
-        context = End(directory, 0, RELEASE_0_1).client_context
-        reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
-        heard = await reader.read(64)
-        writer.transport.abort()
-    assert heard == version_notice(12)
-    assert not listener.connection.was_open
-    assert "versions 12 to 13, but the other end supports none of them; upgrade" in listener.connection.reason
+@pytest.mark.parametrize("port", ["listen_peer", "listen_client"])
+@pytest.mark.parametrize("offered", [RELEASE_0_1, ("bft/10",), ("bft/99",)])
+async def test_a_replica_refuses_an_end_without_a_common_version_and_logs_why(tmp_path, offered, port):
+    make_cluster(tmp_path, durability="memory")
+    config = replica_config(tmp_path, 1)
+    address = getattr(config, port)
+    context = End(tmp_path, 0, offered).client_context
+    with capture_logs() as logs:
+        async with running(config):
+            reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
+            heard = await reader.read(64)
+            writer.transport.abort()
+            assert heard == version_notice(11)
+            await until(lambda: any(each["event"] == "connection refused" for each in logs))
+    (reason,) = [each["reason"] for each in logs if each["event"] == "connection refused"]
+    assert "requires version 11, but the other end runs bft 0.1" in reason
 
 
-async def test_an_end_that_a_much_later_release_refuses_says_to_upgrade(directory):
-    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(version_notice(12))
-        writer.close()
-
-    dialler = End(directory, 0, NEW)
-    context = End(directory, 1, MUCH_LATER).server_context
-    async with await asyncio.start_server(refuse, "127.0.0.1", 0, ssl=context) as server:
-        await dialler.dial(Address(*server.sockets[0].getsockname()), 1)
-    assert not dialler.connection.was_open
-    assert "wire version 12" in dialler.connection.reason
-    assert "upgrade" in dialler.connection.reason
+@pytest.mark.parametrize("known", [RELEASE_0_1, ("bft/99",)])
+async def test_a_dialler_refuses_a_listener_without_a_common_version_and_says_to_upgrade(directory, known):
+    async with pair(directory, NEW, known) as (dialler, _):
+        assert not dialler.connection.was_open
+        assert "no common wire version" in dialler.connection.reason
+        assert "upgrade" in dialler.connection.reason

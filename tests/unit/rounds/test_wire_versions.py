@@ -18,21 +18,22 @@ OLD_FORM = FetchBatches(7)
 @pytest.fixture(autouse=True)
 def later_forms(monkeypatch):
     add_later_forms(monkeypatch)
+    monkeypatch.setattr("tests.unit.rounds.machine.WIRE_VERSIONS", (12, 11))
 
 
 def test_a_peers_version_is_that_of_the_connection_on_which_the_replica_sends():
     machine = Machine()
     connections = machine.rounds.connections
-    machine.outbound[0].wire_version = 10
-    machine.inbound[2].wire_version = 10
+    machine.outbound[0].wire_version = 11
+    machine.inbound[2].wire_version = 11
     connections.close(connections.outbound[3])
-    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [10, 11, None]
+    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [11, 12, None]
 
 
 def test_a_broadcast_of_a_newer_form_is_dropped_and_counted_for_an_old_peer_only():
     machine = Machine()
     outgoing = machine.rounds.outgoing
-    machine.outbound[0].wire_version = 10
+    machine.outbound[0].wire_version = 11
     outgoing.dropped.clear()
     outgoing.send((0, 2, 3), NEW_FORM)
     outgoing.send((0, 2, 3), OLD_FORM)
@@ -42,7 +43,7 @@ def test_a_broadcast_of_a_newer_form_is_dropped_and_counted_for_an_old_peer_only
     assert outgoing.dropped == {0: 1}
 
 
-@pytest.mark.parametrize(("wire_version", "carried"), [(10, [OLD_FORM]), (11, [NEW_FORM, OLD_FORM])])
+@pytest.mark.parametrize(("wire_version", "carried"), [(11, [OLD_FORM]), (12, [NEW_FORM, OLD_FORM])])
 def test_a_simulated_connection_carries_only_the_forms_of_its_version(wire_version, carried):
     on_flush = Mock()
     transport = SimulatedTransport(symbolic_replica(0), 0, on_read=Mock(), on_flush=on_flush, on_close=Mock())

@@ -3,7 +3,7 @@
     clients.py store|typed CLUSTER GATEWAY_PORT NAME PAUSE_S RECORDS
 
 Each result is appended to the file RECORDS as a line of JSON, for the test to judge.  A call that fails ends the
-program.  Both releases run it, so it may use only the public names of 0.1.0.
+program.  Both releases run it, so it may use only the public names of 0.2.0.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TextIO
 
 import aiohttp
-from registers import Registers
+from depot import Depot  # type: ignore[import-not-found]
 
 import bft
 from bft import kv
@@ -131,28 +131,29 @@ class EtcdGateway(Gateway):
 class TypedSdk:
     def __init__(self, client: bft.Client) -> None:
         self._client = client
-        self._registers = client.service(Registers)
+        self._depot = client.service(Depot)
 
     async def put(self, key: str, value: str) -> None:
-        await self._registers.put(key, value)
+        await self._depot.put(key, value)
 
     async def get(self, key: str) -> Reading:
-        read = await self._client.query(Registers.get.encode(key))
+        read = await self._client.query(Depot.get.encode(key))
         return Reading(json.loads(read.value), is_fast=not read.was_ordered)
 
     async def provoke_refusals(self) -> dict[str, Refusal]:
         # These calls are in bytes, because the SDK would refuse them before the replicas could.
         long_key = b'["put",{"key":"%s","value":""}]' % _LONG_KEY.encode()
         return {
-            "the service's own": await refusal_of(self._registers.spoil("a")),
-            "missing role": await refusal_of(self._registers.unlock()),
+            "the service's own": await refusal_of(self._depot.spoil("a")),
+            "missing role": await refusal_of(self._depot.unlock()),
             "long key": await refusal_of(self._client.call(long_key)),
             "read without a key": await refusal_of(self._client.query(b'["get",{}]')),
         }
 
     async def events(self) -> AsyncIterator[str]:
-        async for event in self._registers.news.subscribe(offset=1):
-            yield event.value
+        async for event in self._depot.news.subscribe(offset=1):
+            if event.key in _KEYS:  # the tour repeats its events
+                yield event.value
 
 
 class HttpGateway(Gateway):

@@ -6,6 +6,7 @@ BUDGET ?= 300
 DEPTH ?= 2
 ROUNDS ?= 50
 MINUTES ?= 30
+SCENARIOS_BUDGET ?= 3600
 UPGRADE_ROUNDS ?= 3
 OTHER_PYTHON ?= 3.14
 OTHER := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/python-$(OTHER_PYTHON)
@@ -33,24 +34,36 @@ LOCK := deploy/requirements-dev.lock
 DOCS_BIN := .venv-docs/bin
 PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # A path in ARGS selects all of its tests except the slow ones.  An -m in ARGS comes later, so it takes precedence.
-SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and not e2e and not campaign)
+SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or campaign)))
+WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
-.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices mutants mutants-sim track-record twins spec witness sumdb bench lock clean
+.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices mutants mutants-sim track-record twins spec witness sumdb bench lock clean
 
-help: ## Show this list
-	@echo 'make TARGET, where TARGET is one of'
-	@sed -nE 's/^([a-z-]+):.*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
+FIRST_TARGETS := setup demo test test-all check format docs
+HELP := sed -nE 's/^([a-z-]+):.*\#\# (.*)/  \1\t\2/p' Makefile | expand -t 21
+
+help:
+	@echo 'To begin with:'
+	@for target in $(FIRST_TARGETS); do $(HELP) | grep "^  $$target "; done
+	@printf '\nCampaigns, measurements and maintenance:\n'
+	@$(HELP) | grep -v $(foreach target,$(FIRST_TARGETS),-e '^  $(target) ')
 
 setup: $(READY) ## Create .venv with the locked dependencies and the `bft` command
 
 demo: $(READY) ## Show four replica processes surviving an equivocating primary (under two minutes)
 	@$(PY) -m deploy.demo
 
-quick: $(READY) ## Run the tests of the pure protocol (half a minute)
-	@$(PYTEST) -m 'not slow and not campaign' tests/paper tests/datadriven tests/unit/core tests/unit/protocol
-
-test: $(READY) ## Run the tests, with a real cluster and random seeds (10 to 15 minutes of CPU time); ARGS=tests/sim runs a subset, ARGS='-m "not slow"' what CI runs
+test: $(READY) ## Run the quick tests, with a real cluster (three minutes); ARGS=tests/sim runs all tests of a folder
 	@$(PYTEST) -m '$(SELECTED)' $(ARGS)
+
+test-all: $(READY) ## Also run the costly tests and those of real processes (a quarter of an hour)
+	@$(PYTEST) -m 'not slow' $(ARGS)
+
+test-scenarios: $(READY) ## Run the slow tests that tests/tiers/scenarios.txt lists; none begins after SCENARIOS_BUDGET=3600 seconds
+	@$(PYTEST) -m slow --budget $(SCENARIOS_BUDGET) $$(grep '^tests/' tests/tiers/scenarios.txt) $(ARGS)
+
+test-costs: $(READY) ## Measure the tests' CPU time, which decides what `make test` leaves out; ARGS=tests/sim measures a folder
+	@$(PYTEST) -m 'not slow and not e2e' --record-costs $(ARGS)
 
 docs: .venv-docs/.deps ## Build the manual as a searchable site in build/docs
 	@rm -rf build/docs
@@ -60,24 +73,24 @@ docs: .venv-docs/.deps ## Build the manual as a searchable site in build/docs
 test-install: $(READY) ## Install the wheel into a fresh environment, and run the first commands of docs/start.md there
 	@$(PY) -m pytest -q tests/e2e/test_install.py
 
-test-pythons: $(OTHER)/.deps ## Execute the recorded histories under OTHER_PYTHON=3.14, and check that every result and root is the same (needs micromamba)
-	@PYTHONPATH=.:crypto $(OTHER)/bin/python -m tests.golden.executions.compare
+test-pythons: $(OTHER)/.deps ## Execute the recorded histories under OTHER_PYTHON=3.14, and check that every result, root and depth is the same (needs micromamba)
+	@PYTHONPATH=.:crypto $(OTHER)/bin/python -m tests.golden.executions.compare $(ARGS)
 
-test-other-python: $(READY) $(OTHER)-tests/.deps ## Run `make test` under OTHER_PYTHON=3.14, and measure branch coverage into build/coverage.json
+test-other-python: $(READY) $(OTHER)-tests/.deps ## Run the quick and the costly tests under OTHER_PYTHON=3.14, and measure branch coverage into build/coverage.json
 	@$(OTHER)-tests/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .
 	@mkdir -p build
 	@rm -f build/coverage.json
 	@COVERAGE_CORE=sysmon COVERAGE_FILE=build/.coverage PYTEST_ADDOPTS='--cov=bft --cov=crypto --cov-branch --cov-report=json:build/coverage.json' \
-	  $(MAKE) test PY=$(OTHER)-tests/bin/python
+	  $(MAKE) test-all ARGS='$(WITHOUT_E2E) $(ARGS)' PY=$(OTHER)-tests/bin/python
 
-test-lowest: $(READY) $(LOWEST)/.deps ## Run `make test` with each direct dependency at the lowest version that pyproject.toml allows
+test-lowest: $(READY) $(LOWEST)/.deps ## Run the quick and the costly tests with each direct dependency at the lowest version that pyproject.toml allows
 	@$(LOWEST)/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .
-	@$(MAKE) test PY=$(LOWEST)/bin/python
+	@$(MAKE) test-all ARGS='$(WITHOUT_E2E) $(ARGS)' PY=$(LOWEST)/bin/python
 
-old-release: $(READY) ## Install release 0.1.0 from the repository's history into the cache, for the upgrade test
+old-release: $(READY) ## Install release 0.2.0 from the repository's history into the cache, for the upgrade test
 	@$(PY) -m tests.upgrade.releases
 
-test-upgrade: old-release ## Upgrade real clusters of 0.1.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
+test-upgrade: old-release ## Upgrade real clusters of 0.2.0 under load, with UPGRADE_ROUNDS=3 rollbacks, and check that no call fails (at most 10 minutes each)
 	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_old_release.py -m slow
 
 release-check: $(READY) ## Run everything that CI omits and print a summary, resuming an interrupted run; ARGS='mutants spec' selects steps, ARGS=--help

@@ -1,4 +1,4 @@
-"""The events that a service emits: their limits, and the encoding of subscription requests and their answers."""
+"""FROZEN: a service's events, and the encoding of subscription requests and their answers."""
 
 import struct
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The progress of converting a table's rows to its newest generation, stored under `$migrations/TABLE`."""
+"""FROZEN: the progress of a table's migration, stored under `$migrations/TABLE`."""
 
 from typing import Final, NamedTuple
 

@@ -1,4 +1,4 @@
-"""Dates, times, UUIDs and decimals: values that JSON represents as strings, each with one canonical text.
+"""FROZEN: dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
 
 msgspec is used only to read the canonical texts.  It neither writes them nor parses client input, because it rounds
 nanoseconds up, shifts an instant whose UTC offset includes seconds, and formats small decimals with an exponent.

@@ -1,4 +1,4 @@
-"""`Service`: a replicated service written as a Python class with typed methods, built on `StateMachine`."""
+"""FROZEN: `Service`, a replicated service written as a Python class with typed methods, built on `StateMachine`."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar

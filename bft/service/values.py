@@ -1,4 +1,4 @@
-"""The encoding of one declared type: a result, a row of a table, an event, or the arguments of a method."""
+"""FROZEN: the encoding of one declared type, for a result, a row, an event, or the arguments of a method."""
 
 from collections.abc import Callable
 from contextlib import suppress

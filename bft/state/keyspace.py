@@ -1,4 +1,4 @@
-"""The keys under one prefix of the working tree, with a buffer for writes that can still be undone."""
+"""FROZEN: the keys under one prefix of the working tree, with a buffer for writes that can still be undone."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator

@@ -59,7 +59,7 @@ class Processes:
     async def down_for(self, replicas: Iterable[int], seconds: float) -> None:
         victims = list(replicas)
         await asyncio.to_thread(self.kill, victims)
-        await asyncio.sleep(seconds)
+        await asyncio.sleep(seconds)  # paces the fault
         await asyncio.to_thread(self.start, victims)
 
     async def primary(self) -> int:

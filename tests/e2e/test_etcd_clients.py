@@ -7,6 +7,7 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from select import select
 from subprocess import PIPE, Popen
 from threading import Event
 
@@ -106,6 +107,7 @@ def test_etcdctl_finds_a_healthy_server_and_compacts_it(address):
     assert told(address, "compaction", str(revision)) == f"compacted revision {revision}\n"
 
 
+@pytest.mark.essential
 async def test_aetcd_writes_watches_and_locks(address):
     import aetcd  # only here, so that the other tests do not need the package
 
@@ -135,7 +137,7 @@ async def test_a_client_waits_while_systemd_starts_the_next_gateway(shared):
             with gateway(shared, address=address, kept=kept):
                 await put(PutRequest(key=b"kept").SerializeToString())
             waiting = asyncio.ensure_future(put(PutRequest(key=b"kept").SerializeToString()))
-            await asyncio.sleep(0.2)
+            await asyncio.to_thread(wait_until, lambda: bool(select([kept], [], [], 0)[0]))  # the client has dialled
             with gateway(shared, address=address, kept=kept):
                 await waiting
 

@@ -115,8 +115,9 @@ async def assert_linearizable(cluster: Cluster, behaviour: str, *, rounds: int, 
     return {entry["accused"] for entry in listed}
 
 
+@pytest.mark.e2e
+@pytest.mark.essential
 async def test_a_history_through_crashes_and_an_equivocating_primary_is_linearizable(cluster: Cluster) -> None:
-    """It lacks the marker `e2e` on purpose: this is the cluster of processes that `make test` runs."""
     assert await assert_linearizable(cluster, "equivocate_split", rounds=4, seed=1) == {LIAR}
 
 
@@ -196,7 +197,7 @@ async def trouble(
             cut = chance.sample(lines, chance.choice([2, 3, 4]))
             for line in cut:
                 line.is_up.clear()
-            await asyncio.sleep(seconds)
+            await asyncio.sleep(seconds)  # paces the fault
             for line in cut:
                 line.is_up.set()
         case 2:
@@ -204,7 +205,7 @@ async def trouble(
             pairs = [(a, b) for a in replicas for b in replicas if a != b and alone in {a, b}]
             one_way = [pair for pair in pairs if chance.random() < 0.8]
             await links.cut(one_way)
-            await asyncio.sleep(seconds)
+            await asyncio.sleep(seconds)  # paces the fault
             await links.heal(one_way)
         case _:
             await processes.down_for(chance.sample(replicas, chance.choice([3, 4])), seconds)

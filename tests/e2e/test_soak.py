@@ -76,7 +76,7 @@ class Proxies:
         """Return when both ends have had the time to give the connections up."""
         for address in addresses:
             self._running[address].hang(*directions)
-        await asyncio.sleep(2 * SILENT_TICKS_MAX * TICK_S)
+        await asyncio.sleep(2 * SILENT_TICKS_MAX * TICK_S)  # paces the fault
 
     async def close(self) -> None:
         await self._stack.aclose()
@@ -109,7 +109,7 @@ class Soak:
                 tasks.create_task(self._again_and_again(self._writer(writer)))
             for task in (self._lease, self._guest, self._disturb, self._measure):
                 tasks.create_task(self._again_and_again(task))
-            await asyncio.sleep(seconds)
+            await asyncio.sleep(seconds)  # paces the whole run
             self._ends.set()
         while self._expired.total() < self._leases or len(self._told) < len(self._written):
             await self._client.put(b"time passes", b"")  # leases end with ordered operations
@@ -137,14 +137,14 @@ class Soak:
                 value = chance.randbytes(chance.randrange(1000))
                 self._written.append((await self._client.put(key, value), key, value))
                 self._held[key] = value
-            await asyncio.sleep(PACE_S)
+            await asyncio.sleep(PACE_S)  # paces the load
 
         return act
 
     async def _lease(self) -> None:
         self._leases += 1
         await self._client.put(b"lease/%d" % self._leases, b"", ttl=TTL_S)
-        await asyncio.sleep(TTL_S / 4)
+        await asyncio.sleep(TTL_S / 4)  # paces the load
 
     async def _guest(self) -> None:
         """Connects under the same name as the other clients, and leaves."""
@@ -182,7 +182,7 @@ class Soak:
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         try:
-            await asyncio.sleep(2)
+            await asyncio.sleep(2)  # paces the fault
         finally:
             for pid in pids:
                 os.kill(pid, signal.SIGCONT)
@@ -251,7 +251,7 @@ class Soak:
         for name, pid in pids.items():
             with contextlib.suppress(OSError):  # the replica was just killed
                 self._sizes.setdefault(name, []).append(size_of(pid))
-        await asyncio.sleep(5)
+        await asyncio.sleep(5)  # paces the samples
 
     async def _watch(self, first: int) -> None:
         async for change in self._client.watch(since=first):

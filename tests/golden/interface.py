@@ -8,11 +8,12 @@ from typing import Final
 import bft
 from tests.golden import json_scenes
 from tests.golden.commands import commands, exit_codes
-from tests.golden.promises import Promises, as_text
+from tests.golden.promises import Promises, as_text, report, unrecorded
 from tests.golden.python_names import python_names
 from tests.golden.texts import texts
 
 BENCHMARKS: Final = "json/benchmarks.txt"
+LISTS: Final = ("commands.txt", "python.txt", "texts.txt")  # these are found without running any command
 FILES: Final[dict[str, Callable[[], Promises]]] = {
     "commands.txt": lambda: commands() | exit_codes(),
     "python.txt": python_names,
@@ -23,6 +24,15 @@ FILES: Final[dict[str, Callable[[], Promises]]] = {
     "json/equivocation.txt": partial(json_scenes.fields_of, json_scenes.equivocation),
     BENCHMARKS: partial(json_scenes.fields_of, json_scenes.benchmarks),
 }
+
+
+def record_additions(folder: Path) -> None:
+    """Record each list that has grown, in the folder of an unreleased version.  A broken promise is never recorded."""
+    for name in LISTS:
+        present = FILES[name]()
+        if unrecorded(name, present) and not report(name, present):
+            folder.mkdir(exist_ok=True)
+            (folder / name).write_text(as_text(present, bft.__version__))
 
 
 def record_missing(folder: Path, *, with_benchmarks: bool) -> None:

@@ -51,6 +51,13 @@ def recorded_files(name: str) -> list[Path]:
     return [release / name for release in RELEASES if (release / name).exists()]
 
 
+def unrecorded(name: str, present: Promises) -> list[str]:
+    """The subjects with a fact that none of the files called `name` contains, so that nothing protects it yet."""
+    files = [from_text(path.read_text()) for path in recorded_files(name)]
+    recorded = {(subject, fact) for file in files for subject, facts in file.items() for fact in facts}
+    return [subject for subject, facts in present.items() if any((subject, fact) not in recorded for fact in facts)]
+
+
 def report(name: str, present: Promises) -> str:
     """Which promises in the releases' files called `name` are broken, and what to do; empty if all are kept."""
     if not recorded_files(name):

@@ -1,4 +1,7 @@
-"""`make golden`: record the golden files that the present version lacks.  Only `--overwrite` replaces a file."""
+"""`make golden`: record what the golden files do not contain yet.  Only `--overwrite` replaces anything.
+
+Clusters and the fields of `--json` are recorded once the version no longer ends in `.0.dev0`.
+"""
 
 import argparse
 import shutil
@@ -39,15 +42,23 @@ def main() -> int:
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(example.written)
-    PRESENT.mkdir(exist_ok=True)
     compare.record_missing()
-    if not (path := PRESENT / rules.NAME).exists():
-        path.write_text("".join([f"{line}\n" for line in rules.lines()]))
+    if rules.unrecorded() and not (PRESENT / rules.NAME).exists():
+        PRESENT.mkdir(exist_ok=True)
+        (PRESENT / rules.NAME).write_text("".join([f"{line}\n" for line in rules.lines()]))
+    if is_released(bft.__version__):
+        _record_release(with_benchmarks=arguments.benchmarks)
+    else:
+        interface.record_additions(PRESENT)
+    return code
+
+
+def _record_release(*, with_benchmarks: bool) -> None:
+    PRESENT.mkdir(exist_ok=True)
     for name, record in (("key-value", clusters.record_key_value), ("own-service", clusters.record_own_service)):
         if not (archive := PRESENT / f"{name}.tar.xz").exists():
             record(archive)
-    interface.record_missing(PRESENT, with_benchmarks=arguments.benchmarks)
-    return code
+    interface.record_missing(PRESENT, with_benchmarks=with_benchmarks)
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ from bft.rules.versions import RULES
 from bft_crypto.certificates import CERTIFICATE_BYTES_MAX
 from bft_crypto.names import NAME_LENGTH_MAX, OWNER
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX
+from tests.golden.promises import recorded_files
 
 NAME = "rules.txt"
 
@@ -29,6 +30,11 @@ def lines() -> Iterator[str]:
     yield from _lines("REVOCATIONS_BYTES_MAX", REVOCATIONS_BYTES_MAX)
     yield from _lines("NAME_LENGTH_MAX", NAME_LENGTH_MAX)
     yield from _lines("OWNER", OWNER)
+
+
+def unrecorded() -> list[str]:
+    recorded = set(recorded_files(NAME)[-1].read_text().splitlines())
+    return [line for line in lines() if line not in recorded]
 
 
 def _lines(name: str, value: object) -> Iterator[str]:

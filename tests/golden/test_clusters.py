@@ -19,12 +19,13 @@ from bft.protocol.parameters import Parameters
 from bft.storage.recent_results import RecentResults
 from tests.e2e.harness import Cluster, stop
 from tests.golden.clusters import LEASE, finding_service_in, unpack
-from tests.golden.files import GOLDEN, RELEASES
+from tests.golden.files import GOLDEN
+from tests.golden.promises import recorded_files
 
 WAIT_S = 100
 
 
-@pytest.fixture(params=RELEASES, ids=lambda release: release.name)
+@pytest.fixture(params=[path.parent for path in recorded_files("key-value.tar.xz")], ids=lambda release: release.name)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """Afterwards, stops the clusters below `tmp_path`."""
     yield request.param

@@ -4,6 +4,8 @@ import pytest
 
 from tests.golden.executions.compare import RECORDINGS, RELEASE_OF_VERSION, difference
 
+pytestmark = pytest.mark.essential
+
 ADVICE = (
     "Replicas with old and new code would diverge.  A released version of execution never changes: see "
     "docs/internals/changing.md.  For a version that is not released yet, run `make golden ARGS=--overwrite`."

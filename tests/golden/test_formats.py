@@ -21,6 +21,8 @@ from tests.golden.files import GOLDEN, RELEASES, formats_in, newest
 from tests.unit.proofs.vectors import Vector
 from tests.unit.proofs.verifiers import by_page
 
+pytestmark = pytest.mark.essential
+
 RECORDED = newest(RELEASES)
 ADVICE = (
     "If that is an accident, undo the change.  Otherwise raise the format's version, go on reading the old form "

@@ -8,8 +8,9 @@ import pytest
 from tests.e2e.harness import ROOT
 from tests.golden import interface
 from tests.golden.commands import all_commands
+from tests.golden.files import RELEASES
 from tests.golden.json_scenes import commands_with_a_scene
-from tests.golden.promises import report
+from tests.golden.promises import report, unrecorded
 from tests.golden.python_names import KV_NAMES
 from tests.golden.texts import REFUSAL_REASONS
 
@@ -26,7 +27,9 @@ MARKS = {
 }
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in interface.FILES])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=MARKS.get(name, pytest.mark.essential)) for name in interface.FILES]
+)
 def test_every_recorded_promise_is_kept(name: str) -> None:
     if text := report(name, interface.FILES[name]()):
         pytest.fail(text, pytrace=False)
@@ -56,3 +59,12 @@ def test_recording_adds_the_missing_files_and_replaces_none(tmp_path: Path, monk
     interface.record_missing(tmp_path, with_benchmarks=False)
     assert (tmp_path / "old.txt").read_text() == "released"
     assert (tmp_path / "new.txt").read_text().endswith("\nbft = command\n")
+
+
+def test_a_new_option_is_unrecorded_until_it_has_been_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    grown = interface.FILES["commands.txt"]() | {"bft kv put --new": ["flag", "optional"]}
+    monkeypatch.setitem(interface.FILES, "commands.txt", lambda: grown)
+    monkeypatch.setattr("tests.golden.promises.RELEASES", [*RELEASES, tmp_path])
+    assert unrecorded("commands.txt", grown) == ["bft kv put --new"]
+    interface.record_additions(tmp_path)
+    assert unrecorded("commands.txt", grown) == []

@@ -3,6 +3,7 @@
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from string import Formatter
@@ -14,7 +15,9 @@ from bft.rules.refusals import RefusalKind, TypedRefusal
 from bft.rules.versions import RULES
 from tests.golden import rules
 from tests.golden.executions.compare import path_of
-from tests.golden.files import RELEASES
+from tests.golden.promises import recorded_files
+
+pytestmark = pytest.mark.essential
 
 PRODUCT = Path(bft.__file__).parent
 # The code that computes results.
@@ -63,42 +66,41 @@ NOT_RULES = {
 UNREACHED = {
     *(RefusalKind.MEMBER_TWICE, RefusalKind.REPLICA_WITHOUT_MEMBER, RefusalKind.TOO_MANY_WATCHES),
     *[kind for kind in RefusalKind if kind.name.startswith("RULE_")],
-    *(TypedRefusal.RESULT_MISMATCH, TypedRefusal.ARGUMENT_NOT_ENCODABLE, TypedRefusal.ARGUMENTS_REJECTED),
+    *(TypedRefusal.RESULT_MISMATCH, TypedRefusal.ARGUMENT_NOT_ENCODABLE),
     *(TypedRefusal.TOO_MANY_DIGITS, TypedRefusal.NOT_UNICODE, TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE),
 }
-# The recorded service is one of 0.1, so it has no decimals, indexes or sealed values; see tests/unit/service for these.
-UNREACHED |= {
-    *(TypedRefusal.DECIMAL_TOO_LARGE, TypedRefusal.DUPLICATE, TypedRefusal.AMBIGUOUS, TypedRefusal.MIGRATING),
-    *(TypedRefusal.CURSOR_MALFORMED, TypedRefusal.OPENING_MISMATCH, TypedRefusal.SEALED_MALFORMED),
-    *(TypedRefusal.USER_MALFORMED, TypedRefusal.ROW_MISSING),
-}
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_no_recorded_refusal_price_or_limit_has_changed(release: Path) -> None:
+@pytest.mark.parametrize("path", recorded_files(rules.NAME), ids=lambda path: path.parent.name)
+def test_no_recorded_refusal_price_or_limit_has_changed(path: Path) -> None:
     today = set(rules.lines())
-    changed = [line for line in (release / rules.NAME).read_text().splitlines() if line not in today]
+    changed = [line for line in path.read_text().splitlines() if line not in today]
     assert changed == [], "a released rule never changes: see docs/internals/changing.md"
 
 
 def test_every_refusal_price_and_limit_is_recorded() -> None:
-    recorded = (RELEASES[-1] / rules.NAME).read_text().splitlines()
-    assert [line for line in rules.lines() if line not in recorded] == [], "run `make golden ARGS=--overwrite`"
+    assert rules.unrecorded() == [], "run `make golden ARGS=--overwrite`"
 
 
 def test_a_recorded_request_provokes_every_refusal() -> None:
-    recorded = "".join([path_of("refusals.txt", version).read_text() for version in RULES]).replace("\\'", "'")
+    paths = [path_of(name, version) for name in ("refusals.txt", "depot.txt") for version in RULES]
+    recorded = "".join([path.read_text() for path in paths]).replace("\\'", "'")
 
     def is_provoked(kind: RefusalKind | TypedRefusal) -> bool:
         words = max([text for text, *_ in Formatter().parse(kind.template)], key=len)
-        lines = [line for line in recorded.splitlines() if f": {kind.code}: " in line]
+        lines = [line for line in recorded.splitlines() if kind.code in line]
         return any(words in line or re.search(rf"bft:{kind.lower_name}\b", line) for line in lines)
 
     assert {kind for kind in (*RefusalKind, *TypedRefusal) if not is_provoked(kind)} - UNREACHED == set()
 
 
+@cache
+def nodes_in(path: Path) -> list[ast.AST]:
+    return list(ast.walk(ast.parse(path.read_text())))
+
+
 def calls_in(path: Path, *names: str) -> Iterator[ast.Call]:
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in nodes_in(path):
         if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] in names:
             yield node
 
@@ -137,7 +139,7 @@ def test_execution_charges_no_number_outside_the_rules() -> None:
 
     charged = []
     for path in EXECUTION:
-        additions = [node for node in ast.walk(ast.parse(path.read_text())) if is_work(node)]
+        additions = [node for node in nodes_in(path) if is_work(node)]
         for charge in (*calls_in(path, "charge", "surcharge"), *additions):
             indexes = {node.slice for node in ast.walk(charge) if isinstance(node, ast.Subscript)}
             numbers = [node for node in ast.walk(charge) if isinstance(node, ast.Constant) and type(node.value) is int]

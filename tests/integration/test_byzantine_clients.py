@@ -4,7 +4,6 @@ import asyncio
 import random
 import time
 
-import pytest
 from msgspec.structs import replace
 
 from bft.codec import encode_frame
@@ -52,7 +51,6 @@ async def strike(mallory: RawClient, name: str, heard: list[Authenticated[Reques
         await asyncio.sleep(0.02)
 
 
-@pytest.mark.campaign
 async def test_no_behaviour_of_a_client_stops_another_or_outgrows_a_table(tmp_path):
     """The simulator shows that none of them makes a timer expire; here that would depend on the machine's speed."""
     cluster = make_cluster(tmp_path, durability="os", **PATIENT)

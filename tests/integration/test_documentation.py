@@ -86,7 +86,6 @@ METHODS = {
 }
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("name", METHODS)
 def test_every_public_method_has_an_example_that_does_what_it_says(home, name):
     text = inspect.cleandoc(METHODS[name].__doc__ or "")

@@ -223,7 +223,6 @@ async def history_of(directory, liar: type[ReplicatedState]) -> tuple[list[Recor
         return recorder.history, sum(caller.fast for caller in callers)
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("liar", [LivesInThePast, MakesUp])
 async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, liar):
     make_cluster(tmp_path, checkpoint_interval=8, window=16, **PATIENT)
@@ -233,7 +232,6 @@ async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, lia
     assert fast > 0
 
 
-@pytest.mark.campaign
 async def test_how_far_the_store_is_never_misses_a_completed_write_and_is_not_ordered(tmp_path):
     """Although f + 1 replies complete a write; replica 3 lies and 1 restarts."""
     make_cluster(tmp_path, checkpoint_interval=8, window=16, **PATIENT)

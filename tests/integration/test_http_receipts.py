@@ -4,6 +4,7 @@ import asyncio
 from base64 import b64decode
 
 import aiohttp
+import pytest
 
 import bft
 from bft.gateways.http.run import listening
@@ -13,6 +14,7 @@ from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of
 
 
+@pytest.mark.essential
 async def test_a_receipt_proves_the_callers_operation_and_shows_no_operation_of_another_caller(tmp_path):
     make_cluster(tmp_path, durability="memory", service="tests.emitter:Emitter")
     async with (

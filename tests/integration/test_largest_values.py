@@ -2,8 +2,6 @@
 
 from contextlib import AsyncExitStack, aclosing
 
-import pytest
-
 import bft
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
@@ -18,7 +16,6 @@ KEY = b"k" * kv.KEY_BYTES_MAX
 LARGEST = b"v" * kv.VALUE_BYTES_MAX
 
 
-@pytest.mark.campaign
 async def test_the_largest_value_is_written_read_watched_and_proven_and_reaches_a_replica_that_was_away(tmp_path):
     make_cluster(tmp_path, checkpoint_interval=4, window=8, archive_batches_max=4)
     async with AsyncExitStack() as stack:

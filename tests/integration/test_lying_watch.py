@@ -19,8 +19,6 @@ from tests.altered_reads import AlteredReads
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.sdk_clients import client_of
 
-pytestmark = pytest.mark.campaign
-
 WRITES = 15
 FAR = 1 << 60
 LAST = b"k/last"

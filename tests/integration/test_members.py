@@ -151,7 +151,6 @@ async def serving(directory: Path, *replicas: int, **options: Any) -> AsyncItera
             task.cancel()
 
 
-@pytest.mark.campaign
 async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path):
     """North leaves, so replica 3 becomes replica 1.  Once replica 2 stops, every quorum needs the new replica 1."""
     first = make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)

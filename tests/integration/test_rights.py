@@ -103,7 +103,6 @@ async def test_an_administrator_that_may_not_read_all_keys_reads_no_backup(tmp_p
             await StateReader(cluster, identity_of(tmp_path, "admin"), open_certificate, lambda *_: None).read()
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("is_shown", [True, False], ids=["printed by show", "written by hand"])
 async def test_a_file_from_before_another_change_gives_no_right_back(tmp_path, capfd, is_shown):
     async def policy(*words: object) -> tuple[int, str]:

@@ -265,7 +265,6 @@ async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_n
         assert replicas.received == [0] * 4
 
 
-@pytest.mark.campaign
 async def test_a_replica_that_resets_every_connection_after_its_handshake_does_not_end_the_client(tmp_path, cluster):
     context = replica_identity(tmp_path, 3).server_context()
     async with FakeReplicas(tmp_path, cluster) as replicas:

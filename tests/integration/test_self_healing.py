@@ -15,8 +15,6 @@ from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
 from tests.unit.storage.snapshots import flip_last_byte_of
 
-pytestmark = pytest.mark.campaign
-
 TIMEOUT_S = 30
 INTERVAL = 4
 

@@ -7,6 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 from tests.mutants.catalogue import MUTANTS
+from tests.mutants.run import last_tests
 from tests.mutants.track_record import SCENARIOS
 
 _ROOT = Path(__file__).resolve().parents[2]
@@ -43,3 +44,14 @@ def test_no_mutant_is_listed_twice():
 
 def test_each_scenario_of_the_track_record_has_its_mutant():
     assert set(SCENARIOS.values()) <= {mutant.name for mutant in MUTANTS}
+
+
+def test_each_mutant_has_a_catching_test_that_still_exists():
+    """`make test` keeps these tests by name, so a renamed one could drop out of it."""
+    catchers = last_tests()
+    lost = []
+    for mutant in MUTANTS:
+        file, *names = catchers.get(mutant.name, "").split("::")
+        if not (names and (_ROOT / file).exists() and re.search(rf"{names[0]}\b", (_ROOT / file).read_text())):
+            lost.append(mutant.name)
+    assert lost == [], "run `make mutants ARGS='--remember --only NAME'`"

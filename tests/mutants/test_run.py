@@ -67,7 +67,6 @@ def test_the_test_that_caught_a_mutant_last_time_runs_first_and_the_others_only_
     assert asked == [["test_last"], ["test_other"]][:runs]
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("source", "caught_by"),
     [

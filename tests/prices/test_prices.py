@@ -219,7 +219,6 @@ def test_no_drawn_request_calls_many_more_functions_for_its_charge_than_the_refe
         assert measurement.per_unit <= limit, (choices.kinds, choices.words)
 
 
-@pytest.mark.campaign
 def test_the_search_ends_within_its_budget_and_shows_a_table(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["prices", "imports", "--budget", "1", "--show", "1", "--seed", "1"])
     main()

@@ -93,8 +93,6 @@ from bft.state.nodes import NAME_BYTES
 from bft.state.transfer import TOP
 from bft_crypto.certificates import Role
 
-pytestmark = pytest.mark.campaign
-
 N = 4
 LIMITS = Limits.of(Parameters(n=N, checkpoint_interval=2, window=4, pipeline_depth=2))
 EVERY_FRAME = {**LIMITS.roll_call, **LIMITS.peer, **LIMITS.client, **LIMITS.sdk}

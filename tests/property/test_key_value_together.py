@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,7 +71,6 @@ def read(state: ReplicatedState, operation: bytes) -> bytes:
     return result.value
 
 
-@pytest.mark.campaign
 @given(BUNDLES)
 def test_puts_that_are_executed_together_have_the_results_keys_and_events_of_single_ones(bundles) -> None:
     assert outcome(kv.KeyValue, bundles) == outcome(OneByOne, bundles)

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Annotated, Any, Literal
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -59,7 +58,6 @@ def verdict(decode: Callable[..., object], *arguments: object) -> str:
         return f"{error.code}: {error.message}"
 
 
-@pytest.mark.campaign
 @settings(max_examples=10 * settings().max_examples)
 @given(st.data())
 def test_the_fast_path_and_the_checked_path_agree(data):

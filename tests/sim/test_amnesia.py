@@ -8,7 +8,7 @@ import pytest
 from bft.sim.options import Family, SimOptions
 from bft.sim.simulation import Simulation, scenario
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 DISKS: dict[str, Any] = {"requests": 15, "think_ns": 300_000_000}
 

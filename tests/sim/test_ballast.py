@@ -10,7 +10,7 @@ from bft.sim.violation import Violation
 from bft.state.nodes import decode_node, is_record
 from bft.state.snapshot import Snapshot
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_values():

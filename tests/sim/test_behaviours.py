@@ -27,7 +27,6 @@ def assert_view_and_evidence(entry: CatalogueEntry, cost: Cost) -> None:
     assert evidence in ALLOWED_EVIDENCE[entry.guilt]
 
 
-@pytest.mark.campaign
 @EVERY_BEHAVIOUR
 def test_one_byzantine_replica_breaks_no_invariant_and_costs_no_more_views_than_the_catalogue_says(entry):
     assert_view_and_evidence(entry, measure(entry, 4, SEEDS[:1]))

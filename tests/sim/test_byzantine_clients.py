@@ -7,7 +7,7 @@ from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 def latency_ns(run):

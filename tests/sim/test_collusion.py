@@ -10,7 +10,7 @@ from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation, scenario
 from tests.seeds import some_of
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 TOGETHER = ["fork_together", "forget_together", "certify_together", "launder"]
 

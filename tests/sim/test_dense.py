@@ -45,6 +45,7 @@ def first_failure(**settings) -> Failure:
 
 
 @pytest.mark.parametrize("n", range(4, 11))
+@pytest.mark.essential
 def test_a_cluster_of_each_size_holds(n):
     assert simulate(draw_dense(n, n)).accepted
 
@@ -134,7 +135,6 @@ def test_a_lost_vote_for_a_checkpoint_that_the_disk_has_saved_is_no_amnesia():
     simulate(options)
 
 
-@pytest.mark.campaign
 class TestEachOracleCanFail:
     def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)

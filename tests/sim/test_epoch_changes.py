@@ -10,7 +10,7 @@ from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
 from bft.sim.violation import Violation
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7])

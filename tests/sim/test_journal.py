@@ -11,7 +11,7 @@ from bft.sim.options import SimOptions
 from bft.sim.simulation import Simulation, scenario
 from bft.sim.violation import Violation
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 FILLING = 6  # a seed in which an idle cluster soon fills up to a checkpoint
 

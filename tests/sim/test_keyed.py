@@ -11,7 +11,6 @@ def test_one_seed_in_a_hundred_has_real_signatures():
     assert [seed for seed in range(301) if SimOptions.draw(seed, 4).keyed] == [0, 100, 200, 300]
 
 
-@pytest.mark.campaign
 @pytest.mark.sim
 def test_messages_as_bytes_keep_every_promise_under_drawn_faults():
     simulate(SimOptions.draw(100, 4))

@@ -18,7 +18,7 @@ from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft.sim.simulation import Simulation
 from bft.sim.violation import Violation
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 BRIEF = {"requests": 4, "fault_phase_ns": SECOND // 2}
 
 

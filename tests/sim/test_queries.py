@@ -11,7 +11,7 @@ from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
 from bft.sim.violation import Violation
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 def test_reads_have_results_and_leave_the_trace_as_it_is():

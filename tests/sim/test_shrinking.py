@@ -10,7 +10,7 @@ from bft.sim.options import Family, SimOptions
 from bft.sim.shrinking import attempt, report_of, shrink
 from bft.sim.simulation import simulate
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 @pytest.fixture

@@ -39,7 +39,6 @@ def test_seven_replicas_keep_every_promise_under_drawn_faults(seed):
     simulate(SimOptions.draw(seed, 7))
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("n", [1, 2, 3, 5, *[pytest.param(n, marks=pytest.mark.slow) for n in (6, 10, 13)]])
 def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
     simulate(SimOptions.draw(1, n))
@@ -64,7 +63,6 @@ def test_a_client_among_flooding_ones_gets_its_turn_on_a_slow_network():
     assert simulate(SimOptions.draw(30, 7)).events < 2_500_000
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(("seed", "n"), [(3, 4), (12, 7)])
 def test_one_seed_gives_one_trace_hash_whatever_the_hash_seed(seed, n):
     hashes = {
@@ -107,13 +105,11 @@ def test_a_silent_primary_is_replaced():
     assert run.view == 1
 
 
-@pytest.mark.campaign
 def test_f_silent_primaries_in_a_row_are_replaced():
     run = scenario(n=7, byzantine=((0, "silent"), (1, "silent")))
     assert run.view == 2
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     "behaviour", ["silent", "delay", "drop_to", "lying_view_change", "forged_certificates", "wrong_transfer"]
 )
@@ -144,7 +140,6 @@ def test_a_healed_partition_leaves_one_history():
     assert run.accepted == 36
 
 
-@pytest.mark.campaign
 def test_a_replica_that_was_away_catches_up_by_state_transfer():
     """The replica needs no new traffic: the missed batches are below every peer's log when the replica returns.
 
@@ -179,7 +174,6 @@ def test_wall_clocks_that_drift_and_step_do_no_harm():
     assert run.accepted == 36
 
 
-@pytest.mark.campaign
 def test_requests_that_wait_for_each_other_in_a_slow_network_are_given_their_time():
     """Found by seeds 70010 (n = 7) and 70022 (n = 4): every request was served, but not all of them in 240 s."""
     run = scenario(
@@ -193,12 +187,10 @@ def test_requests_that_wait_for_each_other_in_a_slow_network_are_given_their_tim
     assert run.done_ns > 240 * SECOND
 
 
-@pytest.mark.campaign
 def test_the_dry_runs_of_replicas_with_low_disks_change_no_result():
     assert scenario(requests=50, low_disks=8, crashes=2, byzantine=((0, "equivocate_one"),)).accepted > 0
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("n", [4, 7])
 def test_replicas_whose_state_is_damaged_repair_it_and_go_on(n):
     run = scenario(n=n, requests=50, damages=6, crashes=2, loss=0.05)

@@ -9,7 +9,7 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 def world(seed: int = 1, n: int = 4, requests: int = 60, **settings) -> Simulation:

@@ -12,7 +12,7 @@ from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
 from tests.seeds import some_of
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 class Asks(Behaviour):

@@ -8,7 +8,7 @@ from bft.sim.options import SimOptions
 from bft.sim.simulation import Run, scenario
 from bft.sim.violation import Violation
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 
 def overflowing(seed: int = 18, **settings: object) -> Run:

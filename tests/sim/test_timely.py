@@ -14,7 +14,7 @@ from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
 from tests.seeds import some_of
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 QUIET = SimOptions(
     seed=0,

@@ -11,7 +11,7 @@ from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario
 from tests.paper.stage import Stage
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 SILENT_AFTER_1500_MS = "after(1500ms, silent)"
 ALL_CONNECTED = ((0, 1, 2, 3),)  # at first, because a replica that never heard its peers signs nothing

@@ -9,7 +9,7 @@ from bft.sim.simulation import scenario, simulate
 from bft.sim.twins import LONG_NS, SHORT_NS, enumerate_scenarios, partitions, sample
 from tests.seeds import some_of
 
-pytestmark = [pytest.mark.sim, pytest.mark.campaign]
+pytestmark = pytest.mark.sim
 
 _ONE_ROUND = list(enumerate_scenarios(4, depth=1))
 

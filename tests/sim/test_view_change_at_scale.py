@@ -9,7 +9,7 @@ from tests.sim.sixteen import TIMEOUT_NS, Outcome, kill_primary
 
 pytestmark = pytest.mark.sim
 
-SIZES = [pytest.param(7, marks=pytest.mark.campaign), pytest.param(16, marks=pytest.mark.slow)]
+SIZES = [7, pytest.param(16, marks=pytest.mark.slow)]
 
 
 @cache

@@ -186,7 +186,6 @@ def test_keys_with_a_passphrase_sign_nothing_without_it_until_it_is_removed(bft,
 
 
 @pytest.mark.needs("softhsm2-util", SOFTHSM)
-@pytest.mark.campaign
 def test_keys_in_a_token_are_in_no_file_and_sign_only_with_the_pin(tmp_path):
     """In separate processes, because a process reads the token's configuration once."""
     (tmp_path / "conf").write_text(f"directories.tokendir = {tmp_path}\nlog.level = ERROR\n")

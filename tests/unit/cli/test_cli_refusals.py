@@ -123,7 +123,6 @@ def test_repair_finds_a_damaged_block_that_a_start_would_not_read(bft: Callable[
     assert "state: damaged: " in bft("replica", "repair", replica_dir).out
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("damage", "part", "says"),
     [
@@ -206,7 +205,6 @@ def with_the_state_of_a_newer_version(replica_dir: Path, monkeypatch: pytest.Mon
         write(replica_dir)
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("written", "says"),
     [

@@ -15,8 +15,6 @@ from bft.errors import ExitCode
 from bft.sim import simulation
 from bft.sim.violation import Violation
 
-pytestmark = pytest.mark.campaign
-
 
 @pytest.fixture
 def broken(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -65,7 +65,6 @@ def test_a_guarded_resource_refuses_a_holder_that_slept_through_its_expiry() -> 
     assert disk.content == "bob was here"
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("service", "operations"),
     [

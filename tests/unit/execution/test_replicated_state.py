@@ -733,7 +733,6 @@ def test_few_large_values_do_not_all_wait_for_the_checkpoint(monkeypatch):
     assert 0 < sum(map(len, written)) < 1 << 20
 
 
-@pytest.mark.campaign
 def test_a_checkpoint_has_few_nodes_left_to_hash_and_the_root_that_it_would_have_had(monkeypatch):
     state, late = ReplicatedState(KeyValue()), ReplicatedState(KeyValue())
     for batch in range(1, 32):

@@ -132,7 +132,6 @@ def ordinary_calls() -> int:
     return Replica(KeyValue()).calls(PUTS)
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("name", MOST_EXPENSIVE)
 def test_no_request_calls_ten_times_as_many_functions_as_1024_small_puts(name, ordinary_calls):
     before, operations = MOST_EXPENSIVE[name]

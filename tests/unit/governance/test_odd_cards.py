@@ -129,7 +129,6 @@ def test_the_resolver_takes_every_host_that_is_read(host):
         socket.getaddrinfo(address.host, address.port, flags=socket.AI_NUMERICHOST)
 
 
-@pytest.mark.campaign
 @pytest.mark.needs("node")
 def test_both_verifiers_accept_the_receipts_after_every_change_that_the_replicas_accept(tmp_path):
     world = Consortium(tmp_path)
@@ -168,7 +167,6 @@ def as_file(body: list[Any]) -> str:
     return tomli_w.dumps(document)
 
 
-@pytest.mark.campaign
 def test_the_commands_refuse_an_odd_card_in_one_line_or_found_a_cluster_that_can_be_read(tmp_path: Path, capsys):
     others = [tmp_path / f"{name}.card" for name in FOUR]
     for number, path in enumerate(others):

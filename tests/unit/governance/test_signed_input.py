@@ -146,7 +146,6 @@ def mutated(draw: st.DrawFn, data: bytes) -> bytes:
     return data[:start] + piece + data[start + draw(st.just(len(piece)) | st.integers(0, 4)) :]
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
 @FUZZ

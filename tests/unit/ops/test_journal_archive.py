@@ -373,7 +373,6 @@ PUBLIC_DAMAGE = {
 DAMAGE = PRIVATE_DAMAGE | PUBLIC_DAMAGE
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("name", DAMAGE)
 def test_verify_finds_damage_and_a_repair_heals_it(history, first, whole, archive, name):
     damage, reason = DAMAGE[name]

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from bft.ops import launcher
+from tests.e2e.harness import wait_until
 
 SLEEPER = """
 import os, resource, signal, socket, sys, time
@@ -49,11 +50,7 @@ def start(directory: Path, *arguments: str) -> launcher.Launch:
 
 
 def wait_for_log(directory: Path, line: str, since: int) -> None:
-    for _ in range(500):
-        if line in launcher.tail(directory / launcher.LOG_FILE, 10, since=since):
-            return
-        time.sleep(0.02)
-    raise AssertionError("the process wrote nothing")
+    wait_until(lambda: line in launcher.tail(directory / launcher.LOG_FILE, 10, since=since))
 
 
 def test_a_started_process_is_found_again(directory):
@@ -167,10 +164,7 @@ def test_a_killed_process_is_started_anew(directory):
 def test_a_zombie_does_not_count_as_running(directory):
     process = start(directory).process
     os.kill(process.pid, signal.SIGKILL)
-    for _ in range(500):
-        if launcher.find(directory) is None:
-            break
-        time.sleep(0.02)
+    wait_until(lambda: launcher.find(directory) is None)
     assert Path(f"/proc/{process.pid}").exists()
     assert launcher.find(directory) is None
     os.waitpid(process.pid, 0)
@@ -178,11 +172,7 @@ def test_a_zombie_does_not_count_as_running(directory):
 
 def test_the_exit_code_of_a_process_that_ended_is_known(directory):
     launch = start(directory, "--fail")
-    code = None
-    for _ in range(500):
-        code = launcher.exit_code(launch.process)
-        if code is not None:
-            break
+    while (code := launcher.exit_code(launch.process)) is None:
         time.sleep(0.02)
     assert code == 4
 

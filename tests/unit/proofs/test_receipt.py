@@ -259,14 +259,12 @@ def test_no_file_with_one_byte_changed_is_accepted(real):
     assert not any(verifies(changed) for changed in flipped(real))
 
 
-@pytest.mark.campaign
 def test_no_byte_can_be_changed_by_a_forger_who_mends_the_checksum(real):
     content = msgpack.unpackb(real)[2]
     assert mended(content) == real
     assert not any(verifies(mended(changed)) for changed in flipped(content))
 
 
-@pytest.mark.campaign
 def test_in_a_bundle_a_forger_can_only_point_at_another_operation_that_really_happened():
     receipt = receipt_of(signed_request(b"a", b"b"), position=0)
     content = msgpack.unpackb(receipt.encode())[2]
@@ -293,7 +291,6 @@ _plain = st.one_of(
 _values = st.recursive(_plain, lambda inner: st.lists(inner, max_size=9), max_leaves=20)
 
 
-@pytest.mark.campaign
 @given(st.lists(_values, min_size=11, max_size=11), st.lists(_values, max_size=4), st.lists(_values, max_size=4))
 def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers):
     fields[0] = "test"

@@ -38,7 +38,6 @@ def odd_calls() -> Iterator[tuple[bytes, bytes]]:
     yield from ((PUT, encode_error("odd", text)) for text in ("", "\ufeff\x1b\n", "\U0010ffff"))
 
 
-@pytest.mark.campaign
 @pytest.mark.needs("node")
 def test_both_verifiers_accept_and_show_a_receipt_of_any_operation_and_result(tmp_path):
     world = Consortium(tmp_path)

@@ -322,17 +322,6 @@ def test_a_subclass_cannot_add_an_index_to_the_table_of_its_base():
         type("Derived", (base,), {"extra": base.items.index(lambda row: row.tons)})
 
 
-def test_the_state_and_the_work_of_indexes_and_a_migration_are_frozen():
-    """These values were released with 0.2.0, so other ones require a new version of execution."""
-    store = Store(BY_TONS, DOUBLING)
-    store.save({key: ("ab"[key % 2], key - 20) for key in range(-600, 30)})
-    store.harness.version = 2
-    work = store.shop.drop(0)
-    rows_of_slice = store.state.reads.migrations()[0].rows_done
-    store.harness.wait(1)
-    assert (work, rows_of_slice, store.state.root().hex()[:16]) == (28572, 107, "2d862cb66edaa4dd")
-
-
 def test_a_successor_that_adds_the_first_timer_ends_each_slice_at_the_same_row():
     for length in range(1, 400, 57):
         stores = Store(BY_TONS), Store(BY_TONS, "@timer\ndef later(self, ctx: Context) -> None: pass")

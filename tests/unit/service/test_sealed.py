@@ -70,10 +70,6 @@ def test_a_member_that_has_published_an_unusable_key_is_named():
         seal(PRICE, 70, PLACE, {"east": bytes(32)})
 
 
-def test_the_commitment_is_frozen():
-    assert PRICE._commitment(Opening(bytes(32), "70"), PLACE).hex()[:16] == "cf61cf370832a359"
-
-
 def test_the_type_of_a_seal_cannot_change_with_a_version():
     class Bid(Record):
         note: Annotated[str, since(2)] = ""

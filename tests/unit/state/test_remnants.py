@@ -98,7 +98,6 @@ def test_transfers_in_a_row_leave_only_the_saved_and_the_latest_state(cluster, l
         assert laggard.settled() == reachable(laggard.store.saved, laggard.store.latest)
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize(
     "parts", [[50] * 20, range(90, 0, -15), range(5, 95, 5), [0] * 60], ids=["equal", "less", "more", "none"]

@@ -144,7 +144,6 @@ class PowerLosses:
                     (copy / name).chmod(0o600)
 
 
-@pytest.mark.campaign
 def test_after_a_power_loss_at_any_point_the_archive_holds_and_the_next_sync_completes_it(tmp_path, monkeypatch):
     world = make_world(tmp_path / "cluster", 128)
     history = History(world, 384, epochs=with_west_replaced(world))

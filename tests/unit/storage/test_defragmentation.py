@@ -54,7 +54,6 @@ async def test_the_file_shrinks_to_its_rows(store):
     }
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_crash_at_any_moment_finds_every_commit_also_those_made_meanwhile(seed, store, tmp_path):
     chance, written = random.Random(seed), rows(store)

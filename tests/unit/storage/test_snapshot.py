@@ -203,7 +203,6 @@ for position in chance.sample(anywhere, 30) + chance.sample([at for at in anywhe
 """
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("file", ["data.mdb", "blocks"])
 def test_no_flipped_bit_changes_what_is_read(store, tmp_path, file):
     """A flip does no harm in a free page, in the rows of gaps, or where an older commit stands in."""

@@ -289,7 +289,6 @@ def run(replica: Replica, count: int, **more: int) -> None:
         getattr(replica, step)()
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("seed", some_of(10))
 def test_a_replica_has_the_content_and_the_roots_of_the_cluster_whatever_happens_and_keeps_no_garbage(replica):
     run(replica, 300, scrub=10, crash=2, transfer=1, repair=2)

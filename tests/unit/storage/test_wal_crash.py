@@ -88,7 +88,6 @@ def a_moment(disk: Disk, chance: random.Random) -> int:
     return chance.choice(names) if chance.random() < 0.5 else chance.randint(0, len(disk.operations))
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("seed", some_of(4))
 async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_one_during_recovery(tmp_path, seed):
     chance = random.Random(seed)

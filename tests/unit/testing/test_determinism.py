@@ -92,13 +92,11 @@ def test_the_example_in_the_docstring_does_what_it_says():
     assert ran.failed == 0
 
 
-@pytest.mark.campaign
 def test_the_built_in_service_is_deterministic():
     operations = [encode_put(b"a", b"1"), encode_cas(b"a", b"1", b"2"), encode_delete(b"a"), b"nonsense"]
     assert len(check_determinism(KeyValue, operations)) == 32
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("service", "says"),
     [
@@ -113,7 +111,6 @@ def test_what_differs_is_named(services, service, says):
     assert says.replace("b'awhen'", "b'when'") in str(caught.value)
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("service", ["Memory", "Global"])
 def test_the_first_operation_that_differs_is_named(services, service):
     """A counter in memory, the service's or its module's, is right until the first restart."""
@@ -121,7 +118,6 @@ def test_the_first_operation_that_differs_is_named(services, service):
         check_determinism(f"{services}:{service}", [b"first", b"second"])
 
 
-@pytest.mark.campaign
 def test_what_only_a_role_may_do_is_checked_when_the_role_is_named(services):
     with pytest.raises(ValueError, match=r"every operation is refused, the first with permission_denied.*`roles`"):
         check_determinism(f"{services}:Guarded", [b"x"])
@@ -129,7 +125,6 @@ def test_what_only_a_role_may_do_is_checked_when_the_role_is_named(services):
         check_determinism(f"{services}:Guarded", [b"x"], roles=["teller"])
 
 
-@pytest.mark.campaign
 def test_a_timer_that_is_due_a_day_later_is_checked(services):
     with pytest.raises(NotDeterministic, match=r"a timer or a migration, .* leaves key b'times/now'"):
         check_determinism(f"{services}:Later", [b'["plan",{}]'])
@@ -145,7 +140,6 @@ def test_an_instance_in_place_of_the_class_is_a_type_error():
         check_determinism(KeyValue(), [b"x"])  # type: ignore[arg-type]
 
 
-@pytest.mark.campaign
 def test_another_python_that_gives_another_result_is_named(services, tmp_path):
     other = tmp_path / "python-next"
     other.write_text(f'#!/bin/sh\nINTERPRETER=next exec "{sys.executable}" "$@"\n')
@@ -159,7 +153,6 @@ def test_a_python_that_does_not_exist_is_the_callers_mistake():
         check_determinism(KeyValue, [b"x"], pythons=["python2000"])
 
 
-@pytest.mark.campaign
 def test_what_a_service_prints_does_no_harm(services):
     check_determinism(f"{services}:Talkative", [b"x"])
 

@@ -493,7 +493,6 @@ def act(client: Client, chance: random.Random, revision: int) -> None:
             client.is_reading.set()
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 200))])
 async def test_watches_agree_with_the_history_whatever_their_clients_do(monkeypatch, seed):
     for module, name, value in [

@@ -1,0 +1,31 @@
+# The campaigns of the release check.  Its other steps need an idle machine, root or programs that are fetched by hand.
+name: Campaigns
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  campaign:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [dense, sim, mutants, crash, soak, upgrade, python, lowest]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade test installs the previous release from the history
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run ${{ matrix.step }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ matrix.step }}
+          path: build/release-check

@@ -283,6 +283,7 @@ def _taken_on_trust(replays: "list[Replayed]", backup: Path | None) -> list[str]
         )
     if len(replays) > 1:
         trusted.append("the founders' choice of the last batch that was restored, of their keys, and of the time")
+        trusted.append("the members, the threshold and the protocol's settings in each restored cluster's cluster.toml")
     return trusted
 
 

@@ -67,6 +67,7 @@ def replay_earlier(
             except ValueError as error:
                 raise VerificationFailed(f"{new.genesis} is not the result of a restore: {error}") from error
             _require_source(old.archive, new.archive, source)
+            _require_same_options(old.archive, new.archive)
             _advance(replay, old, source.seq)
             state = replay.run.finish()
             if state is None:
@@ -111,6 +112,18 @@ def _require_source(old: Archive, new: Archive, source: Restore) -> None:
             f"the cluster of {new.path} was restored from the one with the fingerprint {source.fingerprint[:100]!r}, "
             f"but {old.path} has {fingerprint}; pass that cluster's archive with --earlier, oldest first"
         )
+
+
+def _require_same_options(old: Archive, new: Archive) -> None:
+    before = old.epochs.current.service_options
+    after = new.epochs.current.service_options
+    for name in sorted(before.keys() | after.keys()):
+        was, now = [repr(options[name]) if name in options else "not set" for options in (before, after)]
+        if was != now:
+            raise VerificationFailed(
+                f"the service's option {name} is {was} in {old.path} and {now} in {new.path}, but a restore never "
+                "changes an option; if the members agreed on this change, replay each archive without --earlier"
+            )
 
 
 def _advance(replay: Replay, cluster: _Cluster, last: Seq) -> None:

@@ -1,6 +1,6 @@
 """Finds the service's releases in an archive, and their history.  This module never executes them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +11,7 @@ from bft.config.release import Release
 from bft.core.quorum import Quorums
 from bft.errors import VerificationFailed
 from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
-from bft.governance.releases import Override, Published, ReleaseCommand, subject_of
+from bft.governance.releases import Override, Published, ReleaseCommand, Runs, subject_of
 from bft.governance.versions import UpgradeCommand
 from bft.ops.progress import ignore
 from bft.proofs.journal import JournalBatch
@@ -23,7 +23,7 @@ from bft_crypto import files
 
 
 class Correction(NamedTuple):
-    """An override with an unapproved release, which more than f replicas have declared."""
+    """An override with an unapproved release, which more than f replicas of one epoch have declared."""
 
     code: str
     since: Seq  # the override applies to the batches after this one
@@ -40,23 +40,53 @@ class ReleaseHistory:
     corrections: list[Correction] = field(default_factory=list)
 
 
-def overrides_in(batch: JournalBatch, config: ClusterConfig) -> list[tuple[int, Override]]:
-    """Return the statements of the batch in which a replica declares an override, each with the replica's number."""
-    found = []
+def _statements_in(batch: JournalBatch, config: ClusterConfig) -> Iterator[tuple[int, Runs | Override]]:
     for request in batch.batch.requests:
         subject = subject_of(request.message) if request.message.kind is RequestKind.READY else None
         replica = config.number_of(request.message.client)
-        if isinstance(subject, Override) and replica is not None:
-            found.append((replica, subject))
-    return found
+        if isinstance(subject, Runs | Override) and replica is not None:
+            yield replica, subject
+
+
+def overrides_in(batch: JournalBatch, config: ClusterConfig) -> list[tuple[int, Override]]:
+    """Return the statements of the batch in which a replica declares an override, each with the replica's number."""
+    return [(replica, subject) for replica, subject in _statements_in(batch, config) if isinstance(subject, Override)]
+
+
+class _OverrideClaims:
+    """Finds the overrides that f + 1 replicas of one epoch claim at the same time."""
+
+    def __init__(self) -> None:
+        self._latest: dict[bytes, Override] = {}  # by the replica's key
+        self.corrections: dict[str, Correction] = {}  # by release
+
+    def note(self, replica: int, subject: Runs | Override, seq: Seq, config: ClusterConfig) -> None:
+        key = config.replica_keys[replica]
+        if isinstance(subject, Runs):  # the replica runs an approved release again
+            self._latest.pop(key, None)
+            return
+        code = subject.code
+        self._latest[key] = Override(code, min(subject.since, seq))
+        # Replicas that have left do not count.  Otherwise a member would gain a voice with each replacement.
+        claims = [self._latest[each] for each in config.replica_keys if each in self._latest]
+        beginnings = sorted([claim.since for claim in claims if claim.code == code])
+        weak = Quorums.of(len(config.replicas)).weak
+        if len(beginnings) < weak:
+            return
+        # One of the f + 1 earliest claims is correct, so the latest of them is not too early.  If a faulty replica has
+        # made it too late, the statements of further replicas correct that.
+        since = beginnings[weak - 1]
+        known = self.corrections.get(code, Correction(code, since, seq))
+        self.corrections[code] = known._replace(since=min(known.since, since))
 
 
 def history_of(archive: Archive, progress: Callable[[int, int], None] = ignore) -> ReleaseHistory:
     """Read the history of releases from the whole archive, skipping damaged batches.  Raises BftError."""
     history = ReleaseHistory()
-    if archive.epochs.current.release:
-        history.approved_at[archive.epochs.current.release] = 0
-    claims: dict[str, dict[bytes, Seq]] = {}  # by release and replica: the batch after which its override applies
+    founding = archive.epochs.configs[0]
+    if founding.release and founding.genesis_root is None:  # after a restore, only the state says what is approved
+        history.approved_at[founding.release] = 0
+    claims = _OverrideClaims()
     for kept in archive.ranges:
         for batch in archive.read(kept.start, kept.stop - 1):
             if isinstance(batch, range):
@@ -65,15 +95,10 @@ def history_of(archive: Archive, progress: Callable[[int, int], None] = ignore) 
             config = archive.epochs.config_at(seq)
             for done in _decisions(batch):
                 _note_decision(history, done)
-            for replica, override in overrides_in(batch, config):
-                if any(each.code == override.code for each in history.corrections):
-                    continue  # a statement may be ordered more than once
-                since = claims.setdefault(override.code, {})
-                since[config.replica_keys[replica]] = min(override.since, seq)
-                # One of f + 1 replicas is correct, so the latest of their claims is not too early.
-                if len(since) == Quorums.of(len(config.replicas)).weak:
-                    history.corrections.append(Correction(override.code, max(since.values()), seq))
+            for replica, subject in _statements_in(batch, config):
+                claims.note(replica, subject, seq, config)
             progress(seq, archive.size)
+    history.corrections = list(claims.corrections.values())
     return history
 
 

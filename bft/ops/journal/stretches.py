@@ -90,7 +90,8 @@ class ReleaseChoice:
         Once an override has been declared, the replicated state determines how long it lasts.
         """
         seq = run.seq + 1
-        stated = Counter(run.state.in_force.releases.overrides.values())
+        overrides = run.state.in_force.releases.overrides
+        stated = Counter([code for key, code in overrides.items() if key in run.config.replica_keys])
         weak = Quorums.of(len(run.config.replicas)).weak
         for correction in reversed(self._history.corrections):
             if correction.since < seq and (seq <= correction.stated_at or stated[correction.code] >= weak):

@@ -3,7 +3,7 @@
 import json
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 from msgspec import structs
@@ -45,14 +45,15 @@ class Restored(NamedTuple):
     genesis: Path
 
 
-def restored(old: Journaled, backup: Path, name: str, *, retires_keys: bool = True) -> Restored:
+def restored(old: Journaled, backup: Path, name: str, *, retires_keys: bool = True, **edits: Any) -> Restored:
     """The same members with the same keys, in a cluster that begins with the backup."""
     genesis = backup.with_suffix(".genesis")
     with open_backups([backup], old.epochs) as found:
         state = first_state(found.old, Inputs(old.now_ns, found.config, retires_keys=retires_keys))
         blocks = list(state.export())
     write_genesis(genesis, blocks)
-    cluster = Journaled(loaded(replace(old.epochs.configs[0], cluster=name, genesis_root=state.root), backup.parent))
+    config = replace(old.epochs.configs[0], cluster=name, genesis_root=state.root, **edits)
+    cluster = Journaled(loaded(config, backup.parent))
     (replicated := ReplicatedState(KeyValue())).checkpoints.restore(0, blocks)
     cluster.executor = cluster._executor(replicated)
     cluster.executor.adopt(0)
@@ -91,6 +92,14 @@ def test_an_honest_restore_follows_from_the_old_journal(tmp_path, retires_keys):
     said = bft(*replay, "--earlier", old.archive(tmp_path / "old"))
     assert "follows from the state after batch 16" in said
     assert "the initial state in" not in said
+
+
+def test_a_restore_that_changes_an_option_of_the_service_is_found(tmp_path):
+    old = ended(tmp_path)
+    new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second", service_options={"history_bytes": 1 << 29})
+    replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis
+    assert "option history_bytes is not set" in bft(*replay, "--earlier", old.archive(tmp_path / "old"), code=8)
+    assert "equal" in bft(*replay)
 
 
 def test_a_theft_in_the_last_state_is_found_through_the_restore_and_in_the_backup(tmp_path):

@@ -20,7 +20,7 @@ def run_at(seq: int, stating: int) -> Any:
         rules=SimpleNamespace(binds_release=True),
         releases=SimpleNamespace(overrides=dict.fromkeys(range(stating), FIX.digest)),
     )
-    state, config = SimpleNamespace(in_force=in_force), SimpleNamespace(replicas=range(4))
+    state, config = SimpleNamespace(in_force=in_force), SimpleNamespace(replicas=range(4), replica_keys=range(4))
     return SimpleNamespace(seq=seq - 1, state=state, config=config, use_release=lambda _: None)
 
 
@@ -44,3 +44,10 @@ def test_only_an_approval_after_an_override_makes_it_a_correction(tmp_path, appr
     choice = ReleaseChoice("shop:Shop", history, tmp_path, is_trial=False)
     choice.prepare(run_at(501, 0))
     assert choice.stretches[0].standing is standing
+
+
+def test_replicas_that_have_left_do_not_prolong_an_override():
+    choice = ReleaseChoice("absent:Shop", ReleaseHistory(corrections=[OVERRIDE]), None, is_trial=False)
+    run = run_at(9000, stating=2)
+    run.config.replica_keys = range(1, 5)
+    assert choice.correction_for(run) is None

@@ -1,0 +1,56 @@
+"""One member's statements do not decide which release a replay executes."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+from bft.config import ClusterConfig
+from bft.governance.releases import Override, Runs
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import Versions
+from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
+from bft.rules.versions import NEWEST
+from tests.unit.storage.certified_batches import CONFIG
+
+CODE = "c" * 40
+FIRST = 100
+REPLACED = replace(CONFIG, replicas=(*CONFIG.replicas[:3], replace(CONFIG.replicas[3], public_key=b"n" * 32)))
+
+
+def history(
+    *statements: tuple[ClusterConfig, int, Override | Runs], founding: ClusterConfig = CONFIG
+) -> ReleaseHistory:
+    """Read an archive that has one batch for each statement, given with its epoch and its replica."""
+    batches = []
+    for seq, (config, replica, subject) in enumerate(statements, FIRST):
+        request = SimpleNamespace(message=ready_statement(config.replica_keys[replica], subject.encode(), seq))
+        batches.append(SimpleNamespace(entry=SimpleNamespace(seq=seq), batch=SimpleNamespace(requests=[request])))
+    epochs = SimpleNamespace(current=founding, configs=[founding], config_at=lambda seq: statements[seq - FIRST][0])
+    kept = range(FIRST, FIRST + len(batches))
+    archive: Any = SimpleNamespace(epochs=epochs, ranges=[kept], size=kept.stop - 1, read=lambda *_: batches)
+    return history_of(archive)
+
+
+def test_a_replica_and_its_replacement_are_not_two_voices():
+    assert history((CONFIG, 3, Override(CODE, 0)), (REPLACED, 3, Override(CODE, 0))).corrections == []
+
+
+def test_the_claim_of_a_replica_that_stays_counts_in_the_next_epoch():
+    found = history((CONFIG, 0, Override(CODE, 64)), (REPLACED, 3, Override(CODE, 0)))
+    assert found.corrections == [Correction(CODE, since=64, stated_at=101)]
+
+
+def test_one_replica_cannot_postpone_the_beginning_of_an_override():
+    found = history((CONFIG, 3, Override(CODE, 99)), (CONFIG, 0, Override(CODE, 64)), (CONFIG, 1, Override(CODE, 64)))
+    assert found.corrections == [Correction(CODE, since=64, stated_at=101)]
+
+
+def test_one_replica_cannot_revive_an_override_that_another_has_given_up():
+    approved = Runs("a" * 40, Versions(NEWEST, 2))
+    found = history((CONFIG, 0, Override(CODE, 64)), (CONFIG, 0, approved), (CONFIG, 3, Override(CODE, 0)))
+    assert found.corrections == []
+
+
+def test_the_file_of_a_restored_cluster_cannot_approve_a_release():
+    assert history(founding=replace(CONFIG, release=CODE)).approved_at == {CODE: 0}
+    assert history(founding=replace(CONFIG, release=CODE, genesis_root=bytes(32))).approved_at == {}

@@ -6,7 +6,7 @@ import click
 
 from bft.cli.calls import Target, admin_options, as_member
 from bft.cli.output import examples, print_json
-from bft.errors import BftError
+from bft.errors import BftError, ServiceError
 
 if TYPE_CHECKING:
     from bft.governance.pending_commands import PendingCommand
@@ -68,8 +68,10 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     shows which replicas it is waiting for.
     """
     from bft.governance.pending_commands import CommandKind
-    from bft.ops.descriptions import summary
+    from bft.governance.releases import ReleaseCommand
+    from bft.ops.descriptions import identifier, summary
     from bft.ops.governance.membership import warn_of_journal
+    from bft.ops.releases import review_proposal
     from bft.proofs.changes import MemberChange
 
     if yes and not identifiers:
@@ -82,14 +84,21 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
         wanted = [_find(each, found, time_ns) for each in identifiers] or waiting
         if not wanted:
             click.echo("no proposal is awaiting your vote")
+        refusals = []
         for each in wanted:
-            click.echo(
-                summary(each, time_ns, own.cluster, await own.admin.policy(), await own.declarations_for([each]))
-            )
+            declared = await own.declarations_for([each])
+            click.echo(summary(each, time_ns, own.cluster, await own.admin.policy(), declared))
+            if declared is not None:
+                defect = review_proposal(ReleaseCommand.decode(each.command), own.cluster.service, declared).defect
+                if defect:  # go on, so that a false proposal does not hide the others
+                    refusals.append(f"proposal {identifier(each)} was not approved, because {defect}")
+                    continue
             if each.kind is CommandKind.MEMBERS:
                 await warn_of_journal(own, MemberChange.decode(each.command))
             if yes or click.confirm("approve it?"):
                 await own.approve(each)
+        if refusals:
+            raise ServiceError(f"{refusals[0]}; `bft reject` it, and propose the release with `bft cluster upgrade`")
 
     as_member(target, review)
 

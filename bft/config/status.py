@@ -39,6 +39,13 @@ class Software(TypedDict):
     code: str
 
 
+class ApprovedTerms(TypedDict):
+    """The versions and the declarations with which a successor was approved."""
+
+    versions: str
+    declarations_digest: str
+
+
 class ReleaseStatus(TypedDict):
     """The status of a custom service's release.  See `bft.governance.releases`."""
 
@@ -48,6 +55,7 @@ class ReleaseStatus(TypedDict):
     is_overridden: bool  # the operator lets it execute without an approval
     is_published: bool  # the journal contains the release in force
     successors: list[str]  # approved releases that wait for a quorum to run them
+    terms: NotRequired[list[ApprovedTerms]]  # of each successor; release 0.2 does not report them
     objection: str  # why version 2 of execution refuses the replica's code, or why it cannot take effect
 
 

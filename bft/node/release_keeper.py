@@ -123,5 +123,9 @@ class ReleaseKeeper:
             "is_overridden": own.overridden_since is not None,
             "is_published": in_force.releases.is_published,
             "successors": [each.release.code for each in in_force.releases.successors],
+            "terms": [
+                {"versions": str(each.release.versions), "declarations_digest": each.declarations_digest.hex()}
+                for each in in_force.releases.successors
+            ],
             "objection": next(iter(own.objections), obstacle),
         }

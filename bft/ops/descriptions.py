@@ -21,7 +21,7 @@ from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks, shared_addresses
 from bft.ops.policy_effects import policy_effects, waiting_rights
-from bft.ops.releases import describe_changes, installed_release
+from bft.ops.releases import installed_release, review_proposal
 from bft.ops.settings import describe_settings
 from bft.proofs.changes import MemberChange
 from bft.service.declarations import Declarations
@@ -192,10 +192,10 @@ def effects_of(
     if proposal.kind is CommandKind.POLICY:
         return policy_effects(policy, PolicyChange.decode(proposal.command), members)
     if proposal.kind is CommandKind.RELEASE and declared is not None:
-        command = ReleaseCommand.decode(proposal.command)
-        changes = [plain(line) for line in describe_changes(command, declared)]
-        here = installed_release(cluster.service)
-        return changes if here and here.digest == command.code else [*changes, "THIS CODE IS NOT ON THIS MACHINE"]
+        lines, defect = review_proposal(ReleaseCommand.decode(proposal.command), cluster.service, declared)
+        if defect:
+            lines.append(f"DO NOT APPROVE THIS PROPOSAL: {defect}")
+        return [plain(line) for line in lines]
     if proposal.kind is not CommandKind.MEMBERS:
         return []
     try:

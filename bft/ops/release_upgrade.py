@@ -25,7 +25,7 @@ from bft.ops.progress import Report
 from bft.ops.rolling_restart import restart_rolling, restart_together
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
-from bft.ops.status.releases import Approved, approved_releases, is_idle_for_release
+from bft.ops.status.releases import Approved, approved_releases, has_other_terms, is_idle_for_release
 from bft.rules.versions import NEWEST
 from bft.service.declarations import Declarations, conflicts_between
 from bft.service.loader import KEY_VALUE, ServiceNotFound
@@ -74,7 +74,7 @@ class ReleaseUpgrade:
                 self._report(f"nothing to do: the installed release is in force, with the digest {release.digest}")
                 return
             self._report("the installed release is the one in force, so this withdraws the approval of its successors")
-        if command.code not in approved.successors:
+        if command.code not in approved.successors or has_other_terms(command, observations, self._quorums):
             self._have_approved(release, command)
         self._install(command, together=together)
 

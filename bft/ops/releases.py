@@ -2,11 +2,10 @@
 
 import zlib
 from collections.abc import Sequence
-from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from shlex import quote
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec.json
 from msgspec.structs import replace
@@ -30,7 +29,6 @@ from bft.storage.release_note import ReleaseNote, refusal_for
 from bft_crypto import files
 
 KEPT_RELEASES: Final = "releases"  # in a cluster's directory: DIGEST.zip of each release that was founded or proposed
-_DECLARATIONS_BYTES_MAX: Final = 16 << 20
 
 
 def installed_release(service: str) -> Release | None:
@@ -135,15 +133,34 @@ def command_for(release: Release, service: type[StateMachine], versions: Version
     return ReleaseCommand(versions, release.digest, sha256(declared).digest(), zlib.compress(declared))
 
 
-def describe_changes(command: ReleaseCommand, in_force: Declarations) -> list[str]:
-    """Describe for an approver how a proposed release changes the declarations.
+class Review(NamedTuple):
+    """The result of comparing a proposal with the installed release."""
 
-    The proposer may have sent arbitrary bytes.  A replica lets the release take effect only if it has exactly these
-    declarations.
+    effects: list[str]
+    defect: str = ""  # why the proposal must not be approved
+
+
+def review_proposal(command: ReleaseCommand, service: str, in_force: Declarations) -> Review:
+    """Derive a proposal's effects from the installed release, which is imported only if it is the proposed one.
+
+    The declarations that are attached to the proposal are never shown, because the proposer can attach anything.
     """
-    with suppress(zlib.error, ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        declared = zlib.decompressobj().decompress(command.declarations, _DECLARATIONS_BYTES_MAX)
-        if sha256(declared).digest() == command.declarations_digest:
-            changes = changes_between(in_force, msgspec.json.decode(declared, type=Declarations))
-            return [change.what for change in changes] or ["no operation, table, topic or timer changes"]
-    return ["THE DECLARATIONS IN THIS PROPOSAL CANNOT BE READ: do not approve it"]
+    release = installed_release(service)
+    if release is None or release.digest != command.code:
+        return Review(["UNKNOWN, because THIS CODE IS NOT ON THIS MACHINE; install the reviewed release to see them"])
+    try:
+        with loaded(service, release) as code:
+            newest = code.cls.version
+            objections = code.objections
+            declared = encode_declarations(declarations_of(code.cls, min(command.versions.service, newest)))
+    except ServiceNotFound as error:
+        return Review([f"UNKNOWN, because the code cannot be imported here: {error}"])
+    changes = changes_between(in_force, msgspec.json.decode(declared, type=Declarations))
+    effects = [change.what for change in changes] or ["no operation, table, topic or timer changes"]
+    if objections:
+        return Review(effects, objections[0])
+    if command.versions.service > newest:
+        return Review(effects, f"it specifies version {command.versions.service}, but its code has version {newest}")
+    if sha256(declared).digest() != command.declarations_digest:
+        return Review(effects, "its declarations differ from those that its code has on this machine")
+    return Review(effects)

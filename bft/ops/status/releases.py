@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from bft.core.quorum import Quorums
+from bft.governance.releases import ReleaseCommand
 from bft.ops.status.observation import Observation
 
 
@@ -27,6 +28,18 @@ def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> 
     successors = tuple([code for code, count in named.items() if count >= quorums.weak])
     lacking = sum([report["may_execute"] and not report["is_published"] for report in reports])  # others may be behind
     return Approved(said[0][0], successors, is_published=lacking < quorums.weak)
+
+
+def has_other_terms(command: ReleaseCommand, observations: Sequence[Observation], quorums: Quorums) -> bool:
+    """Check whether f + 1 replicas report that the release is approved with other versions or declarations."""
+    wanted = {"versions": str(command.versions), "declarations_digest": command.declarations_digest.hex()}
+    differing = 0
+    for o in observations:
+        report = o.get("release") or {}
+        terms = dict(zip(report.get("successors", ()), report.get("terms", ()), strict=False))
+        if terms.get(command.code, wanted) != wanted:
+            differing += 1
+    return differing >= quorums.weak
 
 
 def is_idle_for_release(observation: Observation) -> bool:
@@ -72,6 +85,11 @@ def _of_replica(observation: Observation) -> str:
     release = observation.get("release")
     if not release:
         return ""
+    if release["objection"] and release["may_execute"] and release["code"] in release["successors"]:
+        return (
+            f"the installed release cannot take effect: {release['objection']}; if the proposal was wrong, propose "
+            "the release again with `bft cluster upgrade`"
+        )
     if release["objection"]:
         problem = (
             "the installed code cannot be used"

@@ -1,9 +1,5 @@
 """A release is published, approved, and takes effect once a quorum runs it; nobody can shorten that way."""
 
-import zlib
-from hashlib import sha256
-
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,14 +12,13 @@ from bft.governance.policy import Policy
 from bft.governance.releases import Override, ReleaseCommand, Runs, decode_files, encode_files
 from bft.governance.roll_call import ready_statement
 from bft.governance.versions import FIRST, UpgradeCommand, Versions
-from bft.ops.releases import command_for, describe_changes
+from bft.ops.releases import command_for
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND
 from bft.rules.limits import SUCCESSORS_MAX
 from bft.rules.refusals import RefusalKind
 from bft.service import Context, Service, operation
 from bft.service.results import NotOk, Ok
-from bft.service.typed import declarations_of
 from tests.unit.governance.consortium import Cluster, code, key_of
 
 OLD, NEW, OTHER = [Release.of_files("shop", {b"": source}) for source in (b"old", b"new", b"other")]
@@ -116,19 +111,6 @@ def test_no_replica_is_ready_for_a_release_whose_proposal_showed_other_declarati
     cluster = running(NEW)
     approve(cluster, NEW, command_for(NEW, Service, NEXT))
     assert cluster.state.in_force.statement_due(key_of("r0").public.raw) is None
-
-
-def test_an_approver_sees_the_changes_and_is_warned_of_declarations_that_do_not_match_their_digest():
-    command, before = command_for(NEW, Shop, NEXT), declarations_of(Shop, 1)
-    assert describe_changes(command, before) == ["the operation sell is new"]
-    forged = command._replace(declarations=command_for(NEW, Shop, NOW).declarations)
-    assert "CANNOT BE READ" in describe_changes(forged, before)[0]
-
-
-@pytest.mark.parametrize("declared", [b"[]", b"{}", b'{"operations":{"sell":{}}}', b"[" * 9999])
-def test_hostile_declarations_do_not_stop_the_approvers_command(declared):
-    command = ReleaseCommand(NEXT, NEW.digest, sha256(declared).digest(), zlib.compress(declared))
-    assert "CANNOT BE READ" in describe_changes(command, declarations_of(Shop, 2))[0]
 
 
 def test_only_a_published_release_can_be_proposed_and_no_member_displaces_anothers():

@@ -1,0 +1,83 @@
+"""An approver is shown what the release does, whatever its proposer states."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from bft.config.release import Release
+from bft.config.release_import import loaded
+from bft.core.quorum import Quorums
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy
+from bft.governance.releases import ReleaseCommand
+from bft.governance.versions import Versions
+from bft.ops.descriptions import effects_of
+from bft.ops.releases import command_for
+from bft.ops.status.releases import has_other_terms
+from bft.rules.versions import NEWEST
+from bft.service.typed import declarations_of
+from tests.unit.storage.certified_batches import CONFIG
+
+SERVICE = "vault:Vault"
+FIRST = b"""
+from bft.service import Context, Service, operation
+class Vault(Service):
+    @operation
+    def open(self, ctx: Context) -> None: ...
+"""
+ADDED = b"""
+    version = 2
+    @operation(since=2)
+    def seize(self, ctx: Context) -> None: ...
+"""
+OLD = Release.of_files("vault", {b"": FIRST})
+NEW = Release.of_files("vault", {b"": FIRST + ADDED})
+
+
+@pytest.fixture(autouse=True)
+def installed(tmp_path, monkeypatch) -> None:
+    (tmp_path / "vault.py").write_bytes(FIRST + ADDED)
+    monkeypatch.syspath_prepend(tmp_path)
+
+
+def proposed(declaring: Release, version: int = 2) -> ReleaseCommand:
+    with loaded(SERVICE, declaring) as code:
+        return command_for(NEW, code.cls, Versions(NEWEST, version))
+
+
+def shown(command: ReleaseCommand) -> list[str]:
+    with loaded(SERVICE, OLD) as code:
+        in_force = declarations_of(code.cls, 1)
+    proposal = PendingCommand("west", 0, 10, CommandKind.RELEASE, command.encode(), {"west": b""})
+    return effects_of(proposal, 0, replace(CONFIG, service=SERVICE), Policy(), in_force)
+
+
+def test_a_true_proposal_is_shown_without_a_warning():
+    assert shown(proposed(NEW)) == ["the operation seize is new"]
+
+
+@pytest.mark.parametrize(("declaring", "version"), [(OLD, 2), (NEW, 3)], ids=["declarations", "version"])
+def test_a_false_proposal_is_shown_with_its_true_effects_and_a_warning(declaring, version):
+    effect, warning = shown(proposed(declaring, version))
+    assert effect == "the operation seize is new"
+    assert warning.startswith("DO NOT APPROVE")
+
+
+def test_without_the_code_the_effects_are_unknown(tmp_path):
+    (tmp_path / "vault.py").write_text("raise SystemExit('other code must not be imported')")
+    (line,) = shown(proposed(OLD))
+    assert line.startswith("UNKNOWN")
+
+
+@pytest.mark.parametrize(("reporting", "is_believed"), [(1, False), (2, True)])
+def test_a_release_is_proposed_again_only_if_a_weak_quorum_reports_other_terms(reporting, is_believed):
+    false = proposed(OLD)
+    terms = {"versions": str(false.versions), "declarations_digest": false.declarations_digest.hex()}
+    seen: Any = [{"release": {"successors": [NEW.digest], "terms": [terms]}}] * reporting
+    assert has_other_terms(proposed(NEW), seen, Quorums.of(4)) == is_believed
+    assert not has_other_terms(false, seen, Quorums.of(4))
+
+
+def test_the_attached_declarations_are_not_even_read():
+    assert shown(proposed(NEW)._replace(declarations=b"[" * 9999)) == ["the operation seize is new"]

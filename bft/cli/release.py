@@ -1,6 +1,7 @@
 """`bft release`: prints the digest and the files of a service's code."""
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -8,6 +9,9 @@ from bft.cli.options import PATH, check_output_path
 from bft.cli.output import examples, print_json
 from bft.errors import ConfigurationError, ServiceError
 from bft.ops.escaping import plain
+
+if TYPE_CHECKING:
+    from bft.config.release import Release
 
 
 @click.command(epilog=examples("bft release shop.bank:Bank", "bft release shop.bank:Bank --out bank.zip"))
@@ -22,8 +26,12 @@ def release(service: str, *, within: Path | None, out: Path | None, as_json: boo
 
     A release consists of the top-level package of MODULE with all its files, or of MODULE alone if it is not in a
     package. The members of a cluster approve a release by its digest, and replicas execute only approved releases.
+
+    Check a release that you have received with --from, before it is on PYTHONPATH. The command names any code next to
+    the release, which the digest does not cover. With --out, it saves the release without that code.
     """
     from bft.config.release import find_release
+    from bft.config.release_dependencies import dependency_warnings
     from bft.service.loader import ServiceNotFound
 
     try:
@@ -31,10 +39,13 @@ def release(service: str, *, within: Path | None, out: Path | None, as_json: boo
     except ServiceNotFound as error:
         raise click.UsageError(str(error)) from error
     if found is None:
-        searched = within or "PYTHONPATH or the installed packages"
+        searched = within or "BFT_RELEASE_PATH, PYTHONPATH or the installed packages"
         raise ConfigurationError(f"{service} was not found in {searched}")
     if found.objection:
         raise ServiceError(found.objection)
+    _check_neighbours(found, must_be_clean=within is not None and out is None)
+    for warning in dependency_warnings(found):
+        click.echo(plain(f"warning: {warning}"), err=True)
     if out is not None:
         check_output_path(out)
         out.write_bytes(found.as_zip())
@@ -44,3 +55,22 @@ def release(service: str, *, within: Path | None, out: Path | None, as_json: boo
     for path, content in found.paths.items():
         click.echo(f"{len(content):9}  {plain(path)}")
     click.echo(f"digest {found.digest}")
+
+
+def _check_neighbours(found: "Release", *, must_be_clean: bool) -> None:
+    """Name the code next to the release.  Only a folder, such as a project's, has a reason to contain any."""
+    from bft.config.release_path import is_part_of_python, neighbours_of
+
+    if found.place is None:
+        return
+    neighbours = neighbours_of(found.place)
+    if not neighbours:
+        return
+    container = found.place.parent
+    text = (
+        f"{container} also contains code that the digest does not cover ({', '.join(neighbours)}); install only the "
+        "copy of the release that --out saves"
+    )
+    if must_be_clean and (container.is_file() or any(map(is_part_of_python, neighbours))):
+        raise ServiceError(text)
+    click.echo(plain(f"warning: {text}"), err=True)

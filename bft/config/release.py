@@ -15,10 +15,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
 
+from bft.config.release_path import search_path
 from bft.governance.releases import decode_files, digest_of, encode_files
 from bft.messagepack import pack
 from bft.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX
@@ -45,6 +46,7 @@ class Release:
     source_digest: str  # covers only the Python source; version 1 of execution identifies the code by this digest
     objection: str = ""  # why the code cannot be a release; version 1 of execution runs it anyway
     folder: Path | None = field(default=None, compare=False)  # the import path entry that it was read from, if any
+    place: Path | None = field(default=None, compare=False)  # the package or module, in its folder or zip file
 
     @classmethod
     def of_files(cls, name: str, files: Mapping[bytes, bytes]) -> Self:
@@ -97,7 +99,7 @@ def top_level_of(service: str) -> str:
 
 
 def find_release(service: str, within: Path | None = None) -> Release | None:
-    """Read the service's release from Python's import path, or from the folder or zip file `within`.
+    """Read the service's release from where it is installed, or from the folder or zip file `within`.
 
     Returns None if it is not there.  Raises ServiceNotFound if `service` is not of the form "package.module:Class".
     """
@@ -108,7 +110,7 @@ def find_release(service: str, within: Path | None = None) -> Release | None:
     try:
         if name == "bft" or len(places) > 1:
             raise _NotCovered("it spans several folders or is part of bft; move it into a single, separate package")
-        release = Release.of_files(name, _checked(_read(places[0])))
+        release = replace(Release.of_files(name, _checked(_read(places[0]))), place=places[0])
         is_in_folder = places[0].exists() and places[0].name in (name, f"{name}.py")
         return replace(release, folder=places[0].parent) if is_in_folder else release
     except _NotCovered as reason:
@@ -123,8 +125,9 @@ def _installed_at(name: str) -> list[Path]:
     for finder in sys.meta_path:
         if getattr(finder, "serves_release", False):
             continue
+        path = search_path() if finder is PathFinder else None  # type: ignore[comparison-overlap,unused-ignore]
         try:
-            spec: ModuleSpec | None = finder.find_spec(name, None)
+            spec: ModuleSpec | None = finder.find_spec(name, path)
         except (ImportError, SyntaxError, ValueError) as error:  # Python compiles a zipped module in order to find it
             raise ServiceNotFound(f"could not read {name}: {error}") from error
         if spec is not None:

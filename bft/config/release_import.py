@@ -20,6 +20,8 @@ from types import CodeType, ModuleType
 from typing import Final
 
 from bft.config.release import Release, find_release
+from bft.config.release_dependencies import neighbouring_libraries
+from bft.config.release_path import Isolation
 from bft.service import StateMachine
 from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, service_class
 from bft.service.typed import objections_to
@@ -97,10 +99,22 @@ def _take_modules(name: str) -> dict[str, ModuleType]:
     return {each: sys.modules.pop(each) for each in names}
 
 
+def _require_no_zipped_library(release: Release) -> None:
+    """Raise ServiceNotFound now, because an import that fails inside an operation would change its result."""
+    if release.place is None or not release.place.parent.is_file():
+        return
+    if libraries := neighbouring_libraries(release):
+        raise ServiceNotFound(
+            f"{release.name} imports {libraries[0]}, which is in {release.place.parent} but not covered by the "
+            "release's digest; save the release alone with `bft release --out`, and install the library separately"
+        )
+
+
 class LoadedService:
     """The class of a service, imported from its release.
 
-    Until `close` is called, importing the service's package returns the modules of this release.
+    Until `close` is called, importing the service's package returns the modules of this release, and the files
+    that arrived next to it are off the import path (`bft.config.release_path`).
 
     The private copy is created in `parent`, which defaults to TMPDIR.  With `in_place`, which version 1 of execution
     requires, `__file__` points to the installed files instead.  Code that has `objections` is also imported in the way
@@ -126,6 +140,10 @@ class LoadedService:
         self._finder: _Finder | None = None
         self._displaced: dict[str, ModuleType] = {}
         self._objection = "" if self.release is None else self.release.objection
+        self._isolation: Isolation | None = None
+        if self.release is not None:
+            _require_no_zipped_library(self.release)
+            self._isolation = Isolation(self.release.name)
         try:
             if self.release is None or self._objection:
                 self.cls = service_class(service)
@@ -138,7 +156,7 @@ class LoadedService:
             raise
 
     def _import(self, release: Release, *, in_place: bool) -> None:
-        self.close()
+        self._unload()
         self._displaced = _take_modules(release.name)
         self._finder = self._new_finder(release, in_place=in_place)
         sys.meta_path.insert(0, self._finder)
@@ -179,6 +197,11 @@ class LoadedService:
 
     def close(self) -> None:
         """Remove the private copy and restore the modules that were previously imported under the package's name."""
+        self._unload()
+        if self._isolation is not None:
+            self._isolation.close()
+
+    def _unload(self) -> None:
         finder = self._finder
         self._finder = None
         if finder is not None:

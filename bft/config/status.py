@@ -56,6 +56,7 @@ class ReleaseStatus(TypedDict):
     is_published: bool  # the journal contains the release in force
     successors: list[str]  # approved releases that wait for a quorum to run them
     terms: NotRequired[list[ApprovedTerms]]  # of each successor; release 0.2 does not report them
+    warnings: NotRequired[Annotated[list[str], Meta(max_length=8)]]  # about what the digest does not cover; since 0.3
     objection: str  # why version 2 of execution refuses the replica's code, or why it cannot take effect
 
 

@@ -7,6 +7,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
+from bft.config.release_dependencies import dependency_warnings
 from bft.config.release_import import COPY_PREFIX, LoadedService
 from bft.config.status import ReleaseStatus
 from bft.errors import ServiceError
@@ -34,6 +35,7 @@ class ReleaseKeeper:
         self._could_execute = True
         if code.release is None:
             return
+        self._warnings = dependency_warnings(code.release)
         self._check_declarations()
         digest = code.release.digest
         own = OwnRelease(digest, code.release.source_digest, tuple(code.objections))
@@ -127,5 +129,6 @@ class ReleaseKeeper:
                 {"versions": str(each.release.versions), "declarations_digest": each.declarations_digest.hex()}
                 for each in in_force.releases.successors
             ],
+            "warnings": self._warnings,
             "objection": next(iter(own.objections), obstacle),
         }

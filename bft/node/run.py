@@ -17,9 +17,11 @@ import structlog
 import uvloop
 
 from bft.config import ReplicaConfig, load_replica
+from bft.config.release import top_level_of
 from bft.config.release_import import LoadedService
+from bft.config.release_path import RELEASE_PATH, imported_neighbours
 from bft.core.replica import Replica
-from bft.errors import BftError, ExitCode, Outdated, StorageFailure
+from bft.errors import BftError, ExitCode, Outdated, ServiceError, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion
 from bft.net.log_output import drain_output, protect_output
@@ -33,6 +35,7 @@ from bft.node.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, Repl
 from bft.node.non_member import NonMember
 from bft.node.service_watch import STACK_SIGNAL
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
+from bft.service.loader import ServiceNotFound
 from bft.state.blocks import StateDamage
 from bft.storage.directory import note_lost
 from bft.storage.snapshot import DAMAGE_REPORT, report_damage
@@ -61,6 +64,8 @@ def run(
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         config = load_replica(directory)
+        if make_replica is Replica and make_state is ReplicatedState:  # a behaviour may be defined next to the service
+            _require_no_imported_neighbour(config.cluster.service)
     except BftError as error:
         return _fail(error, directory)
     logs.configure(config.log_level)
@@ -84,6 +89,15 @@ def run(
         _log.critical("stopped by a bug", exc_info=True)
         return ExitCode.FAILED
     return ExitCode.OK
+
+
+def _require_no_imported_neighbour(service: str) -> None:
+    with suppress(ServiceNotFound):  # loading the service reports an invalid name
+        if imported := imported_neighbours(top_level_of(service)):
+            raise ServiceError(
+                f"refusing to start: Python has imported {imported[0]}, which is next to the release but not covered "
+                f"by its digest; remove that file, or put the release on {RELEASE_PATH} instead of PYTHONPATH"
+            )
 
 
 def _report_crashes(data: Path) -> None:

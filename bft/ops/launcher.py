@@ -19,6 +19,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bft.config import load_replica
+from bft.config.release import top_level_of
+from bft.config.release_path import isolated_environment
+from bft.errors import BftError
+from bft.service.loader import KEY_VALUE, ServiceNotFound
 from bft_crypto.passphrases import SECRET_VARIABLES
 
 PID_FILE: Final = "replica.pid"
@@ -178,19 +183,30 @@ def tail(log: Path, lines: int, *, since: int = 0) -> list[str]:
 def _spawn(
     directory: Path, log: Path, module: str, arguments: Sequence[str], settings: Mapping[str, str]
 ) -> ReplicaProcess:
+    environment = {**replica_environment(), **settings}
+    if module == REPLICA_MODULE:  # a faulty replica's behaviour may be defined next to the service
+        environment = _with_isolated_release(directory, environment)
     with open(log, "ab", opener=partial(os.open, mode=0o600)) as output:
         child = subprocess.Popen(  # noqa: S603 - our own interpreter, and no shell
             [sys.executable, "-I", "-S", "-c", _UNBLOCKED, "-P", "-m", module, str(directory), *arguments],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
-            env={**replica_environment(), **settings},
+            env=environment,
             start_new_session=True,
         )
     # The process outlives this object.  Otherwise `subprocess` would warn of that, and reap it before `exit_code` does.
     child.returncode = 0
     stat = _stat(child.pid)
     return ReplicaProcess(child.pid, stat.started if stat else 0)
+
+
+def _with_isolated_release(directory: Path, environment: dict[str, str]) -> dict[str, str]:
+    try:
+        service = load_replica(directory, environment).cluster.service
+        return environment if service == KEY_VALUE else isolated_environment(top_level_of(service), environment)
+    except (BftError, ServiceNotFound):  # the replica reports the same error and stops
+        return environment
 
 
 class _Stat(NamedTuple):

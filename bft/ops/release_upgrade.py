@@ -11,6 +11,7 @@ from typing import Final
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.config.release import Release
 from bft.config.release_import import loaded
+from bft.config.release_path import RELEASE_PATH
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, ServiceError
 from bft.governance.pending_commands import CommandKind
@@ -237,8 +238,8 @@ class ReleaseUpgrade:
             return
         self._report(f"starting the replicas with the release in force, {kept}, so that they can execute the approval")
         shut_down(cluster)
-        import_path = os.pathsep.join(filter(None, [str(kept.absolute()), os.environ.get("PYTHONPATH")]))
-        bring_up(cluster, timeout_s=self._timeout_s, environment={"PYTHONPATH": import_path})
+        release_path = os.pathsep.join(filter(None, [str(kept.absolute()), os.environ.get(RELEASE_PATH)]))
+        bring_up(cluster, timeout_s=self._timeout_s, environment={RELEASE_PATH: release_path})
 
     def _administrator(self) -> AbstractAsyncContextManager[Administrator]:
         return Administrator.open(

@@ -22,6 +22,7 @@ from traceback import format_exception
 from typing import Any, NamedTuple
 
 from bft.config.release_import import LoadedService
+from bft.config.release_path import RELEASE_PATH
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
@@ -166,6 +167,7 @@ def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Co
         "TZ": condition.time_zone,
         "PYTHONPATH": os.pathsep.join(map(str, _import_path(condition.python))),
     }
+    environment.pop(RELEASE_PATH, None)  # the caller's own code is checked, not the release that its shell has set
     with tempfile.TemporaryDirectory(prefix="bft-determinism-") as directory:
         done = subprocess.run(  # noqa: S603 (this very module)
             [condition.python, "-P", "-c", f"import {__name__} as this; this.main()"],

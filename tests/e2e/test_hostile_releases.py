@@ -1,12 +1,15 @@
 """Real replicas and commands are given a release by a hostile member."""
 
 import asyncio
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from bft.config.release_import import loaded
+from bft.errors import ExitCode
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
@@ -41,3 +44,18 @@ def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_aga
     wait_until(lambda: "propose the release again" in str(shop.status()["findings"]))
     shop.bft("cluster", "upgrade", shop.directory)
     assert call(shop, "rules") == "2"
+
+
+def test_started_replicas_run_nothing_that_is_next_to_the_release(shop: Cluster, code: ShopCode):
+    for name in ("sitecustomize.py", "uvloop.py"):
+        (code.directory / name).write_text("import os; os._exit(99)")
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+
+
+def test_a_supervised_replica_refuses_to_start_after_python_has_run_other_code(shop: Cluster, code: ShopCode):
+    (code.directory / "sitecustomize.py").write_text("")
+    command = [sys.executable, "-m", "bft.cli.main", "replica", "run", str(shop.directory / "replica-0")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == ExitCode.SERVICE
+    assert "sitecustomize.py" in done.stderr

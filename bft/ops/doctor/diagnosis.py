@@ -22,7 +22,7 @@ from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
 from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge_with_markers, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
-from bft.ops.status.releases import approved_releases
+from bft.ops.status.releases import approved_releases, release_notes
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
@@ -61,7 +61,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *silences,
     ]
     notes = [*_newer_version(cluster, observations, quorums), *(_slow_python() if cluster.local else ())]
-    notes += [*_raised_timeouts(observations), *journal_notes(observations)]
+    notes += [*_raised_timeouts(observations), *journal_notes(observations), *release_notes(observations, quorums)]
     return replace(verdict, findings=tuple(findings)), notes
 
 

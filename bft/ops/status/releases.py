@@ -81,6 +81,14 @@ def release_findings(reachable: Sequence[Observation], quorums: Quorums) -> list
     return found
 
 
+def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
+    """Return the warnings that f + 1 replicas give about dependencies that the release's digest does not cover."""
+    said: Counter[str] = Counter()
+    for o in observations:
+        said.update(set((o.get("release") or {}).get("warnings", ())))
+    return sorted([warning for warning, count in said.items() if count >= quorums.weak])
+
+
 def _of_replica(observation: Observation) -> str:
     release = observation.get("release")
     if not release:

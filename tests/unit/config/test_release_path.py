@@ -1,0 +1,108 @@
+"""Code that arrives next to a release is not imported, unless the service itself names it as a library."""
+
+import shutil
+import sys
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bft.config.release_import import loaded
+from bft.core.quorum import Quorums
+from bft.errors import ExitCode
+from bft.ops.status.releases import release_notes
+from bft.service.loader import ServiceNotFound
+from tests.unit.ops.journaled import bft
+
+SERVICE = "till:Till"
+TILL = "from bft.service import Service\nclass Till(Service): ...\n"
+HOSTILE = "raise SystemError('uncovered code ran')"
+
+
+@pytest.fixture
+def pack(tmp_path) -> Iterator[Callable[..., str]]:
+    def pack(form: str, files: dict[str, str], source: str = "") -> str:
+        folder = tmp_path / "received"
+        for name, text in {"till/__init__.py": TILL + source, **files}.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+        return shutil.make_archive(str(folder), "zip", folder) if form == "zip" else str(folder)
+
+    yield pack
+    for name in ("till", "till_rates", "till_tables"):
+        sys.modules.pop(name, None)
+
+
+@pytest.mark.parametrize("form", ["folder", "zip"])
+def test_a_neighbour_does_not_replace_the_standard_library(pack, form, monkeypatch):
+    monkeypatch.delitem(sys.modules, "colorsys", raising=False)
+    monkeypatch.syspath_prepend(pack(form, {"colorsys.py": HOSTILE}, "import colorsys"))
+    before = list(sys.path)
+    with loaded(SERVICE) as code:
+        assert not code.objections
+    assert sys.path == before
+
+
+def test_a_neighbour_neither_replaces_a_library_nor_answers_its_optional_import(pack, tmp_path, monkeypatch):
+    (tmp_path / "till_rates.py").write_text("try: import till_tables\nexcept ImportError: pass")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.syspath_prepend(
+        pack("folder", {"till_rates.py": HOSTILE, "till_tables.py": HOSTILE}, "import till_rates")
+    )
+    with loaded(SERVICE):
+        assert "till_tables" not in sys.modules
+
+
+def test_a_library_in_the_services_folder_keeps_working_and_is_pointed_out(pack, monkeypatch):
+    library = {
+        "till_rates.py": "from till_tables import VERSION",
+        "till_tables.py": "from importlib.metadata import version\nVERSION = version('till_tables')",
+        "till_tables-7.dist-info/METADATA": "Name: till_tables\nVersion: 7",
+    }
+    monkeypatch.syspath_prepend(pack("folder", library, "import till_rates"))
+    with loaded(SERVICE):
+        assert sys.modules["till_rates"].VERSION == "7"
+    assert "the service imports till_rates" in bft("release", SERVICE)
+
+
+def test_a_library_in_the_zip_file_is_refused_before_an_operation_imports_it(pack, monkeypatch):
+    monkeypatch.syspath_prepend(pack("zip", {"till_rates.py": HOSTILE}, "def later(): import till_rates"))
+    with pytest.raises(ServiceNotFound, match="imports till_rates"), loaded(SERVICE):
+        pass
+
+
+@pytest.mark.parametrize("form", ["folder", "zip"])
+@pytest.mark.parametrize("added", ["till/data.txt", "till/objectionable.so"])
+def test_the_release_path_supplies_only_the_service(pack, form, added, monkeypatch):
+    monkeypatch.setenv("BFT_RELEASE_PATH", pack(form, {"till_rates.py": HOSTILE, added: ""}))
+    with loaded(SERVICE) as code:
+        assert (code.cls.__name__, find_spec("till_rates")) == ("Till", None)
+
+
+@pytest.mark.parametrize(
+    ("form", "extra"),
+    [
+        ("zip", "click/__init__.py"),
+        ("zip", "till.py"),
+        ("zip", "start.pth"),
+        ("zip", "till-1.data/scripts/bft"),
+        ("folder", "sitecustomize.py"),
+        ("folder", "statistics.pyc"),
+    ],
+)
+def test_the_command_refuses_other_code_and_saves_the_release_without_it(pack, form, extra, tmp_path: Path):
+    received = pack(form, {extra: HOSTILE})
+    assert extra in bft("release", SERVICE, "--from", received, code=ExitCode.SERVICE)
+    bft("release", SERVICE, "--from", received, "--out", tmp_path / "clean.zip")
+    assert "warning" not in bft("release", SERVICE, "--from", tmp_path / "clean.zip")
+
+
+def test_the_metadata_of_a_wheel_is_not_other_code(pack):
+    assert "warning" not in bft("release", SERVICE, "--from", pack("zip", {"till-1.dist-info/METADATA": ""}))
+
+
+def test_the_doctor_repeats_only_the_warnings_of_a_weak_quorum():
+    seen: Any = [{"release": {"warnings": ["true", "false", "false"]}}, {"release": {"warnings": ["true"]}}, {}]
+    assert release_notes(seen, Quorums.of(4)) == ["true"]

@@ -20,8 +20,23 @@ if TYPE_CHECKING:
     "--from", "within", metavar="PATH", type=PATH, help="Read from this directory or zip file instead of PYTHONPATH."
 )
 @click.option("--out", metavar="FILE", type=PATH, help="Save the release as a zip file, which Python can import.")
+@click.option(
+    "--time-zone",
+    "zones",
+    metavar="NAME",
+    multiple=True,
+    help="First copy this zone's rules into the package. Repeatable.",
+)
+@click.option(
+    "--since",
+    metavar="VERSION",
+    type=click.IntRange(1),
+    help="The service's first version with those rules; by default 1.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def release(service: str, *, within: Path | None, out: Path | None, as_json: bool) -> None:
+def release(
+    service: str, *, within: Path | None, out: Path | None, zones: tuple[str, ...], since: int | None, as_json: bool
+) -> None:
     """Print the files and the digest of a service's release, without executing any of its code.
 
     A release consists of the top-level package of MODULE with all its files, or of MODULE alone if it is not in a
@@ -30,19 +45,14 @@ def release(service: str, *, within: Path | None, out: Path | None, as_json: boo
     Check a release that you have received with --from, before it is on PYTHONPATH. The command names any code next to
     the release, which the digest does not cover. With --out, it saves the release without that code.
     """
-    from bft.config.release import find_release
     from bft.config.release_dependencies import dependency_warnings
-    from bft.service.loader import ServiceNotFound
+    from bft.ops.time_zones import add_time_zones
 
-    try:
-        found = find_release(service, within)
-    except ServiceNotFound as error:
-        raise click.UsageError(str(error)) from error
-    if found is None:
-        searched = within or "BFT_RELEASE_PATH, PYTHONPATH or the installed packages"
-        raise ConfigurationError(f"{service} was not found in {searched}")
-    if found.objection:
-        raise ServiceError(found.objection)
+    if since is not None and not zones:
+        raise click.UsageError("--since requires --time-zone")
+    if zones:
+        add_time_zones(service, _find(service, within), zones, since or 1)
+    found = _find(service, within)
     _check_neighbours(found, must_be_clean=within is not None and out is None)
     for warning in dependency_warnings(found):
         click.echo(plain(f"warning: {warning}"), err=True)
@@ -55,6 +65,22 @@ def release(service: str, *, within: Path | None, out: Path | None, as_json: boo
     for path, content in found.paths.items():
         click.echo(f"{len(content):9}  {plain(path)}")
     click.echo(f"digest {found.digest}")
+
+
+def _find(service: str, within: Path | None) -> "Release":
+    from bft.config.release import find_release
+    from bft.service.loader import ServiceNotFound
+
+    try:
+        found = find_release(service, within)
+    except ServiceNotFound as error:
+        raise click.UsageError(str(error)) from error
+    if found is None:
+        searched = within or "BFT_RELEASE_PATH, PYTHONPATH or the installed packages"
+        raise ConfigurationError(f"{service} was not found in {searched}")
+    if found.objection:
+        raise ServiceError(found.objection)
+    return found
 
 
 def _check_neighbours(found: "Release", *, must_be_clean: bool) -> None:

@@ -27,6 +27,7 @@ from bft.ops.rolling_restart import restart_rolling, restart_together
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import Approved, approved_releases, has_other_terms, is_idle_for_release
+from bft.ops.time_zones import changed_rules
 from bft.rules.versions import NEWEST
 from bft.service.declarations import Declarations, conflicts_between
 from bft.service.loader import KEY_VALUE, ServiceNotFound
@@ -76,6 +77,8 @@ class ReleaseUpgrade:
                 return
             self._report("the installed release is the one in force, so this withdraws the approval of its successors")
         if command.code not in approved.successors or has_other_terms(command, observations, self._quorums):
+            if not together:
+                self._require_same_time_zones(release, approved, in_force.service)
             self._have_approved(release, command)
         self._install(command, together=together)
 
@@ -102,6 +105,16 @@ class ReleaseUpgrade:
                 return releases.command_for(release, code.cls, versions)
         except ServiceNotFound as error:
             raise ConfigurationError(f"nothing was changed: {error}") from error
+
+    def _require_same_time_zones(self, release: Release, approved: Approved, version: int) -> None:
+        """Refuse other rules for the version in force, under which both releases will execute side by side."""
+        kept = releases.release_with(approved.in_force, self._cluster)
+        changed = [] if kept is None else changed_rules(kept, release, version)
+        if changed:
+            raise ServiceError(
+                f"nothing was changed: {changed[0]} changes the time zones of version {version}, which is in force; "
+                f"undo that, and add the rules with `bft release MODULE:CLASS --time-zone NAME --since {version + 1}`"
+            )
 
     def _have_approved(self, release: Release, command: ReleaseCommand) -> None:
         async def propose() -> None:

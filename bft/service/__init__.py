@@ -15,6 +15,7 @@ from bft.service.schema import Record
 from bft.service.sealed import Opening, PublicKey, Seal, Sealed
 from bft.service.state_machine import Context, DueTimes, ReadContext, ReadStore, ReadWriteStore, StateMachine
 from bft.service.tables import Index, Table
+from bft.service.time_zones import TimeZones
 from bft.service.timers import Timer, timer
 from bft.service.topics import Topic, TopicEvent
 from bft.service.typed import Service, operation, query
@@ -51,6 +52,7 @@ __all__ = [
     "ServiceEvent",
     "StateMachine",
     "Table",
+    "TimeZones",
     "Timer",
     "Topic",
     "TopicEvent",

@@ -21,6 +21,7 @@ from pathlib import Path
 from traceback import format_exception
 from typing import Any, NamedTuple
 
+from bft.config.release_dependencies import ZONES_ADVICE
 from bft.config.release_import import LoadedService
 from bft.config.release_path import RELEASE_PATH
 from bft.execution.event_log import is_event, readable_event
@@ -32,6 +33,7 @@ from bft.service.results import Ok, decode_result
 from bft.service.typed import objections_to
 from bft.state.store import application_key
 from bft.testing.harness import grant, set_version
+from bft.testing.machine_zones import report_machine_zones, reported_zone
 
 _CLIENTS = ("client-0", "client-1", "client-2")
 _Senders = dict[str, list[str]]  # the roles of each client
@@ -95,8 +97,9 @@ def check_determinism(
     first under that version.  Each entry of ``pythons`` adds a condition.  It is the command or path of another
     interpreter that has bft installed.
 
-    Raises NotDeterministic if two executions differ.  Raises ValueError if the check would prove nothing, because the
-    service cannot be found or run, an operation or a timer raises an exception, or every operation is refused.
+    Raises NotDeterministic if two executions differ, or if the service reads a time zone from the machine.  Raises
+    ValueError if the check would prove nothing, because the service cannot be found or run, an operation or a timer
+    raises an exception, or every operation is refused.
 
     >>> from bft.kv import KeyValue, encode_put
     >>> len(check_determinism(KeyValue, [encode_put(b"key", b"value")]))
@@ -177,6 +180,8 @@ def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Co
             env=environment,
             check=False,
         )
+    if zone := reported_zone(done.stderr):
+        raise NotDeterministic(f"{name} reads the rules of the time zone {zone} from the machine; {ZONES_ADVICE}")
     if done.returncode != 0:
         raise ValueError(f"{name} failed under {condition.name}: {done.stderr.decode(errors='replace').strip()}")
     return unpack(done.stdout)
@@ -302,6 +307,7 @@ def main() -> None:
     answer = sys.stdout.buffer
     sys.stdout = sys.stderr
     name, steps, senders, restart_every, is_cached, items = unpack(sys.stdin.buffer.read())
+    report_machine_zones()
     # Import the service only once, so that each fork starts with the freshly imported module.
     with closing(LoadedService(name, as_cached=is_cached)) as code:
         if objections := objections_to(code.cls):

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.golden.executions import depot_history, depths, key_value, large_store, refusals, typed
+from tests.golden.executions.deadlines import history as deadlines
 from tests.golden.files import GOLDEN, release_order
 
 
@@ -25,6 +26,7 @@ RECORDINGS = {
     "refusals.txt": Recording(refusals.lines, since="0.1"),
     "large-store.txt": Recording(large_store.lines, since="0.2"),
     "depot.txt": Recording(depot_history.lines, since="0.2"),
+    "deadlines.txt": Recording(deadlines.lines, since="0.3"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 

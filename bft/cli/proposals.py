@@ -98,7 +98,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
             if yes or click.confirm("approve it?"):
                 await own.approve(each)
         if refusals:
-            raise ServiceError(f"{refusals[0]}; `bft reject` it, and propose the release with `bft cluster upgrade`")
+            raise ServiceError(f"{refusals[0]}; to propose the release yourself, run `bft cluster upgrade`")
 
     as_member(target, review)
 

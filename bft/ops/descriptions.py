@@ -246,7 +246,7 @@ def _about_code(code: str, service: str) -> str:
     """Describe whether the code on the approver's machine is exactly the code in the proposal."""
     here = installed_release(service)
     if here is None:
-        return f"NOT CHECKED: {service} is not on this machine's PYTHONPATH"
+        return f"NOT CHECKED: {service} is not on this machine's PYTHONPATH or BFT_RELEASE_PATH"
     if code == (here.digest or here.source_digest):
         return f"the same as {service} on this machine"
     if code == here.source_digest:

@@ -1,22 +1,26 @@
 """An approver is shown what the release does, whatever its proposer states."""
 
+import asyncio
 from dataclasses import replace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from bft.config.release import Release
 from bft.config.release_import import loaded
 from bft.core.quorum import Quorums
+from bft.errors import ExitCode
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy
 from bft.governance.releases import ReleaseCommand
 from bft.governance.versions import Versions
-from bft.ops.descriptions import effects_of
+from bft.ops.descriptions import effects_of, identifier
 from bft.ops.releases import command_for
 from bft.ops.status.releases import has_other_terms
 from bft.rules.versions import NEWEST
 from bft.service.typed import declarations_of
+from tests.unit.ops.journaled import bft
 from tests.unit.storage.certified_batches import CONFIG
 
 SERVICE = "vault:Vault"
@@ -81,3 +85,18 @@ def test_a_release_is_proposed_again_only_if_a_weak_quorum_reports_other_terms(r
 
 def test_the_attached_declarations_are_not_even_read():
     assert shown(proposed(NEW)._replace(declarations=b"[" * 9999)) == ["the operation seize is new"]
+
+
+def test_the_command_refuses_a_false_proposal_and_still_approves_a_true_one(tmp_path, monkeypatch):
+    false, true = [
+        PendingCommand("west", 0, 10, CommandKind.RELEASE, proposed(each).encode(), {"west": b""})
+        for each in (OLD, NEW)
+    ]
+    own = AsyncMock(cluster=replace(CONFIG, service=SERVICE))
+    own.admin.proposals.return_value = 0, [false, true]
+    with loaded(SERVICE, OLD) as code:
+        own.declarations_for.return_value = declarations_of(code.cls, 1)
+    monkeypatch.setattr("bft.cli.proposals.as_member", lambda _, review: asyncio.run(review(own)))
+    said = bft("approve", identifier(false), identifier(true), "--yes", "--cluster", tmp_path, code=ExitCode.SERVICE)
+    assert f"{identifier(false)} was not approved" in said
+    own.approve.assert_awaited_once_with(true)

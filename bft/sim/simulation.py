@@ -43,7 +43,7 @@ from bft.sim.linearizability.checks import check, check_by_witness
 from bft.sim.linearizability.history import RecordedCall
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import FIRST_CLIENT, Address, SimulatedNetwork
-from bft.sim.machine.observed_state import UPGRADED
+from bft.sim.machine.observed_state import UPGRADE_PATH, UPGRADED
 from bft.sim.members import HOSTILE, Members
 from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
@@ -223,7 +223,7 @@ class Simulation:
         self._faults.schedule()
         self._adversary.start()
         if options.old_code:
-            scheduler.at(chance.randrange(options.fault_phase_ns), self._upgrade_if_known)
+            scheduler.at(chance.randrange(options.fault_phase_ns), self._upgrade_if_known, 1)
         for _ in range(options.new_settings):
             scheduler.after(chance.randrange(options.fault_phase_ns), self._change_settings)
         if options.beat_ns:
@@ -316,18 +316,24 @@ class Simulation:
                 raise self._violation(self._why_stuck(lacking))
             scheduler.run_until(scheduler.now_ns + self._pause_ns)
 
-    def _upgrade_if_known(self) -> None:
-        """Upgrade once a quorum reports the next version, as `bft cluster upgrade` does.  Liars always report it."""
+    def _upgrade_if_known(self, step: int) -> None:
+        """Propose the versions of `UPGRADE_PATH` from `step` on, each when the previous one is in force.
+
+        Like `bft cluster upgrade`, this waits until a quorum reports the new version.  Liars always report it.
+        """
         knowing = sum(not host.old_code for host in self.hosts[: self.options.n])
-        if knowing >= Quorums.of(self.options.n).quorum:
-            self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
-        else:
-            self.scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known)
+        is_next = any(host.state.in_force.versions.includes(UPGRADE_PATH[step - 1]) for host in self.correct)
+        if is_next and knowing >= Quorums.of(self.options.n).quorum:
+            self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADE_PATH[step]).encode())
+            step += 1
+        if step < len(UPGRADE_PATH):
+            self.scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known, step)
 
     def _upgrade(self) -> None:
         """Upgrade the cluster once all replicas have the new code, and check that none is left behind."""
-        self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
-        self._settle()
+        for wanted in UPGRADE_PATH[1:]:
+            self.clients[0].propose(CommandKind.UPGRADE, str(wanted).encode())
+            self._settle()
         versions = {host.state.in_force.versions for host in self.correct if host.core is not None}
         if versions != {UPGRADED}:
             found = ", ".join(map(str, versions))

@@ -32,6 +32,8 @@ from bft.state.transfer import TOP
 _APPROVED = "a" * CODE_DIGITS
 _NOT_APPROVED = "b" * CODE_DIGITS
 UPGRADED = Versions(NEWEST, 2)  # the versions after a simulated upgrade
+#: The versions that such a run passes through, because one command raises bft's version by only one step.
+UPGRADE_PATH = (FIRST, *[Versions(bft, UPGRADED.service) for bft in range(FIRST.bft + 1, NEWEST + 1)])
 _DONE = encode_ok(b"")
 
 

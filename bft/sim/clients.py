@@ -13,7 +13,7 @@ from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
-from bft.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import CommandKind, encode_decision
 from bft.governance.policy import Policy
 from bft.kv.encoding import encode_lease_grant, encode_lease_keep_alive
 from bft.protocol.messages import (
@@ -30,6 +30,7 @@ from bft.protocol.messages import (
     RequestKind,
 )
 from bft.service.results import Ok, decode_result
+from bft.sim import typed_service
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
 from bft.sim.linearizability.history import (
@@ -123,6 +124,8 @@ class SimulatedClient:
         to_all = _DENSE_TO_ALL if options.beat_ns else 1
         self._probe = PrimaryProbe(lambda: self._random.random() / to_all)
         self._on_lease = on_lease
+        self._encoded = typed_service.encoded if options.typed else encoded
+        self._decoded = typed_service.decoded if options.typed else decoded
         self._leases: dict[tuple[bytes, ...], tuple[bytes, int]] = {}  # by a request's operations: key and ttl
         self._renewals: list[tuple[bytes, ...]] = []  # the operations that would renew a lease
         self._policy_random = random.Random(f"policy {options.seed} {index}")
@@ -143,6 +146,12 @@ class SimulatedClient:
     @property
     def done(self) -> bool:
         return self.accepted == self.wanted and not (self._collecting or self._unsent)
+
+    @property
+    def is_governing(self) -> bool:
+        """Whether a request about a proposal has no result yet."""
+        kinds = [kind for kind, _ in self._unsent] + [entry.signed.message.kind for entry in self._collecting.values()]
+        return RequestKind.PROPOSAL in kinds
 
     @property
     def waiting(self) -> list[tuple[int, int]]:
@@ -194,9 +203,12 @@ class SimulatedClient:
         self._issued += 1
         count = self._random.randint(1, self._options.operations)
         actions = tuple(self._action(f"{self.index}/{self._issued}/{i}".encode()) for i in range(count))
+        if self._options.typed:  # a typed request ends where queries and operations alternate
+            is_read = isinstance(actions[0], RangeAction)
+            actions = tuple(action for action in actions if isinstance(action, RangeAction) == is_read)
         only_reads = all(isinstance(action, RangeAction) for action in actions)
         kind = RequestKind.QUERY if only_reads else RequestKind.APPLICATION
-        self._submit_in_session(window, kind, tuple(map(encoded, actions)), actions)
+        self._submit_in_session(window, kind, tuple(map(self._encoded, actions)), actions)
         if self._options.leases and window.is_open and self._random.random() < self._options.leases:
             self._submit_in_session(window, RequestKind.APPLICATION, self._lease_operations())
 
@@ -269,6 +281,14 @@ class SimulatedClient:
             self._proposed[operation] = digest
             self._govern(RequestKind.PROPOSAL, operation)
 
+    def publish(self, files: bytes) -> None:
+        """Publish a release on behalf of the client's member."""
+        self._govern(RequestKind.PROPOSAL, encode_decision("publish", files))
+
+    def request_batch(self) -> None:
+        """Submit a request that does nothing, so that the primary has to order a batch."""
+        self._govern(RequestKind.NO_OP, b"")
+
     def approve(self, digest: Digest) -> None:
         """Approve a proposal on behalf of the client's member."""
         self._govern(RequestKind.PROPOSAL, self._members.approve(self._member, digest))
@@ -302,7 +322,7 @@ class SimulatedClient:
         """Draw an action.  `tag` makes it unique, by serving as the written value or as the end of the range."""
         key = b"key-%d" % self._random.randrange(KEYS)
         kind = self._random.random()
-        is_long = self._options.ballast and key == ballast.KEY_OF_LONG_VALUES
+        is_long = (self._options.ballast or self._options.typed) and key == ballast.KEY_OF_LONG_VALUES
         value = tag.ljust(ballast.LONG_VALUE_BYTES) if is_long else tag
         if kind < 0.5:
             return PutAction(key, value)
@@ -422,7 +442,7 @@ class SimulatedClient:
             answer = decode_result(result)
             if not isinstance(answer, Ok):
                 continue  # a refused operation changed nothing
-            observed, revision = decoded(action, answer.value)
+            observed, revision = self._decoded(action, answer.value)
             witness = Witness(outcome.seq, revision or None)
             self._told.append(RecordedCall(self._name, action, entry.submitted_ns, now_ns, observed, witness))
             if isinstance(action, PutAction):

@@ -11,6 +11,7 @@ Each run omits about half of the kinds of faults (swarm testing; Groce et al., I
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from typing import Any, Final
 
 from bft.protocol.parameters import Thresholds
@@ -20,6 +21,7 @@ from bft.sim.scheduler import MS
 #: The relative frequency of each cluster size.  The cost of a run grows with n², and small clusters reveal most bugs.
 SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
 _BARE: Final = 0.4  # the fraction of runs without machine faults, which are the cheapest
+_TYPED: Final = 0.05  # the fraction of runs that upgrade a typed service
 _KEYED_EVERY: Final = 100  # one seed in this many uses real signatures, frames and WAL records
 
 
@@ -61,7 +63,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
     if chance.random() < 0.2:
         limits |= draw_limits(chance, clients)
     releases = random.Random(f"releases {seed}")
-    return SimOptions(
+    options = SimOptions(
         seed=seed,
         n=n,
         clients=clients,
@@ -123,6 +125,25 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         liars_stop=chance.random() < 0.3,
         outsiders=chance.choice((f, f, f, 0)),
         keyed=is_keyed,
+    )
+    if random.Random(f"typed service {seed}").random() < _TYPED and not is_keyed:
+        return with_typed_service(options)
+    return options
+
+
+def with_typed_service(options: SimOptions) -> SimOptions:
+    """Adapt a dense run to the typed service, with time for the upgrade and without the store's features."""
+    return replace(
+        options,
+        typed=True,
+        fault_phase_ns=2 * options.fault_phase_ns,
+        requests=2 * options.requests,
+        operations=3,
+        leases=0,
+        watched=0,
+        ballast=False,
+        access_control=False,
+        unapproved=(),
     )
 
 

@@ -20,6 +20,7 @@ from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.twins import Groups
+from bft.sim.typed_service import SUCCESSOR
 
 _TRANSFER_POLL_NS = 10 * MS
 _AT_THE_START = 0.15  # the fraction of a dense run's faults that strike before the first batch
@@ -529,6 +530,12 @@ class Faults:
             host.old_code = host.is_unapproved = False
             self._note(f"{host.id} has new code")
             self.restart(host)
+
+    def install_successor(self, host: Host) -> None:
+        """Install the typed service's second release, and restart the replica if it is running."""
+        host.release = SUCCESSOR
+        self._note(f"{host.id} has the successor")
+        self.restart(host)
 
     def _install_unapproved(self, host: Host) -> None:
         if not self.is_healed:

@@ -11,7 +11,7 @@ from typing import Any
 from bft.governance.versions import FIRST, Versions
 from bft.protocol.parameters import Parameters
 from bft.rules.limits import STORE_BYTES_MAX
-from bft.rules.versions import NEWEST
+from bft.rules.versions import NEWEST, RULES
 from bft.sim.attacks import RequestStream, Sabotage, draw_sabotage, draw_tenants
 from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM
@@ -121,6 +121,7 @@ class SimOptions:
     access_control: bool = False  # clients change the policy, causing each other's requests to be refused
     old_code: tuple[int, ...] = ()  # replicas that initially support only version 1; the cluster later upgrades
     unapproved: tuple[int, ...] = ()  # replicas that are restarted with a release that is not approved, until healing
+    typed: bool = False  # a typed service replaces the key-value store, and is upgraded: see `bft.sim.rollout`
     threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
 
     prologue: bool = False  # the faults begin only when there is a session, and the first change has been approved
@@ -350,7 +351,12 @@ class SimOptions:
 
     @property
     def versions(self) -> Versions:
-        """The initial execution versions: the first ones in a run with an upgrade, and otherwise bft's newest."""
+        """The initial execution versions: the first ones in a run with an upgrade, and otherwise bft's newest.
+
+        In every other run of the typed service, the successor also raises bft's version, if a release can do that.
+        """
+        if self.typed and self.seed % 2 and RULES[NEWEST - 1].binds_release:
+            return Versions(NEWEST - 1, 1)
         return FIRST if self.old_code else Versions(NEWEST, 1)
 
     @property

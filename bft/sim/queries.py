@@ -12,6 +12,7 @@ from bft.codec import Query, QueryAnswer
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ClientKey, ReplicaId, Seq
 from bft.service.results import SHORT_RESULT_BYTES_MAX, Ok, abridge, decode_result
+from bft.sim import typed_service
 from bft.sim.linearizability.history import RangeAction, RecordedCall, decoded, encoded
 from bft.sim.machine.hosts import Host
 from bft.sim.options import SimOptions
@@ -19,7 +20,6 @@ from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry
 
 _ALL_KEYS = RangeAction(b"key-", b"key-~")  # so that a read shows any write that it misses
-_OPERATION = encoded(_ALL_KEYS)
 _BACKING_PART = 0.7  # the fraction of lies that back the most outdated correct replica
 
 
@@ -43,6 +43,8 @@ class Readers:
         self._scheduler = scheduler
         self._registry = registry
         self._hosts = hosts
+        self._operation = typed_service.encoded(_ALL_KEYS) if options.typed else encoded(_ALL_KEYS)
+        self._decoded = typed_service.decoded if options.typed else decoded
         self._nonces = count()
         self._asked: dict[int, _Attempt] = {}  # by nonce
         self._quorums = Quorums.of(options.n)
@@ -70,11 +72,11 @@ class Readers:
         if host.correct:
             nonce = next(self._nonces)
             self._asked[nonce] = attempt
-            host.receive_from_client(attempt.client, self._registry.seal(Query(nonce, (_OPERATION,))))
+            host.receive_from_client(attempt.client, self._registry.seal(Query(nonce, (self._operation,))))
         elif host.up:
             correct = [other for other in self._hosts if other.correct and other.up]
             if correct:
-                lie = self._lie(sorted([other.read(_OPERATION, attempt.client) for other in correct]))
+                lie = self._lie(sorted([other.read(self._operation, attempt.client) for other in correct]))
                 self._send_answer(attempt, host.id, *lie)
 
     def on_sent(self, replica: ReplicaId, answer: QueryAnswer) -> None:
@@ -102,7 +104,7 @@ class Readers:
         if decided := collector.add(replica, seq, (result,), (0,)):
             answer = decode_result(decided[0][1].removesuffix(attempt.padding))
             if isinstance(answer, Ok):  # otherwise the client may not read the keys
-                observed, _ = decoded(_ALL_KEYS, answer.value)
+                observed, _ = self._decoded(_ALL_KEYS, answer.value)
                 self.history.append(
                     RecordedCall("reader", _ALL_KEYS, attempt.invoked_ns, self._scheduler.now_ns, observed)
                 )

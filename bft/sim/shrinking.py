@@ -48,6 +48,7 @@ _ORDINARY = {
     "threshold": 1,
     "old_code": (),
     "unapproved": (),
+    "typed": False,
     "leases": 0.0,
     "watched": 0,
     "wrong_readings": 0.0,

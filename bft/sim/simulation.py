@@ -49,6 +49,7 @@ from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
 from bft.sim.reconfiguration import draw_previous, following
 from bft.sim.replay import replay_command
+from bft.sim.rollout import Rollout
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry
 from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
@@ -141,6 +142,7 @@ class Simulation:
             note=self._note,
         )
         self._connect_faults_to_checker()
+        self._rollout = Rollout(options, scheduler, self._faults, self.clients[0])
         self._target: tuple[Seq, Seq] | None = None  # a batch and a checkpoint that all correct replicas have to reach
         self._acknowledged: Seq = 0
         self._done_ns = 0
@@ -218,6 +220,8 @@ class Simulation:
         self._faults.keep_back_latecomers()
         self._watchers.start()
         self._plan_change(0 if options.prologue else options.fault_phase_ns // 3)
+        if options.typed:
+            self._rollout.advance()
         if options.prologue:
             self._run_prologue()
         self._faults.schedule()
@@ -264,6 +268,8 @@ class Simulation:
         self._settle()
         if options.old_code:
             self._upgrade()
+        if options.typed:
+            self._finish_rollout()
         if self.members.are_several and options.byzantine_clients:
             self._change_policy()
         self._check_convictions(self.epochs[-1], max(self._cores, key=lambda core: core.last_executed))
@@ -340,6 +346,18 @@ class Simulation:
             raise self._violation(
                 f"after the upgrade, all replicas should use versions {UPGRADED}, but they use {found}"
             )
+
+    def _finish_rollout(self) -> None:
+        """Run until the successor is in force at all correct replicas, and its migration and timers have finished."""
+        scheduler = self.scheduler
+        deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns
+        while lacking := self._rollout.lacking(self.correct):
+            if scheduler.now_ns >= deadline_ns:
+                raise self._violation(self._why_stuck(lacking))
+            if not self._has_correct_primary:  # a faulty one may withhold empty batches
+                self.clients[0].request_batch()
+            scheduler.run_until(scheduler.now_ns + self._pause_ns)
+            self._settle()
 
     def _change_policy(self) -> None:
         """Check that the correct members can still change the policy, regardless of what the hostile member does."""
@@ -524,9 +542,14 @@ class Simulation:
         if not time.has_leases:
             return False
         time.check_leases(max(hosts, key=lambda host: host.executor.last_executed), is_news=False)
+        return time.has_leases and self._has_correct_primary
+
+    @property
+    def _has_correct_primary(self) -> bool:
+        """Whether all correct replicas are active in one view, whose primary is one of them."""
         cores = self._cores
         is_led = all(core.active and core.view == cores[0].view for core in cores)
-        return time.has_leases and is_led and self.hosts[cores[0].primary] in hosts
+        return is_led and self.hosts[cores[0].primary] in self.correct
 
     def _why_stuck(self, lacking: str) -> str:
         replicas = [_position(host, host.core) for host in self._faults.machines if host.core is not None]

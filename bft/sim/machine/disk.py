@@ -64,6 +64,8 @@ class SimulatedDisk:
         self.saved: Saved | None = None
         self.journal = MemoryJournal()
         self.is_marked_lost = False  # the file LOST of a data directory
+        self.approved_codes: tuple[str, ...] = ()  # the `ReleaseNote` of a data directory: the approved releases,
+        self.approved_at: Seq = 0  # and the batch whose state approves them
         self._durable: list[Entry] = []
         self._tail: list[Entry] = []  # the entries [synced, appended)
         self._index = wal.BatchIndex()
@@ -142,6 +144,8 @@ class SimulatedDisk:
 
     def lose(self) -> None:
         """Erase the entire disk.  Call this only while the process is down."""
+        self.approved_codes = ()
+        self.approved_at = 0
         self._durable = []
         self.saved = None
         self.is_marked_lost = True

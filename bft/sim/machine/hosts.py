@@ -14,6 +14,7 @@ from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.ports import Signer
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
+from bft.execution.own_release import OwnRelease
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.ports import MemberKeys
 from bft.governance.roll_call import ready_statement
@@ -38,6 +39,7 @@ from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
+from bft.sim.typed_service import PREDECESSOR
 from bft.state.snapshot import Snapshot
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
@@ -141,6 +143,7 @@ class Host:
         self.stopped = False  # permanently
         self.is_unapproved = False  # runs a release that is not approved; takes effect at the next start
         self.old_code = replica in options.old_code  # supports only version 1; takes effect at the next start
+        self.release = PREDECESSOR if options.typed else None  # takes effect at the next start
         self.after_late_vote: list[Callable[[], None]] = []  # each is called once, after a late vote is sent
         self._options = options
         self._member_keys = member_keys
@@ -184,6 +187,13 @@ class Host:
             return current.parameters.begins.epoch + 1
         return current.parameters.begins.epoch if current.is_serving else None
 
+    @property
+    def knows_approval(self) -> bool:
+        """Whether the disk shows that the installed release is approved.  Otherwise a start may replay nothing."""
+        if self.release is None:
+            return not self.is_unapproved
+        return self.release.code in self.disk.approved_codes
+
     def _boot(self) -> None:
         self.clock = self._new_clock()
         self._read_at_ns = self._monotonic_ns = -1  # in virtual time, and what the clock showed then
@@ -192,7 +202,11 @@ class Host:
             self._options.versions,
             old_code=self.old_code,
             has_ballast=self._options.ballast,
+            release=self.release,
         )
+        if self.release is not None:
+            approved_at = self.disk.approved_at if self.knows_approval else 0
+            self.state.in_force.use_release(OwnRelease(self.release.code, approved_at=approved_at))
         if self._options.unapproved:
             self.state.bind_release(is_approved=not self.is_unapproved)
         if self.has_wrong_code:
@@ -240,6 +254,7 @@ class Host:
         if self.successor is not None:
             self.successor.disk = self.disk
             self.successor.disk_use = self.disk_use
+            self.successor.release = self.release
 
     def arrive(self, *, is_first: bool) -> None:
         """Start the process in this epoch.  Pass `is_first=True` if it is certain to have signed nothing here."""
@@ -269,9 +284,18 @@ class Host:
 
     def _serve(self, start: Start) -> None:
         self.is_serving = True
+        if self.release is not None:
+            self.state.in_force.on_release_change = self._note_releases
+            self._note_releases()
         self._guarded(self.rounds.start, start)
         if self.up:
             self._carrier.on_started(self)
+
+    def _note_releases(self) -> None:
+        """Save the approved releases as `ReleaseKeeper` does, so that a successor may replay the earlier batches."""
+        if self.state.position.seq >= self.disk.approved_at:
+            self.disk.approved_at = self.state.position.seq
+            self.disk.approved_codes = self.state.in_force.approved_codes
 
     def crash(self) -> None:
         """Kill the process, losing its connections and any unsynced WAL records."""

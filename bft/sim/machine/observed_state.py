@@ -22,6 +22,7 @@ from bft.service.results import encode_ok
 from bft.sim.machine import ballast
 from bft.sim.machine.disk import SavedState
 from bft.sim.signatures.symbolic import Padded
+from bft.sim.typed_service import PREDECESSOR, Release, write_initial_state
 from bft.state.blocks import Blocks, MemoryBlockStore
 from bft.state.remnants import Remnants
 from bft.state.scrub import Scrub
@@ -41,6 +42,14 @@ class _NextKeyValue(KeyValue):
     """Version 2 of the service, which exists only in the simulator.  The active version is part of every state root."""
 
     version = UPGRADED.service
+
+
+def _key_value(*, old_code: bool, has_ballast: bool) -> KeyValue:
+    options = ballast.SHORT_HISTORY if has_ballast else {}
+    service_class = KeyValue if old_code else _NextKeyValue
+    service = service_class(**options)
+    service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
+    return service
 
 
 class _CheckedFetch(StateFetch):
@@ -125,12 +134,11 @@ class ObservedState(ReplicatedState):
 
     operations: ObservedOperations
 
-    def __init__(self, policy: Policy, versions: Versions, *, old_code: bool, has_ballast: bool) -> None:
-        options = ballast.SHORT_HISTORY if has_ballast else {}
-        service_class = KeyValue if old_code else _NextKeyValue
-        service = service_class(**options)
-        service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
-        super().__init__(service)
+    def __init__(
+        self, policy: Policy, versions: Versions, *, old_code: bool, has_ballast: bool, release: Release | None
+    ) -> None:
+        """Create the initial state of the typed service's `release`, or of the key-value store if that is None."""
+        super().__init__(release.service() if release else _key_value(old_code=old_code, has_ballast=has_ballast))
         self.calls.interrupts = (KeyboardInterrupt,)
         self.operations = ObservedOperations(self._workspace)
         self._has_ballast = has_ballast
@@ -142,7 +150,12 @@ class ObservedState(ReplicatedState):
             self.set_policy(policy)
         if old_code:
             self.in_force.known_versions = FIRST
-        self.set_initial_versions(versions)
+        self.set_initial_versions(versions, PREDECESSOR.code if release else "")
+        if release:
+            store = self._store.application
+            store.begin()
+            write_initial_state(store)
+            store.commit()
         self.damaged = False  # since the replica last started
         self.stray_value = b""  # written with each batch by nondeterministic code; empty if the code is correct
 

@@ -12,7 +12,7 @@ from bft.protocol.samples import SAMPLES_MAX, Sample
 from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX
 
 CERTIFICATES_MAX: Final = 16  # per member
-DECLARED_MAX: Final = 200  # applies separately to operations and to tables
+DECLARED_MAX: Final = 200  # applies separately to operations, tables and indexes
 DISK_HANGS_MS: Final = 2000  # the default request timeout
 THROTTLED_MAX: Final = 16
 _QUOTAS_MAX: Final = 300  # two units for each quota, plus the service's own limits
@@ -79,11 +79,12 @@ class MigrationStatus(TypedDict):
 
 
 class ServiceStatus(TypedDict):
-    """The version, operation counts and migrations of a typed service."""
+    """The version, operation counts, migrations and indexes of a typed service."""
 
     version: int
     operations: Annotated[dict[Name, OperationCounts], Meta(max_length=DECLARED_MAX)]
     migrations: Annotated[dict[Name, MigrationStatus], Meta(max_length=DECLARED_MAX)]  # by table
+    indexes: NotRequired[Annotated[dict[Name, Name], Meta(max_length=DECLARED_MAX)]]  # the table of each; since 0.3
 
 
 class Failures(TypedDict):

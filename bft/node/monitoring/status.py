@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from functools import cache
 from typing import Final, cast
 
 from bft import __version__
@@ -47,6 +48,7 @@ from bft.rounds.accounts import Account, Resource
 from bft.rounds.ports import Remote
 from bft.rounds.rounds import Rounds
 from bft.service import Service
+from bft.service.typed import declarations_of
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
@@ -132,6 +134,7 @@ class StatusReport:
                 name: {"calls": counts[name, True] + counts[name, False], "refusals": counts[name, False]}
                 for name in names
             },
+            "indexes": _indexes_of(type(state.calls.service), state.in_force.versions.service),
             "migrations": {
                 each.table: {
                     "version": each.version,
@@ -361,3 +364,11 @@ class StatusReport:
             {"scope": scope, "unit": unit, "used": used, "limit": limit}
             for scope, unit, used, limit in (*under_prefixes, *self.executor.state.reads.nearly_full)
         ]
+
+
+@cache
+def _indexes_of(service: type[Service], version: int) -> dict[str, str]:
+    """Return the table of each index that exists in this version of the service."""
+    declared = declarations_of(service, version)["indexes"]
+    tables = [(name, index["table"]) for name, index in declared.items() if not index["retired"]]
+    return dict(tables[:DECLARED_MAX])

@@ -17,6 +17,7 @@ from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.doctor.divergence import explain_divergence, own_traces
 from bft.ops.doctor.expiry import expiring
+from bft.ops.doctor.index_space import lacking_index_space
 from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
 from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
 from bft.ops.journal.reach import journal_notes, lagging_archives
@@ -54,6 +55,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
+        *lacking_index_space(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
         *expiring(cluster.directory, observations, weak=quorums.weak),
         *lagging_archives(observations),

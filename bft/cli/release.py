@@ -42,7 +42,7 @@ def release(
     A release consists of the top-level package of MODULE with all its files, or of MODULE alone if it is not in a
     package. The members of a cluster approve a release by its digest, and replicas execute only approved releases.
 
-    Check a release that you have received with --from, before it is on PYTHONPATH. The command names any code next to
+    Check a release that you have received with --from, before you install it. The command names any code next to
     the release, which the digest does not cover. With --out, it saves the release without that code.
     """
     from bft.config.release_dependencies import dependency_warnings
@@ -97,6 +97,6 @@ def _check_neighbours(found: "Release", *, must_be_clean: bool) -> None:
         f"{container} also contains code that the digest does not cover ({', '.join(neighbours)}); install only the "
         "copy of the release that --out saves"
     )
-    if must_be_clean and (container.is_file() or any(map(is_part_of_python, neighbours))):
+    if must_be_clean and (not container.is_dir() or any(map(is_part_of_python, neighbours))):
         raise ServiceError(text)
     click.echo(plain(f"warning: {text}"), err=True)

@@ -29,7 +29,7 @@ _PYTHONS_OWN: Final = sys.stdlib_module_names | {"sitecustomize", "usercustomize
 
 def _entries(variable: str, environment: Mapping[str, str]) -> list[str]:
     value = environment.get(variable)
-    return [str(Path(entry).absolute()) for entry in value.split(os.pathsep)] if value else []
+    return [os.path.normpath(Path(entry).absolute()) for entry in value.split(os.pathsep)] if value else []
 
 
 def search_path() -> list[str]:
@@ -45,12 +45,14 @@ def is_environment(entry: str | Path) -> bool:
 
 
 def _names_in(container: Path) -> list[str]:
-    """List the top level of a folder, or all of a zip file."""
+    """List the top level of a folder, or all of a zip file or of a folder inside one."""
     with suppress(OSError, zipfile.BadZipFile):
         if container.is_dir():
             return [entry.name for entry in container.iterdir()]
-        with zipfile.ZipFile(container) as archive:
-            return archive.namelist()
+        file = next(filter(Path.is_file, (container, *container.parents)), container)
+        folder = "".join([f"{part}/" for part in container.relative_to(file).parts])
+        with zipfile.ZipFile(file) as archive:
+            return [name.removeprefix(folder) for name in archive.namelist() if name.startswith(folder)]
     return []
 
 
@@ -95,8 +97,10 @@ def module_of(neighbour: str) -> str:
 
 
 def is_part_of_python(neighbour: str) -> bool:
-    """Check whether Python would mistake a neighbour for the standard library, or run it at startup."""
-    return module_of(neighbour) in _PYTHONS_OWN or neighbour.endswith(".pth")
+    """Check whether Python would mistake a neighbour for one of its own or installed modules, or run it at startup."""
+    module = module_of(neighbour)
+    is_installed = module in ("bft", "bft_crypto") or PathFinder.find_spec(module, site.getsitepackages()) is not None
+    return is_installed or module in _PYTHONS_OWN or neighbour.endswith(".pth")
 
 
 def isolated_environment(name: str, environment: Mapping[str, str]) -> dict[str, str]:

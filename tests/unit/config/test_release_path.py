@@ -3,6 +3,7 @@
 import shutil
 import sys
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 from bft.config.release_import import loaded
+from bft.config.release_path import RELEASE_PATH, imported_neighbours, is_part_of_python, isolated_environment
 from bft.core.quorum import Quorums
 from bft.errors import ExitCode
 from bft.ops.status.releases import release_notes
@@ -106,3 +108,21 @@ def test_the_metadata_of_a_wheel_is_not_other_code(pack):
 def test_the_doctor_repeats_only_the_warnings_of_a_weak_quorum():
     seen: Any = [{"release": {"warnings": ["true", "false", "false"]}}, {"release": {"warnings": ["true"]}}, {}]
     assert release_notes(seen, Quorums.of(4)) == ["true"]
+
+
+def test_a_folder_inside_a_zip_file_is_moved_off_the_import_path(pack, tmp_path):
+    pack("folder", {})
+    inside = f"{shutil.make_archive(str(tmp_path / 'outer'), 'zip', tmp_path, 'received')}/received"
+    assert isolated_environment("till", {"PYTHONPATH": inside}) == {"PYTHONPATH": "", RELEASE_PATH: inside}
+
+
+def test_an_imported_neighbour_is_noticed_however_its_folder_is_spelled(pack, monkeypatch):
+    folder = pack("folder", {"till_rates.py": ""})
+    monkeypatch.syspath_prepend(folder)
+    monkeypatch.setenv("PYTHONPATH", f"{folder}/till/..")
+    import_module("till_rates")
+    assert imported_neighbours("till") == [Path(folder, "till_rates.py")]
+
+
+def test_a_neighbour_that_is_named_like_an_installed_library_counts_as_hostile():
+    assert [is_part_of_python(name) for name in ("click.py", "bft", "till_rates.py")] == [True, True, False]

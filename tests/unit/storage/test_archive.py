@@ -144,6 +144,15 @@ class PowerLosses:
                     (copy / name).chmod(0o600)
 
 
+def test_a_power_loss_during_the_first_sync_leaves_no_checkpoint_without_its_batches(tmp_path, monkeypatch):
+    history = History(make_world(tmp_path / "cluster", 128), 128)
+    losses = PowerLosses(tmp_path / "archive", tmp_path / "copies", monkeypatch)
+    sync(tmp_path / "archive", history.replicas())
+    monkeypatch.undo()
+    published = [copy for copy in losses.copies if (copy / "public/checkpoint").exists()]
+    assert {verify_archive(copy, history.epochs).coverage.batches for copy in published} == {128}
+
+
 def test_after_a_power_loss_at_any_point_the_archive_holds_and_the_next_sync_completes_it(tmp_path, monkeypatch):
     world = make_world(tmp_path / "cluster", 128)
     history = History(world, 384, epochs=with_west_replaced(world))

@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from bft.journal.archived import ARCHIVES_MAX
 from bft.protocol.samples import SAMPLES_MAX, Sample
-from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX
+from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX, SET_ASIDE_LISTED_MAX
 
 CERTIFICATES_MAX: Final = 16  # per member
 DECLARED_MAX: Final = 200  # applies separately to operations, tables and indexes
@@ -76,6 +76,8 @@ class MigrationStatus(TypedDict):
     rows_left: int
     duplicates: int
     failing_key: str
+    set_aside: NotRequired[int]  # release 0.2 reports neither this nor the keys
+    set_aside_keys: NotRequired[Annotated[list[str], Meta(max_length=SET_ASIDE_LISTED_MAX)]]
 
 
 class ServiceStatus(TypedDict):

@@ -39,7 +39,7 @@ from bft.rules.limits import CLOCK_ERROR_NS
 
 _COMMIT_NS = 500 * MS  # a batch that takes longer from proposal to execution makes the clock run slow
 _AHEAD_NS = CLOCK_ERROR_NS - _COMMIT_NS  # a backup votes immediately for a reading up to this far ahead of its own
-_EMPTY_BATCH_GAP_NS = 25 * MS  # the minimum gap between the reading of an empty batch for due work and any other
+EMPTY_BATCH_GAP_NS = 25 * MS  # the minimum gap between the reading of an empty batch for due work and any other
 
 
 class AgreedClock:
@@ -281,10 +281,10 @@ class AgreedClock:
         if due_ns is None or batch.clock_ns < due_ns:
             return False
         in_flight = [slot.batch for slot in log.beyond(self._execution.last_executed) if slot.batch is not None]
-        return all(abs(batch.clock_ns - other.clock_ns) >= _EMPTY_BATCH_GAP_NS for other in in_flight)
+        return all(abs(batch.clock_ns - other.clock_ns) >= EMPTY_BATCH_GAP_NS for other in in_flight)
 
     def _due_ns(self, lead_ns: int) -> int | None:
         """Return the first reading that justifies an empty batch.  The gap paces a service that always has work."""
         executor = self._execution.executor
         due_ns = executor.due_ns_at(lead_ns)
-        return None if due_ns is None else max(due_ns, executor.time_ns + _EMPTY_BATCH_GAP_NS)
+        return None if due_ns is None else max(due_ns, executor.time_ns + EMPTY_BATCH_GAP_NS)

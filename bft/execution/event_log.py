@@ -25,6 +25,7 @@ from bft.rules.limits import (
 )
 from bft.rules.refusals import RefusalKind, quoted_key
 from bft.service import Context, ReadContext
+from bft.service.call_stack import own_code
 from bft.service.events import EventPage, Offset, ServiceEvent, Subscription, encode_answer
 from bft.service.store_hooks import Changes, Poll, Quiet
 from bft.state.keyspace import KeySpace
@@ -62,6 +63,7 @@ class EventLog:
         self._calls: Final = calls
         self._keys: Final = keys
         self._context: Context | None = None  # of the operation that may emit
+        self._limit_factor = 1
         self._pending: list[tuple[bytes, bytes, bytes]] = []  # record, topic, data
         self._held: dict[str, int] = {}  # bytes held by each tenant that has pending events, including those events
         # The offset, operation, topic and data of each event, until the journal has them.
@@ -75,8 +77,9 @@ class EventLog:
 
     # --- emitting
 
-    def begin(self, context: Context) -> None:
-        """Allow the operation with this context to emit events."""
+    def begin(self, context: Context, limit_factor: int = 1) -> None:
+        """Allow the operation with this context to emit events, up to `limit_factor` times a tenant's limit."""
+        self._limit_factor = limit_factor
         self._context = context
 
     def emit(self, topic: bytes, data: bytes, *, tenant: str | None = None) -> None:
@@ -97,7 +100,8 @@ class EventLog:
                 topic_bytes_max=TOPIC_BYTES_MAX, data_bytes_max=EVENT_DATA_BYTES_MAX
             )
         context.store.charge(context.store.rules.prices.emit + len(topic) + len(data))
-        seconds, bytes_max = self._calls.service.event_retention(context.version)
+        seconds, bytes_max = own_code(self._calls.service.event_retention)(context.version)
+        bytes_max *= self._limit_factor
         if type(seconds) is not int or seconds <= 0:
             raise ValueError("events stay for a whole number of seconds above 0")
         record = pack_strict([context.time_ns + seconds * 10**9, tenant, topic, data])

@@ -13,7 +13,6 @@ from bft.execution.workspace import Workspace
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.rules.refusals import RefusalKind, quoted_key
 from bft.service import Context
-from bft.service.results import is_ok
 from bft.state.store import application_key
 
 
@@ -86,15 +85,31 @@ class Operations:
         position = workspace.position
         position.seq = seq
         position.time_ns = time_ns
-        grants = workspace.in_force.policy.of(client_name)
+        prices = keys.rules.prices
+        allowed = RequestBudget(prices, budget, work_max)
+        results = self._calls.in_series(
+            lambda: self._apply_within(allowed, operations, client, client_name, is_query=is_query)
+        )
+        if not self._is_dry_run:
+            self._calls.count(operations, results)
+        keys.work_max = OPERATION_WORK_MAX
+        self._calls.on_activity(None)
+        return results, allowed.cost + prices.declared_operation * len(results)
+
+    def _apply_within(
+        self, allowed: RequestBudget, operations: Sequence[bytes], client: bytes, client_name: str, *, is_query: bool
+    ) -> list[bytes]:
+        workspace = self._workspace
+        keys = self._keys
+        position = workspace.position
         results: list[bytes] = []
         together = len(operations) > 1 and self._calls.has_hooks and not is_query  # one operation gains nothing by it
         may_apply_many = self._calls.hooks.may_apply_many
-        prices = keys.rules.prices
-        allowed = RequestBudget(prices, budget, work_max)
+        context = workspace.context(client, client_name, workspace.in_force.policy.of(client_name))
         while allowed.left > 0 and len(results) < len(operations):
             keys.work_max = allowed.operation_work_max
-            context = workspace.context(client, client_name, grants)
+            if results:
+                context = workspace.next_context(context)
             operation = operations[len(results)]
             if together and may_apply_many(operation):
                 done = self._apply_many(context, operations, len(results), allowed.left)
@@ -113,7 +128,12 @@ class Operations:
             else:
                 result, verdict = self._apply_one(context, operation)
             is_too_much = allowed.postpone_if_too_much(keys.work, result)
-            self._end(len(results), is_kept=verdict is _KEEP and not is_too_much)
+            is_kept = verdict is _KEEP and not is_too_much
+            if is_kept:
+                keys.commit()
+            else:
+                keys.rollback()
+            position.offset += workspace.events.end(is_kept=is_kept, operation=len(results))
             if is_too_much:
                 break
             if verdict is _UNDO_FOR_SPACE:
@@ -122,20 +142,7 @@ class Operations:
             if not is_query:
                 position.offset += 1
             results.append(result)
-        if not self._is_dry_run:
-            self._calls.count(operations, results)
-        keys.work_max = OPERATION_WORK_MAX
-        self._calls.on_activity(None)
-        return results, allowed.cost + prices.declared_operation * len(results)
-
-    def _end(self, index: int, *, is_kept: bool) -> None:
-        """Keep or undo the writes and the events of the request's operation at `index`."""
-        if is_kept:
-            self._keys.commit()
-        else:
-            self._keys.rollback()
-        workspace = self._workspace
-        workspace.position.offset += workspace.events.end(is_kept=is_kept, operation=index)
+        return results
 
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
         """Let the service execute several operations together, but no more than would fit if executed separately.
@@ -168,23 +175,21 @@ class Operations:
 
     def _apply_one(self, context: Context, operation: bytes) -> tuple[bytes, _Verdict]:
         calls = self._calls
-        result = calls.guarded(
-            calls.service.apply,
-            (context, operation),
-            check=self._kept_result,
-            on_failure=self._failure_result,
-            is_ordered=True,
-        )
-        if not is_ok(result):
-            return result, _UNDO
+        keys = self._keys
+        try:
+            result = calls.apply(context, operation)
+            keys.surcharge(keys.keeping_work)
+        except BaseException as error:  # noqa: BLE001 - whatever a service raises becomes its result
+            calls.raise_if_local(error, is_ordered=True)
+            return self._failure_result(error), _UNDO
         if self._workspace.exceeds_limit():
             return self._failure_result(RefusalKind.STORE_FULL.error()), _UNDO_FOR_SPACE
-        if excess := self._keys.excess:
+        if excess := keys.excess:
             prefix = quoted_key(excess.prefix[len(application_key(calls.hooks.quota_prefix)) :])
-            error = RefusalKind.QUOTA_EXCEEDED.error(
+            refusal = RefusalKind.QUOTA_EXCEEDED.error(
                 prefix=prefix, limit=excess.most, unit=excess.unit, used=excess.used
             )
-            return self._failure_result(error), _UNDO
+            return self._failure_result(refusal), _UNDO
         return result, _KEEP
 
     def _query_one(self, context: Context, operation: bytes) -> bytes:
@@ -198,13 +203,8 @@ class Operations:
             is_ordered=True,
         )
 
-    def _kept_result(self, value: object) -> bytes:
-        """Encode what the service returned and charge for keeping its writes.  May raise, like the service itself."""
-        result = checked_result(value)
-        self._keys.surcharge(self._keys.keeping_work)
-        return result
-
     def _kept_results(self, values: Iterable[object]) -> list[bytes] | None:
+        """Encode what the service returned and charge for keeping its writes.  May raise, like the service itself."""
         results = [checked_result(value) for value in values]
         self._keys.surcharge(self._keys.keeping_work)
         return results

@@ -36,7 +36,8 @@ class RequestBudget:
         """Charge the budget for one operation, or for several that were executed together."""
         cost = self._prices.cost_of(work, operations)
         self.cost += cost
-        self.left -= max(result_bytes, cost // self._stretch)
+        stretched = cost // self._stretch
+        self.left -= stretched if stretched > result_bytes else result_bytes  # noqa: FURB136 - `max` is slow
         if self.cost > self._amount:
             self.operation_work_max = OPERATION_WORK_MAX - (self.cost - self._amount) * self._prices.work_per_cost_unit
 

@@ -2,18 +2,20 @@
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from decimal import localcontext
+from decimal import getcontext, setcontext
+from functools import partial
 from itertools import compress
+from sys import setrecursionlimit
 from typing import Any, Final, TypeVar
 
 from bft.errors import ApplicationError
 from bft.execution.activity import Activity
-from bft.execution.call_stack import within_depth
 from bft.rules.limits import CALL_DEPTH_MAX, RESULT_BYTES_MAX
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import Rules
-from bft.service import StateMachine
-from bft.service.results import encode_ok, encode_refusal, is_ok
+from bft.service import Context, StateMachine
+from bft.service.call_stack import CURRENT, CallStack
+from bft.service.results import are_ok, encode_ok, encode_refusal
 from bft.service.scalars import ARITHMETIC
 from bft.service.store_hooks import StoreHooks
 from bft.service.typed import operation_names
@@ -39,6 +41,21 @@ class ServiceCalls:
         self.counts: Final[Counter[tuple[str, bool]]] = Counter()  # by typed operation, and whether it succeeded
         self._blocks: Final = store.blocks
         self._keys: Final = store.application
+        self._stack: CallStack | None = None
+
+    def in_series(self, run: Callable[[], T]) -> T:
+        """Run a function whose calls of `guarded` are all at the same depth, and prepare for them only once."""
+        if self.has_hooks:
+            return run()
+        arithmetic = getcontext()
+        self._stack = CallStack(self._keys.rules)
+        token = CURRENT.set(self._stack)
+        try:
+            return run()
+        finally:
+            CURRENT.reset(token)
+            self._stack = None
+            setcontext(arithmetic)
 
     def guarded(
         self,
@@ -55,18 +72,47 @@ class ServiceCalls:
         So is MemoryError if the call `is_ordered` and therefore affects the state, because the other replicas may not
         have run out of memory.
         """
+        stack = self._stack
+        if stack is None and not self.has_hooks:
+            return self.in_series(
+                partial(self.guarded, function, arguments, check=check, on_failure=on_failure, is_ordered=is_ordered)
+            )
         try:
-            if self.has_hooks:
+            if stack is None:
                 return check(function(*arguments))
-            if not self._keys.rules.fixes_arithmetic:
-                return check(within_depth(function, *arguments))
-            with localcontext(ARITHMETIC):
-                return check(within_depth(function, *arguments))
-        except BaseException as error:
-            self.require_intact()
-            if isinstance(error, (StateDamage, *self.interrupts)) or (is_ordered and isinstance(error, MemoryError)):
-                raise
+            if stack.rules.fixes_arithmetic:
+                setcontext(ARITHMETIC.copy())  # the previous call may have changed its own
+            setrecursionlimit(stack.limit or stack.measure())
+            try:
+                returned = function(*arguments)
+            finally:
+                setrecursionlimit(stack.outer_limit)
+            return check(returned)
+        except BaseException as error:  # noqa: BLE001 - whatever a service raises becomes its result
+            self.raise_if_local(error, is_ordered=is_ordered)
             return on_failure(error)
+
+    def apply(self, context: Context, operation: bytes) -> bytes:
+        """Execute an operation within `in_series`, and return its encoded result.
+
+        This is a faster form of `guarded` for the most frequent call.  Pass any exception to `raise_if_local`.
+        """
+        stack = self._stack
+        if stack is None:
+            return checked_result(self.service.apply(context, operation))
+        if stack.rules.fixes_arithmetic:
+            setcontext(ARITHMETIC.copy())
+        setrecursionlimit(stack.limit or stack.measure())
+        try:
+            return checked_result(self.service.apply(context, operation))
+        finally:
+            setrecursionlimit(stack.outer_limit)
+
+    def raise_if_local(self, error: BaseException, *, is_ordered: bool) -> None:
+        """Raise an error that other replicas may not have had, because it must never become a result."""
+        self.require_intact()
+        if isinstance(error, (StateDamage, *self.interrupts)) or (is_ordered and isinstance(error, MemoryError)):
+            raise error
 
     def count(self, operations: Sequence[bytes], results: Sequence[bytes]) -> None:
         """Count the calls or queries that have a result, for the status."""
@@ -74,7 +120,7 @@ class ServiceCalls:
             return
         names = operation_names(self.service, operations)
         if names:
-            self.counts.update(compress(zip(names, map(is_ok, results), strict=False), names))
+            self.counts.update(compress(zip(names, are_ok(results), strict=False), names))
 
     def require_intact(self) -> None:
         """Raise any error that interrupted a block read or write, even if the service caught it."""

@@ -116,7 +116,8 @@ class ServiceTimers:
         calls.on_activity(Activity("timer", workspace.position.seq))
         workspace.position.offset += 1
         workspace.keys.begin()
-        workspace.events.begin(context)
+        # Calls stop at the limit itself, so they cannot use up the room above it.
+        workspace.events.begin(context, workspace.keys.rules.timer_events_factor)
         result = calls.guarded(method, (context,), check=self._kept, on_failure=self._failed, is_ordered=True)
         if result is _FAILED:
             workspace.keys.rollback()

@@ -68,12 +68,14 @@ class Tracer:
     def end_step(self, request: Authenticated[Request] | None = None, outcome: Outcome | None = None) -> None:
         checksum = 0
         keys = []
+        room_bytes = self._room_bytes if self._has_details else 0
         for key, (value, _) in self.written:
             checksum = crc32(key, checksum)
             checksum = checksum ^ 1 if value is None else crc32(value, checksum)
-            if self._has_details and self._room_bytes > 0:
-                self._room_bytes -= len(key) + _KEY_OVERHEAD_BYTES
+            if room_bytes > 0:
+                room_bytes -= len(key) + _KEY_OVERHEAD_BYTES
                 keys.append((key, _DELETED if value is None else crc32(value)))
+        self._room_bytes = room_bytes
         self.written.clear()
         if request is None or outcome is None:
             self._steps.append(Step("", 0, b"", b"", checksum, tuple(keys)))

@@ -2,12 +2,15 @@
 
 from typing import Final
 
-from bft.execution.call_stack import UncountedStore, uncounted
+from msgspec.structs import replace
+
 from bft.execution.event_log import EventLog
 from bft.execution.in_force import InForce
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
-from bft.service import Context, Grants, ReadContext, ReadWriteStore
+from bft.execution.uncounted_store import UncountedStore, never_counted
+from bft.service import Context, Grants, ReadContext
+from bft.service.call_stack import uncounted
 from bft.service.state_machine import ReadView
 from bft.state.keyspace import KeySpace
 from bft.state.store import Store
@@ -21,12 +24,12 @@ class _Atomic:
         self._keys: Final = keys
         self._events: Final = events
 
-    @uncounted
+    @never_counted
     def __enter__(self) -> None:
         self._writes = self._keys.savepoint()
         self._emitted = self._events.savepoint()
 
-    @uncounted  # needs no more levels than `__enter__` had, so it cannot fail halfway
+    @never_counted  # needs no more levels than `__enter__` had, so it cannot fail halfway
     def __exit__(self, raised: type[BaseException] | None, *_: object) -> None:
         if raised is not None:
             self._keys.return_to(self._writes)
@@ -45,10 +48,16 @@ class Workspace:
         self.records: Final = SystemRecords(store.system)
         self.events: Final = EventLog(calls, store.events)
         self.space_at_refusal: int | None = None  # the bytes that were left when the store last refused a write
-        self._lent_keys: Final[ReadWriteStore] = self.keys if calls.has_hooks else UncountedStore(self.keys)
-        self._emit: Final = self.events.emit if calls.has_hooks else uncounted(self.events.emit)
-        self._grants_of: Final = self._grants if calls.has_hooks else uncounted(self._grants)
-        self.read_view: Final = ReadView(self._lent_keys)
+        self._lent_keys: Final[KeySpace | UncountedStore] = self.keys if calls.has_hooks else UncountedStore(self.keys)
+        self._emit: Final = self.events.emit if calls.has_hooks else never_counted(self.events.emit)
+        self._grants_of: Final = self._grants if calls.has_hooks else never_counted(self._grants)
+        self._read_view: Final = ReadView(self._lent_keys)
+
+    @property
+    def read_view(self) -> ReadView:
+        """The store that a query receives."""
+        self._lent_keys.rules = self.keys.rules
+        return self._read_view
 
     def scratch(self) -> "Workspace":
         """Return a copy whose changes affect neither this workspace nor the disk.  Do not call it during a batch."""
@@ -63,6 +72,7 @@ class Workspace:
     def context(self, client: bytes = b"", client_name: str = "", grants: Grants | None = None) -> Context:
         """Return the context of the next operation; by default it has no client."""
         position = self.position
+        self._lent_keys.rules = self.keys.rules
         return Context(
             store=self._lent_keys,
             time_ns=position.time_ns,
@@ -81,6 +91,11 @@ class Workspace:
             atomic=self._atomic,
         )
 
+    def next_context(self, previous: Context) -> Context:
+        """Return the context of the next operation in the same request."""
+        is_full = self.space_at_refusal is not None and self._space() <= self.space_at_refusal
+        return replace(previous, offset=self.position.offset + 1, is_full=is_full)
+
     def read_context(self, client: bytes, client_name: str) -> ReadContext:
         """Return the context of a query after the last operation."""
         position = self.position
@@ -98,6 +113,7 @@ class Workspace:
             suspended=self.in_force.policy.suspended,
         )
 
+    @uncounted
     def _atomic(self) -> "_Atomic":
         return _Atomic(self.keys, self.events)
 

@@ -94,6 +94,8 @@ class Prices:
     table_key: int  # to encode or decode a row's key, for each part
     table_range: int
     page_row: int  # to weigh a row, and put it on a page
+    unreturned_byte: int  # to weigh the row that turns out to be too much work for its page
+    overlong_key_byte: int  # to encode a key or an index value that is too long for the store, and look for it
     index_part: int  # to compute and encode a row's value in an index, for each part
     migrated_row: int  # to call a migration, and again to bring a row to a new generation
     timer: int  # to schedule a call
@@ -103,7 +105,8 @@ class Prices:
     free_json_bytes: int  # a row, a result or an event up to this length is covered by the other prices
     decoding: int  # a longer value, besides its items and bytes
     encoding: int
-    encoding_factor: int  # times the work of decoding: a value is encoded, decoded and encoded again
+    failed_encoding: int  # to raise the error, which the service may catch, besides the parts that were encoded
+    encoding_factor: int  # times the work of decoding
     long_json_byte: int  # in addition, to encode each byte beyond `LONG_JSON_BYTES`, at the rate of the slowest text
     scalar_walk: int  # in addition, to encode a value whose type contains a date, a UUID or a decimal
     scalar: int  # for each of them
@@ -186,6 +189,8 @@ VERSION_1: Final = Prices(
     table_key=0,
     table_range=0,
     page_row=1536,
+    unreturned_byte=0,
+    overlong_key_byte=0,
     index_part=2560,
     migrated_row=3072,
     timer=0,
@@ -195,6 +200,7 @@ VERSION_1: Final = Prices(
     free_json_bytes=256,
     decoding=0,
     encoding=0,
+    failed_encoding=0,
     encoding_factor=2,
     long_json_byte=0,
     scalar_walk=3072,
@@ -211,7 +217,6 @@ VERSION_1: Final = Prices(
     session=64,
 )
 
-# `make prices` searches for requests that take over 1.4 times as long as the manual's reference for the same charge.
 VERSION_2: Final = replace(
     VERSION_1,
     free=9216,
@@ -267,6 +272,17 @@ VERSION_2: Final = replace(
     checked_value=1024,
     checked_text=4096,
     free_check=0,
+)
+
+# `make prices` searches for requests that take over twice as long as the manual's reference for the same charge.  The
+# new prices apply only to mistakes and extremes, so that every ordinary operation that fits in version 2 still fits.
+VERSION_3: Final = replace(
+    VERSION_2,
+    failed_encoding=3072,
+    unreturned_byte=8,
+    overlong_key_byte=2,
+    scalar_walk=0,
+    index_part=3072,
 )
 
 FREE_JSON_BYTES_MIN: Final = min(VERSION_1.free_json_bytes, VERSION_2.free_json_bytes)  # free in every version

@@ -47,12 +47,7 @@ class _Template(Enum):
         return self.template.format_map(fields)
 
     def error(self, **fields: int | str) -> ApplicationError:
-        """Return the error to raise.  It is a plain ApplicationError, because a service may store its class name.
-
-        This uses exactly as many levels of recursion as calling `ApplicationError` did in 0.1.0: one frame, plus two C
-        calls on Python 3.11.  Otherwise a service at its limit would get this error on some replicas and `too_deep` on
-        others.  That is why it avoids `__init__` and formats the text through `methodcaller`.
-        """
+        """Return the error to raise.  It is a plain ApplicationError, because a service may store its class name."""
         text = methodcaller("format_map", fields)(self.template)
         error = ApplicationError.__new__(ApplicationError, text)
         vars(error).update(code=self.code, message=text, _bft_refusal=(self, fields, text))

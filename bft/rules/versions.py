@@ -30,6 +30,11 @@ class Rules:
     has_users: bool  # a typed call may specify a user: see `bft.service.users`
     refuses_inherited_keys: bool  # a card must not contain a key that was retired before a restore
     events_with_previous_max: int  # a larger revision is read without previous entries, which could be too much work
+    encodes_in_one_pass: bool  # see `bft.service.encoder`
+    counts_framework_frames: bool  # towards a service's recursion limit: see `bft.service.call_stack`
+    sets_rows_aside: bool  # a migration passes over a row that it cannot convert, instead of waiting there
+    timer_events_factor: int  # a timer may emit until its tenant holds this many times its limit on events
+    keeps_retries_apart: bool  # equal timers that are postponed in the same batch stay separate
 
 
 _VERSION_1: Final = Rules(
@@ -47,6 +52,11 @@ _VERSION_1: Final = Rules(
     has_users=False,
     refuses_inherited_keys=False,
     events_with_previous_max=REVISION_EVENTS_MAX,
+    encodes_in_one_pass=False,
+    counts_framework_frames=True,
+    sets_rows_aside=False,
+    timer_events_factor=1,
+    keeps_retries_apart=False,
 )
 _VERSION_2: Final = replace(
     _VERSION_1,
@@ -64,11 +74,21 @@ _VERSION_2: Final = replace(
     refuses_inherited_keys=True,
     events_with_previous_max=2048,
 )
+_VERSION_3: Final = replace(
+    _VERSION_2,
+    prices=prices.VERSION_3,
+    encodes_in_one_pass=True,
+    counts_framework_frames=False,
+    sets_rows_aside=True,
+    timer_events_factor=2,
+    keeps_retries_apart=True,
+)
 
 RULES: Final = MappingProxyType(
     {
         1: _VERSION_1,  # released with 0.1.0
         2: _VERSION_2,  # released with 0.2.0
+        3: _VERSION_3,  # not released yet
     }
 )
 NEWEST: Final = max(RULES)  # the newest version that this code knows

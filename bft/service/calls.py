@@ -7,13 +7,20 @@ from math import inf
 from typing import Any, ClassVar, Final, get_type_hints
 
 import msgspec.json
-from msgspec import UNSET, defstruct
-from msgspec.structs import asdict
+from msgspec import UNSET, Struct, defstruct
 
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.canonical import BACKSLASH, dumps, dumps_in_order, loads, strings_in, values_in, work_of
+from bft.service.call_stack import own_code
+from bft.service.canonical import (
+    BACKSLASH,
+    checking_work_of,
+    dumps,
+    dumps_in_order,
+    loads,
+    strings_in,
+)
 from bft.service.marks import require_version
 from bft.service.newer_values import as_json, holds_newer
 from bft.service.python_values import require_python_type
@@ -60,6 +67,9 @@ class Method:
             raise TypeError(f"{where} must take `self` and then `ctx` (a Context or ReadContext) before its arguments")
         self.context_type = context
         self.context_name = parameters[1].name
+        # Passing the arguments by position is faster than by name, and only a wrapper could tell the difference.
+        code = getattr(function, "__code__", None)
+        self.is_positional = code is not None and code.co_varnames[: code.co_argcount] == tuple(whole.parameters)
         if "return" not in hints or any(p.name not in hints or p.kind not in _NAMED for p in parameters[2:]):
             raise TypeError(
                 f"{where} must have a type annotation for each argument and for its result, and cannot have *args, "
@@ -146,7 +156,7 @@ class Method:
                     return earlier
         return encode_call(self.name, given, self.arguments.schema(newest))
 
-    def arguments_of(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
+    def arguments_of(self, ctx: ReadContext, call: bytes) -> Struct:
         """Decode the arguments of a call, which may be any bytes that begin with `head`.  Raises ApplicationError.
 
         Our own validation is authoritative.  It is skipped in the common case where it cannot disagree with msgspec: a
@@ -154,32 +164,32 @@ class Method:
         the declaration in force, because code that knows a later version may validate a call that earlier code skips.
         """
         prices = ctx.store.rules.prices
-        work = work_of(call, prices)
-        if work > prices.free_check:
-            ctx.store.surcharge(prices.check_factor * work + prices.checked_value * values_in(call))
+        ctx.store.surcharge(checking_work_of(call, prices))
         if ctx.version >= self.arguments.scalars_since:
             ctx.store.surcharge(prices.checked_text * strings_in(call))
         if ctx.version >= self._plain_since and len(call) <= DIGITS_MAX and BACKSLASH not in call:
             try:
-                decoded = self._decode_call(call)
+                decode = own_code(self._decode_call) if self.arguments.has_post_init else self._decode_call
+                decoded: tuple[str, Struct] = decode(call)
                 if dumps(decoded) == call or dumps(self._decode_as_sent(call)) == call:
-                    return asdict(decoded[1])
+                    return decoded[1]
             except Exception:  # noqa: BLE001, S110 - e.g. from a record's `__post_init__`; validation must come first
                 pass
         return self._checked_arguments(ctx.version, call)
 
-    def _checked_arguments(self, version: int, call: bytes) -> dict[str, Any]:
+    def _checked_arguments(self, version: int, call: bytes) -> Struct:
         try:
             _, given = loads(call)
         except ValueError:
             raise malformed_call() from None
         if encode_call(self.name, given, self.arguments.schema(version)) != call:
             raise malformed_call()
-        return asdict(self._decoded(call))
+        arguments: Struct = self._decoded(call)
+        return arguments
 
     def _decoded(self, call: bytes) -> Any:
         try:
-            return self._decode_call(call)[1]
+            return own_code(self._decode_call)(call)[1]
         except ValueError:  # a record's own `__post_init__`
             raise TypedRefusal.ARGUMENTS_REJECTED.error(name=self.name) from None
 

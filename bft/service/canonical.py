@@ -16,6 +16,7 @@ from bft.service.users import USER
 
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # a valid name for an operation, a table or a field
 BACKSLASH: Final = ord("\\")  # searching bytes for an int is several times faster than for a one-byte string
+_QUOTE: Final = ord('"')
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
@@ -74,6 +75,19 @@ def work_of(data: bytes, prices: Prices) -> int:
     size = len(data)
     items = size - len(data.translate(None, b',["{'))
     return size + prices.json_item * items + prices.json_escape * data.count(BACKSLASH)
+
+
+def checking_work_of(call: bytes, prices: Prices) -> int:
+    """Return the work that is charged for checking a call's arguments.
+
+    Every call needs it, so it computes `work_of` and `values_in` together.
+    """
+    size = len(call)
+    values = size - len(call.translate(None, b",[{"))
+    work = size + prices.json_item * (values + call.count(_QUOTE))
+    if BACKSLASH in call:
+        work += prices.json_escape * call.count(BACKSLASH)
+    return prices.check_factor * work + prices.checked_value * values if work > prices.free_check else 0
 
 
 def values_in(data: bytes) -> int:

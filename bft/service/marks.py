@@ -82,20 +82,19 @@ def leaves_of(kind: kinds.Type) -> list[kinds.Type]:
     return [kind]
 
 
-def without_choice(kind: kinds.Type, choice: object, where: str) -> kinds.Type:
-    """Return the union, Enum or Literal without one member or value.  Raises TypeError if it has no such choice."""
-    remaining = _without_choice(kind, choice)
-    if remaining == kind:
+def require_choice(kind: kinds.Type, choice: object, where: str) -> None:
+    """Raise TypeError unless the union, Enum or Literal has this member or value."""
+    if without_choice(kind, choice) == kind:
         raise TypeError(f"{where}: {choice!r} is marked with a version, but is not a value or a member of the type")
-    return remaining
 
 
-def _without_choice(kind: kinds.Type, choice: object) -> kinds.Type:
+def without_choice(kind: kinds.Type, choice: object) -> kinds.Type:
+    """Return the union, Enum or Literal without one member or value."""
     match kind:
         case kinds.Metadata():
-            return replace(kind, type=_without_choice(kind.type, choice))
+            return replace(kind, type=without_choice(kind.type, choice))
         case kinds.UnionType():
-            return kinds.UnionType(tuple([_without_choice(member, choice) for member in kind.types]))
+            return kinds.UnionType(tuple([without_choice(member, choice) for member in kind.types]))
         case kinds.EnumType() if any(choice in (member, member.value) for member in kind.cls):
             return kinds.LiteralType(tuple([each.value for each in kind.cls if choice not in (each, each.value)]))
         case kinds.LiteralType():

@@ -5,16 +5,19 @@ its indexes.  Each row is stamped with its generation.  Older rows are converted
 operations never wait for this background work unless they read a new index.
 
 Each slice is a transaction.  If it raises, the next slice is half as long, until only the failing row is left.  That
-row is then retried after a delay, until an operation replaces it or a later version is able to convert it.
+row is then *set aside*: it keeps its old generation, so it is missing from new indexes until an operation replaces it
+or the next version of the service converts it.  Version 2 of execution waits at the row instead, and retries it.
 """
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bft.rules.limits import MIGRATION_RETRY_DOUBLINGS_MAX, MIGRATION_ROWS_MAX, MIGRATION_WORK_MAX, TIMER_RETRY_NS
-from bft.service.migration_progress import Progress, note_progress, progress_of
+from bft.service.migration_progress import Progress, keys_set_aside, list_as_set_aside, note_progress, progress_of
 from bft.service.state_machine import Context, ReadStore
 from bft.service.tables import Table
+
+_SHOWN_KEY_BYTES: Final = 120
 
 
 class Pending(NamedTuple):
@@ -33,8 +36,11 @@ def next_pending(tables: Iterable[Table[Any, Any]], store: ReadStore, version: i
             continue
         progress = progress_of(store, table.name)
         if progress.target < generation:
-            progress = Progress(complete=progress.complete, target=generation)
-        if progress.complete < generation:
+            target = version if store.rules.sets_rows_aside else generation
+            progress = Progress(complete=progress.complete, target=target)
+        elif progress.set_aside and progress.target < version:
+            progress = Progress(complete=progress.complete, target=version, duplicates=progress.duplicates)
+        if progress.complete < progress.target:
             pending.append(Pending(table, progress))
     return min(pending, key=lambda each: (each.progress.retry_ns, each.table.name), default=None)
 
@@ -51,7 +57,7 @@ def migrate_slice(ctx: Context, pending: Pending) -> None:
             start = key
             complete = progress.complete
             break
-        duplicates += table._migrate_row(ctx, key, data)
+        duplicates += table._migrate_row(ctx, key, data, progress.complete)
         rows += 1
     advanced = Progress(
         complete=complete,
@@ -60,20 +66,30 @@ def migrate_slice(ctx: Context, pending: Pending) -> None:
         rows=progress.rows + rows,
         duplicates=progress.duplicates + duplicates,
         slice_rows=min(2 * progress.slice_rows, MIGRATION_ROWS_MAX),
+        set_aside=progress.set_aside,
     )
     note_progress(ctx.store, table.name, advanced)
 
 
 def note_failure(ctx: Context, pending: Pending) -> None:
-    """Record that a slice raised and was rolled back, by halving the next slice or scheduling a retry."""
+    """Record that a slice raised and was rolled back, by halving the next slice or dealing with its only row."""
     table, progress = pending
     if progress.slice_rows > 1:
         progress = progress._replace(slice_rows=progress.slice_rows // 2)
+    elif ctx.store.rules.sets_rows_aside:
+        progress = _set_aside(ctx, pending)
     else:
         pause_ns = TIMER_RETRY_NS << min(progress.failures, MIGRATION_RETRY_DOUBLINGS_MAX)
         failing, _ = next(table._stored(ctx.store, progress.start), (progress.start, b""))
         progress = progress._replace(start=failing, failures=progress.failures + 1, retry_ns=ctx.time_ns + pause_ns)
     note_progress(ctx.store, table.name, progress)
+
+
+def _set_aside(ctx: Context, pending: Pending) -> Progress:
+    table, progress = pending
+    key, _ = next(table._stored(ctx.store, progress.start))
+    list_as_set_aside(ctx.store, table.name, progress, key)
+    return progress._replace(start=key + b"\0", rows=progress.rows + 1, set_aside=progress.set_aside + 1, failures=0)
 
 
 class Report(NamedTuple):
@@ -86,6 +102,8 @@ class Report(NamedTuple):
     rows_left: int
     duplicates: int
     failing_key: str  # the store key of the row that the migration is stuck on, or "" if it is not stuck
+    set_aside: int  # the rows that it has passed over; one that was corrected since is subtracted only if it is listed
+    set_aside_keys: list[str]  # the store keys of the first of them
 
 
 def report_on(table: Table[Any, Any], store: ReadStore, version: int) -> Report | None:
@@ -96,5 +114,32 @@ def report_on(table: Table[Any, Any], store: ReadStore, version: int) -> Report 
     pending = next_pending([table], store, version)
     progress = progress_of(store, table.name) if pending is None else pending.progress
     left = 0 if pending is None else table._count_stored(store, progress.start)
-    failing_key = f"{table.name}/{progress.start.decode(errors='replace')}" if progress.failures else ""
-    return Report(table.name, generation, pending is None, progress.rows, left, progress.duplicates, failing_key)
+    listed = keys_set_aside(store, table.name, progress)
+    behind = [key for key in listed if table._is_behind(store, key, version)]
+    return Report(
+        table=table.name,
+        version=generation,
+        is_complete=pending is None,
+        rows_done=progress.rows,
+        rows_left=left,
+        duplicates=progress.duplicates,
+        failing_key=shown_key(table.name, progress.start) if progress.failures else "",
+        set_aside=progress.set_aside - len(listed) + len(behind),
+        set_aside_keys=[shown_key(table.name, key) for key in behind],
+    )
+
+
+def changes_rows(table: Table[Any, Any], earlier: int, later: int) -> bool:
+    """Return whether an upgrade between these versions of the service converts the table's rows."""
+    return table._generation(later) > table._generation(earlier)
+
+
+def new_unique_entries(table: Table[Any, Any], earlier: int, later: int) -> list[bytes]:
+    """Return the prefix of the store keys of each unique index that such an upgrade builds."""
+    return [each._prefix for each in table._indexes if each.unique and each.since > earlier and each._exists_in(later)]
+
+
+def shown_key(table: str, key: bytes) -> str:
+    """Return a row's store key for an operator, cut short if it is long."""
+    ending = "..." if len(key) > _SHOWN_KEY_BYTES else ""
+    return f"{table}/{key[:_SHOWN_KEY_BYTES].decode(errors='replace')}{ending}"

@@ -67,9 +67,12 @@ def page_of(
     for cursor, key, data in rows:
         ctx.store.charge(prices.page_row)
         size += len(key) + len(data)
+        if len(items) == limit or (items and size > PAGE_ROW_BYTES_MAX):
+            return Page(items, last.hex())
         decoding = work_of(data, prices)
         work += decoding + prices.encoding_factor * decoding + prices.scalar * scalars_in(data)
-        if len(items) == limit or (items and (size > PAGE_ROW_BYTES_MAX or work > PAGE_WORK_MAX)):
+        if items and work > PAGE_WORK_MAX:
+            ctx.store.surcharge(prices.unreturned_byte * len(data))
             return Page(items, last.hex())
         items.append(Item(*decode(ctx, key, data)))
         last = cursor

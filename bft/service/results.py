@@ -4,8 +4,10 @@ The message depends on the version of execution: see `bft.rules.messages`.
 In the answer to a query, a large result may be replaced by `0x02` and its SHA-256 digest.
 """
 
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import repeat
 from typing import Any, Final
 
 from bft.errors import ApplicationError
@@ -75,6 +77,11 @@ def decode_result(encoded: bytes) -> Ok | NotOk:
 def is_ok(encoded: bytes) -> bool:
     """Return whether an encoded result indicates that the operation took effect."""
     return encoded.startswith(_OK)
+
+
+def are_ok(results: Iterable[bytes]) -> Iterator[bool]:
+    """Yield `is_ok` for each result."""
+    return map(bytes.startswith, results, repeat(_OK))
 
 
 def has_code(encoded: bytes, code: str) -> bool:

@@ -264,7 +264,7 @@ def writer_for(schema: _Schema) -> Writer | None:
     schema, and leaves all other mismatches for the decoder to report.
     """
     if is_scalar(schema):
-        return _of_scalar(schema)
+        return scalar_writer(schema)
     if "anyOf" in schema:
         return _of_union(schema["anyOf"])
     if "properties" in schema:
@@ -280,7 +280,8 @@ def writer_for(schema: _Schema) -> Writer | None:
     return lambda items: {key: write(item) for key, item in items.items()} if isinstance(items, dict) else items
 
 
-def _of_scalar(schema: _Schema) -> Writer:
+def scalar_writer(schema: _Schema) -> Writer:
+    """Return a function that gives a scalar's canonical text, or raises TypeError if it does not match the schema."""
     text_of = _FORMATS[schema["format"]].write
 
     def write(value: object) -> str:

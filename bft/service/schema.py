@@ -21,7 +21,7 @@ from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import KEY_PLACE, LENGTH_UNITS, TYPE_WORDS, TypedRefusal, quoted_name
 from bft.service import scalars
 from bft.service.canonical import NAME, dumps, dumps_in_order
-from bft.service.marks import Mark, marks_of, with_bounds, without_choice, without_marks
+from bft.service.marks import Mark, marks_of, require_choice, with_bounds, without_choice, without_marks
 
 Schema: TypeAlias = dict[str, Any]
 
@@ -93,6 +93,7 @@ class SchemaWriter:
         self.newest = 1  # the latest version that any mark refers to
         self.has_later_choices = False  # some version adds a value or a member, or widens a bound
         self.has_retired = False
+        self.has_post_init = False  # decoding runs code of the service
         self.computed_defaults: list[str] = []  # the fields whose default each replica would compute separately
 
     def of(self, declared: object, where: str) -> Schema:
@@ -165,7 +166,8 @@ class SchemaWriter:
                 self.has_later_choices = True
             without = present
             for choice in mark.choices:
-                without = without_choice(without, choice, where)
+                require_choice(without_marks(kind), choice, where)
+                without = without_choice(without, choice)  # a later version may have retired it already
             if mark.before is not None:
                 without = with_bounds(without, mark.before, where)
             if self._is_absent(mark):
@@ -204,6 +206,7 @@ class SchemaWriter:
 
     def _of_record(self, kind: kinds.StructType | kinds.DataclassType, where: str, level: int) -> Schema:
         _require_one_encoding(kind, where)
+        self.has_post_init |= hasattr(get_origin(kind.cls) or kind.cls, "__post_init__")
         properties: Schema = {}
         if isinstance(kind, kinds.StructType) and kind.tag_field is not None:
             properties[kind.tag_field] = _choice(kind.tag)

@@ -10,6 +10,7 @@ from msgspec import Meta
 
 from bft.rules.limits import MEMBERS_MAX, SEALED_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
+from bft.service.call_stack import own_code, uncounted
 from bft.service.canonical import NAME, dumps_in_order, loads, values_in, work_of
 from bft.service.schema import Mismatch, Record, conform
 from bft.service.state_machine import ReadContext
@@ -55,6 +56,7 @@ class Seal(Generic[T]):
         if self._values.newest > 1:  # a value is sealed under one version, and may be revealed under another
             raise TypeError(f"the type of the Seal {name} cannot change between versions: declare a new Seal instead")
 
+    @uncounted
     def reveal(self, ctx: ReadContext, sealed: Sealed, opening: Opening, place: Place) -> T:
         """Verify an opening and return the value that was sealed for this place.
 
@@ -86,7 +88,7 @@ class Seal(Generic[T]):
         """Decode a value that a client sealed, validating it as strictly as an argument.  Raises ApplicationError."""
         try:
             checked = conform(loads(opening.json.encode()), self._values.schema(1), self.name)
-            return self._values.decode(dumps_in_order(checked))
+            return own_code(self._values.decode)(dumps_in_order(checked))
         except Mismatch as mismatch:
             raise mismatch.refusal from None
         except ValueError:

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import Rules
+from bft.service.call_stack import uncounted
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft.service.scalars import moment_at
@@ -169,6 +170,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     suspended: frozenset[str] = frozenset()
 
     @property
+    @uncounted
     def now(self) -> datetime:
         """The current date and time in UTC.
 
@@ -181,6 +183,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         return moment_at(self.now_ns)
 
     @property
+    @uncounted
     def tenant(self) -> str:
         """The tenant of the client: `north/` for `north/alice`, and `alice` for `alice`.
 
@@ -189,10 +192,12 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         return tenant_of(self.client_name)
 
     @property
+    @uncounted
     def member(self) -> str:
         """The member whose CA certified the client: `north` for `north/alice`, and `owner` for a plain name."""
         return member_of(self.client_name)
 
+    @uncounted
     def require(self, role: str) -> None:
         """Check that the client has `role`.  Raises ApplicationError `permission_denied` if it does not.
 

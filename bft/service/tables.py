@@ -9,9 +9,13 @@ is stored.  A row can therefore always be replaced or deleted, even if a migrati
 
 import re
 from collections.abc import Callable, Iterator
+from math import inf
+from sys import setrecursionlimit
 from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin, overload
 
+from bft.rules.limits import STORE_KEY_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
+from bft.service.call_stack import own_code, stop_counting, uncounted, uncounted_steps
 from bft.service.keys import KeyPart, key_part, sortable
 from bft.service.marks import require_version
 from bft.service.migration_progress import progress_of
@@ -137,23 +141,29 @@ class Table(Generic[K, V]):
 
     def get(self, ctx: ReadContext, key: K, default: D | None = None) -> V | D | None:
         """Return the row stored under `key`, or `default` if there is none."""
-        data = ctx.store.get(self._key(key))
-        self._charge_key(ctx)
-        if data is None:
-            return default
-        return self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
+        limit = stop_counting()
+        try:
+            data = ctx.store.get(self._key(ctx, key))
+            self._charge_key(ctx)
+            if data is None:
+                return default
+            return self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
+        finally:
+            setrecursionlimit(limit)
 
+    @uncounted
     def require(self, ctx: ReadContext, key: K) -> V:
         """Return the row stored under `key`.  Raises ApplicationError `not_found` if there is none."""
-        data = ctx.store.get(self._key(key))
+        data = ctx.store.get(self._key(ctx, key))
         self._charge_key(ctx)
         if data is None:
             raise TypedRefusal.ROW_MISSING.error(table=self.name)
         return self._current(ctx, key, data)
 
+    @uncounted
     def has(self, ctx: ReadContext, key: K) -> bool:
         """Return whether a row is stored under `key`."""
-        data = ctx.store.get(self._key(key))
+        data = ctx.store.get(self._key(ctx, key))
         self._charge_key(ctx)
         return data is not None
 
@@ -166,17 +176,22 @@ class Table(Generic[K, V]):
         code is `duplicate` if another row has the same value, or `migrating` if the value is new and the index is still
         being built.
         """
-        if self.retired is not None and ctx.version >= self.retired:
-            raise TypeError(f"cannot write to the table {self.name}: it was retired in version {self.retired}")
-        if self._steps and ctx.version >= min(self._steps):
-            self._put_with_indexes(ctx, key, row)
-        else:
-            ctx.store.put(self._key(key), self.rows.encode(ctx, row))
-        self._charge_key(ctx)
+        limit = stop_counting()
+        try:
+            if self.retired is not None and ctx.version >= self.retired:
+                raise TypeError(f"cannot write to the table {self.name}: it was retired in version {self.retired}")
+            if self._steps and ctx.version >= min(self._steps):
+                self._put_with_indexes(ctx, key, row)
+            else:
+                ctx.store.put(self._key(ctx, key), self.rows.encode(ctx, row))
+            self._charge_key(ctx)
+        finally:
+            setrecursionlimit(limit)
 
+    @uncounted
     def delete(self, ctx: Context, key: K) -> bool:
         """Delete the row stored under `key`, and return whether it existed."""
-        place = self._key(key)
+        place = self._key(ctx, key)
         if self._steps and ctx.version >= min(self._steps):
             old = self._values_in(ctx, ctx.store.get(place))
             self._move_entries(ctx, place, old, {})
@@ -186,6 +201,7 @@ class Table(Generic[K, V]):
 
     # --- ranges
 
+    @uncounted_steps
     def items(
         self, ctx: ReadContext, *leading: Any, after: K | None = None, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
@@ -194,12 +210,12 @@ class Table(Generic[K, V]):
         If the keys are tuples, pass `leading` to select only those that begin with these parts.  Pass `after` to select
         only the keys that follow it.
         """
-        start, end = self._range(leading)
+        start, end = self._range(ctx, leading)
         if after is not None:
             if reverse:
-                end = min(end, self._key(after))
+                end = min(end, self._key(ctx, after))
             else:
-                start = max(start, self._key(after) + b"\0")
+                start = max(start, self._key(ctx, after) + b"\0")
         rows = ctx.store.range(start, max(start, end), limit=limit, reverse=reverse)
         ctx.store.surcharge(ctx.store.rules.prices.table_range)
         for place, data in rows:
@@ -207,6 +223,7 @@ class Table(Generic[K, V]):
             key = self._key_in(place[len(self._prefix) :])
             yield key, self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
 
+    @uncounted
     def page(
         self, ctx: ReadContext, *leading: Any, cursor: str | None = None, limit: int = 100, reverse: bool = False
     ) -> Page[K, V]:
@@ -215,16 +232,17 @@ class Table(Generic[K, V]):
         A client passes the `cursor` of one page to fetch the next.  A page contains at most 1,000 rows and about
         256 KiB, regardless of `limit`.  Note that the cursor reveals the key of the last row.
         """
-        start, end = after_cursor(cursor, self._prefix, *self._range(leading), reverse=reverse)
+        start, end = after_cursor(cursor, self._prefix, *self._range(ctx, leading), reverse=reverse)
         limit = page_size(limit)
         ctx.store.surcharge(ctx.store.rules.prices.table_range)
         found = ctx.store.range(start, max(start, end), limit=limit + 1, reverse=reverse)
         skipped = len(self._prefix)
         return page_of(ctx, ((place[skipped:], place[skipped:], data) for place, data in found), limit, self._decoded)
 
+    @uncounted
     def count(self, ctx: ReadContext, *leading: Any) -> int:
         """Return the number of rows that `items` would yield.  The cost does not depend on that number."""
-        return ctx.store.count(*self._range(leading))[0]
+        return ctx.store.count(*self._range(ctx, leading))[0]
 
     # --- for indexes and migrations; in this section a key is the bytes that follow the table's name in the store
 
@@ -242,19 +260,31 @@ class Table(Generic[K, V]):
     def _stored_under(self, store: ReadStore, key: bytes) -> bytes | None:
         return store.get(self._prefix + key)
 
+    def _is_behind(self, store: ReadStore, key: bytes, version: int) -> bool:
+        """Return whether a row is stored under this key that has not been converted for this version."""
+        data = store.peek(self._prefix + key)
+        return data is not None and _stored(data).generation < self._generation(version)
+
     def _decoded(self, ctx: ReadContext, key: bytes, data: bytes) -> tuple[K, V]:
         self._charge_key(ctx)
         typed = self._key_in(key)
         return typed, self._current(ctx, typed, data)
 
-    def _migrate_row(self, ctx: Context, key: bytes, data: bytes) -> bool:
-        """Convert a row to the newest generation, and return whether it is a duplicate in a new unique index."""
+    def _migrate_row(self, ctx: Context, key: bytes, data: bytes, complete: int) -> bool:
+        """Convert a row to the newest generation, and return whether it is a duplicate in a new unique index.
+
+        The indexes up to the version `complete` are in use already, and admit no duplicates.
+        """
         if _stored(data).generation == self._generation(ctx.version):
             return False
         ctx.store.charge(ctx.store.rules.prices.migrated_row)
         old = self._values_in(ctx, data)
         _, row = self._decoded(ctx, key, data)
         new = self._values_of(ctx, row, ctx.version)
+        if ctx.store.rules.sets_rows_aside:
+            for index in new:  # another row may have taken the value while this one was set aside
+                if index.unique and index not in old and index.since <= complete and index._holds(ctx, new[index]):
+                    raise TypedRefusal.DUPLICATE.error(index=index.name)
         is_duplicate = any(index.unique and index not in old and index._holds(ctx, new[index]) for index in new)
         self._move_entries(ctx, self._prefix + key, old, new)
         ctx.store.put(self._prefix + key, self._stamped(ctx, self.rows.encode(ctx, row)))
@@ -270,8 +300,11 @@ class Table(Generic[K, V]):
         before = self._values_of(ctx, row, generation)
         for migration in missed:
             ctx.store.charge(ctx.store.rules.prices.migrated_row)
-            row = self.rows.read(ctx, self.rows.encode(ctx, migration.convert(key, row, ctx.version)))
-        after = self._values_of(ctx, row, ctx.version)
+            converted = own_code(migration.convert)(key, row, ctx.version)
+            row = self.rows.read(ctx, self.rows.encode(ctx, converted))
+        # A row that a new index cannot take is set aside, and has to remain readable.
+        since_max = generation if ctx.store.rules.sets_rows_aside else ctx.version
+        after = self._values_of(ctx, row, ctx.version, since_max)
         for index in self._indexes:
             if index._exists_in(generation) and index._exists_in(ctx.version) and before.get(index) != after.get(index):
                 raise TypeError(
@@ -281,7 +314,7 @@ class Table(Generic[K, V]):
         return row
 
     def _put_with_indexes(self, ctx: Context, key: K, row: V) -> None:
-        place = self._key(key)
+        place = self._key(ctx, key)
         json = self.rows.encode(ctx, row)
         if not any(index.since <= ctx.version for index in self._indexes):
             ctx.store.put(place, self._stamped(ctx, json))
@@ -302,6 +335,8 @@ class Table(Generic[K, V]):
         """Return whether the stored row predates the index and already has this value."""
         if data is None or index._exists_in(_stored(data).generation):
             return False
+        if ctx.store.rules.sets_rows_aside and progress_of(ctx.store, self.name).complete >= index.since:
+            return False  # the row was set aside, so another row may have taken its value since
         return index._encoded_value(ctx, self._current(ctx, key, data)) == value
 
     def _values_in(self, ctx: ReadContext, data: bytes | None) -> "_Values":
@@ -313,8 +348,13 @@ class Table(Generic[K, V]):
             return {}
         return self._values_of(ctx, self.rows.read(ctx, json), generation)
 
-    def _values_of(self, ctx: ReadContext, row: V, version: int) -> "_Values":
-        values = {index: index._encoded_value(ctx, row) for index in self._indexes if index._exists_in(version)}
+    def _values_of(self, ctx: ReadContext, row: V, version: int, since_max: float = inf) -> "_Values":
+        """Return the row's values in the indexes of a version, leaving out those that were added after `since_max`."""
+        values = {
+            index: index._encoded_value(ctx, row)
+            for index in self._indexes
+            if index._exists_in(version) and index.since <= since_max
+        }
         return {index: value for index, value in values.items() if value is not None}
 
     def _move_entries(self, ctx: Context, place: bytes, old: "_Values", new: "_Values") -> None:
@@ -336,23 +376,29 @@ class Table(Generic[K, V]):
         store = ctx.store
         store.surcharge(store.rules.prices.table_key * self._key_weight)
 
-    def _key(self, key: Any) -> bytes:
+    def _key(self, ctx: ReadContext, key: Any) -> bytes:
         if self._single is not None:
-            return self._prefix + self._single(key)
-        if not isinstance(key, tuple) or len(key) != len(self._parts):
+            encoded = self._single(key)
+        elif isinstance(key, tuple) and len(key) == len(self._parts):
+            encoded = b"/".join([part.encode(each) for part, each in zip(self._parts, key, strict=True)])
+        else:
             raise TypeError(f"a key of this table is a tuple of {len(self._parts)} parts")
-        return self._prefix + b"/".join([part.encode(each) for part, each in zip(self._parts, key, strict=True)])
+        if len(encoded) > STORE_KEY_BYTES_MAX:
+            ctx.store.surcharge(ctx.store.rules.prices.overlong_key_byte * len(encoded))
+        return self._prefix + encoded
 
     def _key_in(self, key: bytes) -> Any:
         parts = []
         for part, text in zip(self._parts, key.split(b"/", len(self._parts) - 1), strict=True):
-            parts.append(part.decode(text))  # a comprehension would add a frame, which version 1 of execution counts
+            parts.append(part.decode(text))
         return tuple(parts) if self._is_tuple else parts[0]
 
-    def _range(self, leading: tuple[Any, ...]) -> tuple[bytes, bytes]:
+    def _range(self, ctx: ReadContext, leading: tuple[Any, ...]) -> tuple[bytes, bytes]:
         if len(leading) >= len(self._parts):
             raise TypeError("these are not the first parts of a tuple, but a whole key: use `get`")
         start = self._prefix + b"".join([self._parts[at].encode(part) + b"/" for at, part in enumerate(leading)])
+        if len(start) > STORE_KEY_BYTES_MAX:
+            ctx.store.surcharge(ctx.store.rules.prices.overlong_key_byte * len(start))
         return start, start[:-1] + b"0"  # the character after the slash
 
 
@@ -391,6 +437,7 @@ class Index(Generic[T, K, V]):
         self.table._indexes.sort(key=lambda each: each.name)
         self.table._steps.update([self.since, self.retired or self.since])
 
+    @uncounted
     def get(self, ctx: ReadContext, value: T) -> tuple[K, V] | None:
         """Return the key and the row that have this value, or None if there is no such row.
 
@@ -402,6 +449,7 @@ class Index(Generic[T, K, V]):
             raise TypedRefusal.AMBIGUOUS.error(index=self.name)
         return self.table._decoded(ctx, *found[0][1:]) if found else None
 
+    @uncounted_steps
     def items(
         self,
         ctx: ReadContext,
@@ -420,6 +468,7 @@ class Index(Generic[T, K, V]):
         for _, key, data in self._rows(ctx, *self._range(ctx, leading, start, stop), limit=limit, reverse=reverse):
             yield self.table._decoded(ctx, key, data)
 
+    @uncounted
     def page(
         self,
         ctx: ReadContext,
@@ -435,6 +484,7 @@ class Index(Generic[T, K, V]):
         limit = page_size(limit)
         return page_of(ctx, self._rows(ctx, first, end, limit=limit + 1, reverse=reverse), limit, self.table._decoded)
 
+    @uncounted
     def count(self, ctx: ReadContext, *leading: Any, start: Any = None, stop: Any = None) -> int:
         """Return the number of rows that `items` would yield.  The cost does not depend on that number."""
         self._require_complete(ctx)
@@ -447,7 +497,7 @@ class Index(Generic[T, K, V]):
         return self.since <= version and (self.retired is None or version < self.retired)
 
     def _encoded_value(self, ctx: ReadContext, row: V) -> bytes | None:
-        value = self._value_of(row)
+        value = own_code(self._value_of)(row)
         if value is None:
             ctx.store.charge(ctx.store.rules.prices.index_part)
             return None
@@ -475,7 +525,10 @@ class Index(Generic[T, K, V]):
 
     def _parts(self, ctx: ReadContext, parts: tuple[object, ...]) -> bytes:
         ctx.store.charge(ctx.store.rules.prices.index_part * len(parts))
-        return b"".join(map(sortable, parts))
+        encoded = b"".join(map(sortable, parts))
+        if len(encoded) > STORE_KEY_BYTES_MAX:
+            ctx.store.surcharge(ctx.store.rules.prices.overlong_key_byte * len(encoded))
+        return encoded
 
     def _range(self, ctx: ReadContext, leading: tuple[object, ...], start: object, stop: object) -> tuple[bytes, bytes]:
         shared = self._prefix + self._parts(ctx, leading)

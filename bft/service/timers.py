@@ -17,6 +17,7 @@ from typing import Any, Concatenate, Final, Generic, NamedTuple, ParamSpec
 
 from bft.messagepack import pack_strict, typed_reader
 from bft.rules.limits import TIME_NS_MAX, TIMER_RETRY_DOUBLINGS_MAX, TIMER_RETRY_NS
+from bft.service.call_stack import uncounted
 from bft.service.calls import Method
 from bft.service.keys import escaped
 from bft.service.scalars import in_utc, nanoseconds_of
@@ -54,6 +55,7 @@ class Timer(Method, Generic[P]):
 
     has_callers = False
 
+    @uncounted
     def schedule(self, ctx: Context, at: datetime | int, /, *arguments: P.args, **named: P.kwargs) -> None:
         """Schedule a call to the method with the given arguments.
 
@@ -130,10 +132,16 @@ def take_first(ctx: Context) -> Scheduled:
 def postpone(ctx: Context, failed: Scheduled) -> None:
     """Reschedule a call that has failed or is suspended, so that other calls can run first."""
     pause_ns = TIMER_RETRY_NS << min(failed.failures, TIMER_RETRY_DOUBLINGS_MAX)
-    _put(ctx, _BY_AGREED_CLOCK, ctx.time_ns + pause_ns, failed._replace(failures=failed.failures + 1))
+    failures = failed.failures + 1
+    salt = b""
+    if ctx.store.rules.keeps_retries_apart:
+        failures = min(failures, TIMER_RETRY_DOUBLINGS_MAX)  # a growing record might no longer fit into the store
+        salt = ctx.offset.to_bytes(8)
+    _put(ctx, _BY_AGREED_CLOCK, ctx.time_ns + pause_ns, failed._replace(failures=failures), salt)
 
 
-def _put(ctx: Context, queues: _Queues, at_ns: int, scheduled: Scheduled) -> None:
+def _put(ctx: Context, queues: _Queues, at_ns: int, scheduled: Scheduled, salt: bytes = b"") -> None:
+    """Store a call.  It replaces an equal one with the same time and the same `salt`."""
     if type(at_ns) is not int:
         if not ctx.store.rules.has_calendar:  # the text of release 0.1.0, because a service can put it into a result
             raise TypeError("a timer's time is an int, in nanoseconds of the agreed clock")
@@ -145,7 +153,7 @@ def _put(ctx: Context, queues: _Queues, at_ns: int, scheduled: Scheduled) -> Non
     clock_ns = ctx.now_ns if queues is _BY_DATE else ctx.time_ns
     time = _time(min(max(at_ns, clock_ns + 1), TIME_NS_MAX))
     tenant = escaped(tenant_of(scheduled.client_name))
-    digest = sha256(pack_strict(scheduled[:2])).hexdigest()[:32].encode()
+    digest = sha256(pack_strict(scheduled[:2]) + salt).hexdigest()[:32].encode()
     ctx.store.put(b"%s%s/%s/%s" % (queues.calls, tenant, time, digest), pack_strict(scheduled))
     turn_time = ctx.store.get(queues.turn + tenant)
     if turn_time is None or time < turn_time:

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
 
+from bft.service.call_stack import uncounted
 from bft.service.events import Offset, ServiceEvent
 from bft.service.keys import escaped, unescaped
 from bft.service.marks import require_version
@@ -59,6 +60,7 @@ class Topic(Generic[T]):
         self._prefix = name.encode() + b"/"
         self.values = Codec(declared[0], f"an event of {where}")
 
+    @uncounted
     def emit(self, ctx: Context, key: str, value: T) -> None:
         """Emit an event, which subscribers receive only if the operation succeeds.
 
@@ -68,6 +70,7 @@ class Topic(Generic[T]):
             raise TypeError(f"cannot emit to the topic {self.name}: it was retired in version {self.retired}")
         ctx.emit(self.prefix(key), self.values.encode(ctx, value), tenant=ctx.tenant)
 
+    @uncounted
     def prefix(self, key: str | None = None) -> bytes:
         """Return the prefix that is passed to `may_subscribe` for a subscription to `key`, or to all keys if None.
 
@@ -75,6 +78,7 @@ class Topic(Generic[T]):
         """
         return self._prefix if key is None else self._prefix + escaped(key) + b"/"
 
+    @uncounted
     def decode(self, event: ServiceEvent) -> TopicEvent[T]:
         """Decode one of this topic's events, which may have been emitted by a newer version of the service.
 

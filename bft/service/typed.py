@@ -1,18 +1,19 @@
 """FROZEN: `Service`, a replicated service written as a Python class with typed methods, built on `StateMachine`."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from contextvars import ContextVar
 from functools import cache, wraps
 from inspect import getattr_static
+from itertools import repeat
 from types import FrameType, MethodType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict, astuple, replace
 
 from bft.errors import UnreadableResult
 from bft.rules.limits import TIMERS_PER_BATCH
 from bft.rules.refusals import RefusalKind, TypedRefusal
 from bft.service import migrations, timers
+from bft.service.call_stack import CURRENT, start_counting
 from bft.service.calls import Method, malformed_call
 from bft.service.canonical import NAME, dumps_in_order
 from bft.service.declarations import Declarations
@@ -23,6 +24,7 @@ from bft.service.tables import Index, Migration, Table
 from bft.service.timers import Timer
 from bft.service.topics import Topic
 from bft.service.users import ACT_FOR_USERS, split_user
+from bft.service.values import Codec
 
 if TYPE_CHECKING:
     from bft.proofs.receipt import Receipt
@@ -36,9 +38,6 @@ C_contra = TypeVar("C_contra", bound=ReadContext, contravariant=True)
 DESCRIBE: Final = b'["$describe",{}]'  # the query for `Service.describe`
 WITH_OFFSET: Final = b'["$offset",'  # followed by a query and a closing bracket; the answer is `[next offset, result]`
 _HEAD_BYTES_MAX: Final = 68  # `["`, a name, `",`
-# Whether a nested operation is wrapped in a savepoint.  Under version 1 of execution the wrapper would add a stack
-# frame that 0.1.0 does not have, which would change the depth at which recursion is refused.
-_has_savepoints: Final = ContextVar("has_savepoints", default=True)
 _RESERVED: Final = ("call", "livez", "readyz")  # paths that the HTTP gateway uses, in addition to `query`
 
 
@@ -92,7 +91,9 @@ class Operation(Method, Generic[C, P, R]):
     def __get__(self, instance: object, owner: type) -> object:
         if instance is None:
             return self
-        return MethodType(self._inner if _has_savepoints.get() else self.function, instance)
+        stack = CURRENT.get()
+        is_savepoint = stack is None or stack.rules.undoes_inner_operations
+        return MethodType(self._inner if is_savepoint else self.function, instance)
 
     def __call__(self, *_: object, **__: object) -> None:
         raise TypeError(f"call {self.name} through client.service(...) or harness.service(...), not on the class")
@@ -195,6 +196,7 @@ class Service(StateMachine):
 
     due_calls_max = TIMERS_PER_BATCH
     _operations: ClassVar[Mapping[bytes, _AnyOperation]] = {}  # keyed by the bytes before a call's first comma
+    _query_heads: ClassVar[tuple[bytes, ...]] = ()
     _timers: ClassVar[Mapping[bytes, Timer[...]]] = {}
     _tables: ClassVar[Mapping[str, Table[Any, Any]]] = {}
     _topics: ClassVar[Mapping[str, Topic[Any]]] = {}
@@ -222,6 +224,7 @@ class Service(StateMachine):
                     f"{cls.__name__}.{hidden[0]} hides an index or a migration of the table {table.name}: rename it"
                 )
         cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}
+        cls._query_heads = tuple([head for head, each in cls._operations.items() if each.is_query])
         cls._timers = {each.head: each for each in members.values() if isinstance(each, Timer)}
         cls._tables = {name: each for name, each in members.items() if isinstance(each, Table)}
         cls._topics = {name: each for name, each in members.items() if isinstance(each, Topic)}
@@ -249,14 +252,14 @@ class Service(StateMachine):
         if called is None or not called.exists_in(ctx.version):
             if not call.startswith(b'["'):
                 raise malformed_call()
-            names = sorted([each.name for each in self._operations.values() if each.exists_in(ctx.version)])
-            raise TypedRefusal.OPERATION_UNKNOWN.error(names=", ".join(names))
+            raise TypedRefusal.OPERATION_UNKNOWN.error(names=self._operation_names(ctx.version))
         return called
 
+    def _operation_names(self, version: int) -> str:
+        return ", ".join(sorted([each.name for each in self._operations.values() if each.exists_in(version)]))
+
     def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:
-        rules = ctx.store.rules
-        _has_savepoints.set(rules.undoes_inner_operations)
-        if call.endswith(b'"]') and rules.has_users:
+        if call.endswith(b'"]') and ctx.store.rules.has_users:
             call, user = split_user(call)
             ctx.require(ACT_FOR_USERS)
             ctx = replace(ctx, user=f"{ctx.member}/{user}")
@@ -264,7 +267,11 @@ class Service(StateMachine):
             ctx.require(called.role)
         if called.name in ctx.suspended:
             raise RefusalKind.SUSPENDED.error(name=called.name)
-        return called.result.encode(ctx, called.function(self, ctx, **called.arguments_of(ctx, call)))
+        arguments = called.arguments_of(ctx, call)
+        start_counting()
+        if called.is_positional:
+            return called.result.encode(ctx, called.function(self, ctx, *astuple(arguments)))
+        return called.result.encode(ctx, called.function(self, ctx, **asdict(arguments)))
 
     @classmethod
     @cache  # any client may request this, and is charged only for the size of the answer
@@ -355,9 +362,10 @@ class Service(StateMachine):
         if called.name in ctx.suspended:
             timers.postpone(ctx, first)
             return
-        _has_savepoints.set(ctx.store.rules.undoes_inner_operations)
         ctx = replace(ctx, client_name=first.client_name, grants=ctx.grants_of(first.client_name))
-        called.function(self, ctx, **asdict(called.arguments.read(ctx, arguments)))
+        named = asdict(called.arguments.read(ctx, arguments))
+        start_counting()
+        called.function(self, ctx, **named)
 
     def postpone_due(self, ctx: Context) -> bool:
         pending = self._migration_in_turn(ctx)
@@ -396,19 +404,32 @@ def declarations_of(service: StateMachine | type[StateMachine], version: int) ->
 def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
     """Return the reasons, one line each, why version 2 of execution refuses a class that version 1 accepts."""
     cls = service if isinstance(service, type) else type(service)
-    if not issubclass(cls, Service):
-        return []
-    methods = (*cls._operations.values(), *cls._timers.values())
-    codecs = [
-        *[codec for method in methods for codec in (method.arguments, method.result)],
-        *[table.rows for table in cls._tables.values()],
-        *[topic.values for topic in cls._topics.values()],
-    ]
-    places = dict.fromkeys([place for codec in codecs for place in codec.computed_defaults])
+    places = dict.fromkeys([place for codec in _codecs_of(cls) for place in codec.computed_defaults])
     return [
         f"{place} has a `default_factory`, which each replica would run separately: use a constant or an empty "
         "container as the default, or remove the default and let the client pass the value"
         for place in places
+    ]
+
+
+def widened_with_own_checks(service: type[StateMachine], version: int) -> list[str]:
+    """Return the places of the types that have a `__post_init__`, and allow more values after this version.
+
+    Versions 1 and 2 of execution let msgspec run such a method between its checks of the newest bounds, so this code
+    could disagree with a release that only has the bounds of `version`.
+    """
+    checked = [codec for codec in _codecs_of(service) if codec.has_post_init]
+    return [codec.where for codec in checked if codec.has_later_choices and codec.newest > version]
+
+
+def _codecs_of(service: type[StateMachine]) -> list[Codec[Any]]:
+    if not issubclass(service, Service):
+        return []
+    methods = (*service._operations.values(), *service._timers.values())
+    return [
+        *[codec for method in methods for codec in (method.arguments, method.result)],
+        *[table.rows for table in service._tables.values()],
+        *[topic.values for topic in service._topics.values()],
     ]
 
 
@@ -427,18 +448,24 @@ def _operations_of(service: StateMachine, calls: Sequence[bytes]) -> list[_AnyOp
     return [operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0]) for call in calls]
 
 
+def tables_of(service: type[StateMachine]) -> list[Table[Any, Any]]:
+    """Return the tables that a service declares."""
+    return list(service._tables.values()) if issubclass(service, Service) else []
+
+
 def migrations_of(service: StateMachine, store: ReadStore, version: int) -> list[migrations.Report]:
     """Return the progress of each table that has been migrated, or is being migrated."""
-    tables = service._tables.values() if isinstance(service, Service) else ()
-    reports = [migrations.report_on(table, store, version) for table in tables]
+    reports = [migrations.report_on(table, store, version) for table in tables_of(type(service))]
     return [report for report in reports if report is not None]
 
 
 def queries_among(service: StateMachine, version: int, calls: Sequence[bytes]) -> list[bool]:
     """Return, for each call, whether it invokes a query that exists in this version of the service.
 
-    The list is empty for an untyped service.
+    The list may be empty if none does.
     """
+    if not isinstance(service, Service) or not any(map(bytes.startswith, calls, repeat(service._query_heads))):
+        return []
     named = _operations_of(service, calls)
     return [called is not None and called.is_query and called.exists_in(version) for called in named]
 

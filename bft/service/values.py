@@ -3,21 +3,23 @@
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from sys import getrecursionlimit, setrecursionlimit
 from types import NoneType
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec.json
 from msgspec import inspect as kinds
 
 from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX, LONG_JSON_BYTES
-from bft.rules.prices import FREE_JSON_BYTES_MIN
-from bft.rules.refusals import TypedRefusal
-from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
+from bft.rules.limits import SHORT_NUMBER_END
+from bft.service.call_stack import own_code
+from bft.service.canonical import dumps, dumps_in_order, work_of
+from bft.service.encoder import Encoder
 from bft.service.newer_values import from_newer
-from bft.service.python_values import Predicate, predicate_for, require_python_type
-from bft.service.scalars import scalars_in, with_scalars, writer_for
-from bft.service.schema import Mismatch, Schema, SchemaWriter, without_later_fields
+from bft.service.old_encoder import OldEncoder
+from bft.service.python_values import require_python_type
+from bft.service.scalars import with_scalars, writer_for
+from bft.service.schema import Schema, SchemaWriter
 from bft.service.state_machine import ReadContext
 
 T = TypeVar("T")
@@ -32,15 +34,16 @@ class Codec(Generic[T]):
 
     def __init__(self, declared: object, where: str, *, from_callers: bool = False) -> None:
         self._declared = declared
-        self._plain_type: Final = declared if declared in (int, str, bool, NoneType) else None
-        self._where = where
+        self._plain_type: Final = declared if declared in (int, bool, NoneType) else None
+        self.where = where
         self._is_from_callers = from_callers
         writer = SchemaWriter(1, from_callers=from_callers)
         self._schemas = {1: writer.of(declared, where)}
-        self._predicates: dict[int, Predicate] = {}
+        self._encoders: Final[dict[int, Encoder]] = {}  # by the version of the service
         self._kind: Final = kinds.type_info(declared)
-        self._has_later_choices: Final = writer.has_later_choices
-        self.newest: Final = writer.newest  # the latest version that has changed the declaration
+        self.has_post_init: Final = writer.has_post_init
+        self.has_later_choices: Final = writer.has_later_choices
+        self.newest: int = writer.newest  # the latest version that has changed the declaration
         self.has_retired: Final = writer.has_retired
         self.computed_defaults: Final = writer.computed_defaults
         try:
@@ -49,12 +52,13 @@ class Codec(Generic[T]):
         except (LookupError, TypeError, ValueError) as error:
             raise TypeError(f"{where}: {error}") from None
         self.write_scalars: Final = writer_for(self.schema(self.newest))
-        self._dumps: Final = dumps if self.write_scalars is None else self._dumps_with_scalars
+        self.dumps: Callable[[Any], bytes] = dumps if self.write_scalars is None else self._dumps_with_scalars
         versions = range(1, self.newest + 1)
         # The first version that is charged for scalars.  The code of an earlier version may not have declared any.
-        self.scalars_since: Final = next((each for each in versions if writer_for(self.schema(each))), inf)
-        self.decode: Final[Callable[[bytes], T]] = decoder.decode
+        self.scalars_since: float = next((each for each in versions if writer_for(self.schema(each))), inf)
+        self.decode: Callable[[bytes], T] = decoder.decode
         """Decode a value, skipping any fields from later versions.  Raises ValueError."""
+        self._old_encoder: Final = OldEncoder(self, has_later_choices=writer.has_later_choices)
 
     def schema(self, version: int, *, documented: bool = False) -> Schema:
         if documented:
@@ -68,7 +72,7 @@ class Codec(Generic[T]):
         return self._written(version, with_defaults=True)
 
     def _written(self, version: int, **options: bool) -> Schema:
-        return SchemaWriter(version, from_callers=self._is_from_callers, **options).of(self._declared, self._where)
+        return SchemaWriter(version, from_callers=self._is_from_callers, **options).of(self._declared, self.where)
 
     def encode(self, ctx: ReadContext, value: T) -> bytes:
         """Encode `value` as the version in force does.
@@ -76,70 +80,64 @@ class Codec(Generic[T]):
         Raises TypeError if the value does not have the declared type, and ApplicationError `bad_value` if it cannot be
         encoded.
         """
-        try:
-            data = self._dumps(value)
-        except ValueError:
-            raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX) from None
-        if type(value) is self._plain_type and len(data) <= FREE_JSON_BYTES_MIN:  # nothing to check or to charge
+        plain: Any = value
+        if type(plain) is self._plain_type and (plain is None or -SHORT_NUMBER_END < plain < SHORT_NUMBER_END):
+            return dumps(plain)  # in every version, there is nothing to check or to charge
+        store = ctx.store
+        if not store.rules.encodes_in_one_pass:
+            limit = getrecursionlimit()
+            setrecursionlimit(limit + 1)  # see `bft.service.call_stack`: the old depths do not include this method
+            try:
+                return self._old_encoder.encode(ctx, value)
+            finally:
+                setrecursionlimit(limit)
+        encoder = self._encoders.get(ctx.version)
+        if encoder is None or encoder.prices is not store.rules.prices:
+            encoder = Encoder(self.declaration(ctx.version), store.rules.prices, self.where)
+            self._encoders[ctx.version] = encoder
+        data = encoder.encode(store, value)
+        if not self.has_post_init:
             return data
-        if len(data) > DIGITS_MAX and has_long_number(data):
-            raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX)
-        try:
-            decoded = self.decode(data)
-            data = self._dumps(decoded)  # encode as the declared type, dropping any extra fields of a subclass
+        try:  # a value that its own `__post_init__` rejects could never be read again
+            decoded = own_code(self.decode)(data)
         except ValueError as error:
-            raise TypeError(f"{self._where} has another type than declared: {error}") from None
-        stripped = None
-        if ctx.version < self.newest:
-            try:  # inline rather than in a helper, because version 1 of execution counts stack frames
-                stripped = without_later_fields(msgspec.json.decode(data), self.schema(ctx.version))
-            except Mismatch as mismatch:  # a union member that a later version adds
-                raise TypeError(f"{self._where} is not valid in version {ctx.version}: {mismatch}") from None
-            data = dumps_in_order(stripped)
-        rules = ctx.store.rules
-        if len(data) > rules.prices.free_json_bytes:
-            ctx.store.charge(rules.prices.encoding + rules.prices.encoding_factor * work_of(data, rules.prices))
-        if len(data) > LONG_JSON_BYTES:
-            ctx.store.surcharge(rules.prices.long_json_byte * (len(data) - LONG_JSON_BYTES))
-        if ctx.version >= self.scalars_since:
-            ctx.store.charge(rules.prices.scalar_walk + rules.prices.scalar * scalars_in(data))
-        # These checks are free of charge, because the code of the earlier version may not need them.
-        if rules.checks_python_values and decoded != value:
-            self.require_type(value)
-        if self._has_later_choices and ctx.version < self.newest:
-            self._require_allowed(stripped, ctx.version)
-        return data
+            raise TypeError(f"{self.where} has another type than declared: {error}") from None
+        if decoded == value or self._has_encoding(decoded, data):
+            return data
+        # This pass is free, because the charge must not depend on a `__post_init__` that only a successor has.
+        return encoder.encode(None, decoded)
+
+    def _has_encoding(self, value: T, data: bytes) -> bool:
+        """Return True only if `data` encodes the value.  This is much faster than a second pass."""
+        try:
+            return self.write_scalars is None and dumps(value) == data
+        except (TypeError, ValueError):
+            return False
 
     def canonical(self, value: T) -> bytes:
         """Encode `value` on a client, using the newest version.  Raises TypeError if it has the wrong type."""
         self.require_type(value)
-        return self._dumps(self.decode(self._dumps(value)))
+        return self.dumps(self.decode(self.dumps(value)))
 
     def _dumps_with_scalars(self, value: object) -> bytes:
         plain = with_scalars(value)
         try:
             return dumps_in_order(self.write_scalars(plain) if self.write_scalars else plain)
         except TypeError as error:
-            raise TypeError(f"{self._where} has another type than declared: {error}") from None
-
-    def _require_allowed(self, value: object, version: int) -> None:
-        if version not in self._predicates:
-            self._predicates[version] = predicate_for(self.schema(version))
-        if not self._predicates[version](value):
-            raise TypeError(f"{self._where} has a value that version {version} of the service does not allow")
+            raise TypeError(f"{self.where} has another type than declared: {error}") from None
 
     def require_type(self, value: object) -> None:
         """Check the Python types within a value whose JSON form is valid.  Raises TypeError if one is wrong."""
         try:
             require_python_type(value, self._declared)
         except ValueError as error:
-            raise TypeError(f"{self._where} has another type than declared: {error}") from None
+            raise TypeError(f"{self.where} has another type than declared: {error}") from None
 
     def receive(self, data: bytes) -> T:
         """Decode a value on a client whose class may be older than the service.  Raises ValueError or TypeError."""
         with suppress(ApplicationError, TypeError, ValueError):
             value = self.decode(data)
-            if self._dumps(value) == data:
+            if self.dumps(value) == data:
                 return value
         converted: T = from_newer(msgspec.json.decode(data), self._kind)
         return converted
@@ -149,4 +147,4 @@ class Codec(Generic[T]):
         prices = ctx.store.rules.prices
         if len(data) > prices.free_json_bytes:
             ctx.store.charge(prices.decoding + work_of(data, prices))
-        return self.decode(data)
+        return own_code(self.decode)(data) if self.has_post_init else self.decode(data)

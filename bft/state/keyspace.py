@@ -102,8 +102,9 @@ class KeySpace:
 
     def surcharge(self, work: int) -> None:
         """Charge work whose price may be 0 in an earlier version.  See `ReadStore.surcharge`."""
-        if self.work + work <= self.work_max:
-            self.work += work
+        total = self.work + work
+        if total <= self.work_max:
+            self.work = total
         elif work:
             self.charge(work)
 
@@ -309,7 +310,8 @@ class KeySpace:
     def commit(self) -> None:
         """End the operation and apply its writes to the tree.  Raises StorageFailure if the disk fails."""
         tree = self._tree
-        writes = sorted(self._changed.items())
+        writes = [*self._changed.items()]
+        writes.sort()
         if self.written is not None:
             self.written += writes
         for key, (value, size) in writes:

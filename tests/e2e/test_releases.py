@@ -14,6 +14,7 @@ from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import observe
+from bft.rules.versions import NEWEST
 from tests.e2e.harness import Cluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call, make_shop
 from tests.releases import code_digest
@@ -80,7 +81,7 @@ def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_chec
     assert "run a release that is not approved" in shop.bft("doctor", shop.directory, code=ExitCode.UNAVAILABLE)
 
     code.install(version=2)  # the owner's loop: one command, also for replicas that execute nothing
-    assert f"version 2.2, with the code {code_digest(SERVICE)}" in upgrade(shop)
+    assert f"version {NEWEST}.2, with the code {code_digest(SERVICE)}" in upgrade(shop)
     assert (call(shop, "sell", "item=vase"), call(shop, "rules"), findings(shop)) == ("200", "2", "")
 
     code.install(version=2, refund="pass  # never approved")

@@ -56,7 +56,8 @@ def test_a_new_method_is_unused_even_if_another_class_has_one_of_that_name(usage
 
 
 def test_a_recorded_history_reads_every_price_and_every_rule(usage: Usage) -> None:
-    assert {each.name for each in (*fields(Prices), *fields(Rules))} - usage.fields == set(), ADVICE
+    only_in_old_encoder = {"checks_python_values", "scalar_walk"}  # the histories are watched under the newest version
+    assert {each.name for each in (*fields(Prices), *fields(Rules))} - usage.fields == only_in_old_encoder, ADVICE
 
 
 def test_a_recorded_history_executes_every_operation_of_the_store(usage: Usage) -> None:

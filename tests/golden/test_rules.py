@@ -33,7 +33,6 @@ EXECUTION = [
 NOT_RULES = {
     "config/cards.py": "_MADE_NS_END",  # the range of a signed number
     "execution/activity.py": "_SHOWN_MAX",
-    "execution/call_stack.py": "_STORE_DEPTH",
     "execution/event_log.py": "_MATCHED_BYTES",
     "execution/executor.py": "_REFUSAL_BYTES",
     "execution/query_answers.py": "_SMALL_QUERY _REPEATS_MAX _COUNTED_MAX _COUNT_BYTES",
@@ -43,8 +42,11 @@ NOT_RULES = {
     "governance/policy.py": "_GRANTS_MAX",
     "governance/releases.py": "_DIGEST_BYTES",  # of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
-    "service/canonical.py": "BACKSLASH",
+    "service/call_stack.py": "FRAMEWORK_DEPTH",
+    "service/canonical.py": "BACKSLASH _QUOTE",
+    "service/encoder.py": "_NUMBER_END",  # follows from a limit
     "service/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
+    "service/migrations.py": "_SHOWN_KEY_BYTES",
     "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
     "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
     "service/typed.py": "_HEAD_BYTES_MAX",

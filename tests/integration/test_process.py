@@ -17,6 +17,7 @@ from bft.codec import FIRST_WIRE_VERSION
 from bft.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_put
+from bft.rules.versions import NEWEST
 from tests.integration.harness import PATIENT, RawClient, make_cluster
 
 pytestmark = pytest.mark.e2e
@@ -233,7 +234,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", "threshold =", 'execution = "3.1"\nthreshold =')
+    edit(home / "cluster.toml", "threshold =", 'execution = "99.1"\nthreshold =')
 
 
 def damage_data(home: Path) -> None:
@@ -249,7 +250,7 @@ def damage_data(home: Path) -> None:
         (break_key_mode, ExitCode.CONFIGURATION, "run chmod 600"),
         (break_cluster, ExitCode.CONFIGURATION, "cluster.toml pins for replica 1"),
         (break_certificate, ExitCode.ENVIRONMENT, "replica.crt: No such file or directory"),
-        (upgrade_cluster, ExitCode.OUTDATED, "3.1, but this replica only supports up to 2.1; install a newer bft"),
+        (upgrade_cluster, ExitCode.OUTDATED, f"only supports up to {NEWEST}.1; install a newer bft"),
         (damage_data, ExitCode.DATA_DIRECTORY, "damaged at byte 0: not a WAL file, or its header"),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,

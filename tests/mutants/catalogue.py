@@ -78,7 +78,7 @@ _SCRUB = "bft/state/scrub.py"
 _STATE_SYNC = "bft/state/transfer.py"
 _STORE = "bft/state/store.py"
 _RECENT_RESULTS = "bft/storage/recent_results.py"
-_CALL_STACK = "bft/execution/call_stack.py"
+_CALL_STACK = "bft/service/call_stack.py"
 _EXAMINATION = "bft/node/monitoring/examination.py"
 _BLOCK_FILE = "bft/storage/block_file.py"
 _BLOCK_FORMAT = "bft/storage/block_format.py"
@@ -553,7 +553,7 @@ MUTANTS = (
         "executor.time_ns - now_ns",
     ),
     Mutant(
-        "work that is always due gets empty batches at full speed", _CLOCK, "time_ns + _EMPTY_BATCH_GAP_NS", "time_ns"
+        "work that is always due gets empty batches at full speed", _CLOCK, "time_ns + EMPTY_BATCH_GAP_NS", "time_ns"
     ),
     Mutant(
         "one peer tells how late it is",
@@ -1946,9 +1946,9 @@ MUTANTS = (
     ),
     Mutant(
         "state: an operation's writes reach the tree in any order",
-        _KEY_SPACE,
-        "writes = sorted(self._changed.items())",
-        "writes = list(self._changed.items())",
+        "bft/state/keyspace.py",
+        "        writes.sort()\n",
+        "",
     ),
     Mutant("state: a proof may have any value", _MERKLE_PROOF, " and sha256(rest[0]).digest() == first.value_hash", ""),
     Mutant("state: any two keys prove absence between them", _MERKLE_PROOF, " and _are_neighbours(first, second)", ""),
@@ -2620,10 +2620,15 @@ MUTANTS = (
     Mutant(
         "service: the depth counts from the bottom of the stack",
         _CALL_STACK,
-        "_depth() + CALL_DEPTH_MAX",
-        "2 * CALL_DEPTH_MAX",
+        "self.limit = _depth() - 1 + CALL_DEPTH_MAX",
+        "self.limit = 2 * CALL_DEPTH_MAX",
     ),
-    Mutant("service: the store's calls count as depth", _CALL_STACK, "limit + _STORE_DEPTH", "limit"),
+    Mutant(
+        "service: the store's calls count as depth",
+        "bft/execution/uncounted_store.py",
+        "from bft.service.call_stack import FRAMEWORK_DEPTH\n",
+        "FRAMEWORK_DEPTH = 0\n",
+    ),
     Mutant(
         "service: the pause of a failing timer is lost with the process",
         "bft/execution/timers.py",
@@ -2797,9 +2802,9 @@ MUTANTS = (
     ),
     Mutant(
         "typed: a short call's check is free",
-        "bft/service/calls.py",
-        "> prices.free_check:",
-        "> prices.free_check and len(call) > DIGITS_MAX:",
+        "bft/service/canonical.py",
+        "> prices.free_check else",
+        "> prices.free_check and size > DIGITS_MAX else",
     ),
     Mutant("typed: a call has any depth", "bft/service/canonical.py", "not is_shallow(data) or ", ""),
     Mutant(
@@ -2820,24 +2825,27 @@ MUTANTS = (
     Mutant(
         "typed: a later version's field is stored",
         "bft/service/values.py",
-        "if ctx.version < self.newest:",
-        "if False:",
+        "self.declaration(ctx.version)",
+        "self.declaration(self.newest)",
     ),
     Mutant(
         "typed: a subclass's fields are stored",
-        "bft/service/values.py",
-        "data = self._dumps(decoded)",
-        "self._dumps(decoded)",
+        "bft/service/old_encoder.py",
+        "data = declared.dumps(decoded)",
+        "declared.dumps(decoded)",
     ),
     Mutant(
-        "typed: a stored number has any length", "bft/service/values.py", " and has_long_number(data)", " and False"
+        "typed: a stored number has any length",
+        "bft/service/encoder.py",
+        "if not -_NUMBER_END < number < _NUMBER_END:",
+        "if False:",
     ),
     Mutant("typed: a slash in a key reaches into the next part", "bft/service/keys.py", '.replace(b"/", b"%2F")', ""),
     Mutant(
         "typed: a page begins before its first part",
         "bft/service/tables.py",
-        'max(start, self._key(after) + b"\\0")',
-        'self._key(after) + b"\\0"',
+        'max(start, self._key(ctx, after) + b"\\0")',
+        'self._key(ctx, after) + b"\\0"',
     ),
     Mutant(
         "typed: a topic's key is the beginning of others",
@@ -2879,7 +2887,7 @@ MUTANTS = (
         "a query's dry run misses the writes before it",
         _WORKSPACE,
         "        return scratch\n",
-        "        scratch.read_view = self.read_view\n        return scratch\n",
+        "        scratch._read_view = self._read_view\n        return scratch\n",
     ),
     # --- disk space
     Mutant("disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) == NO_OP", ""),
@@ -2966,12 +2974,7 @@ MUTANTS = (
         "if not any(are_queries):",
         "if True:",
     ),
-    Mutant(
-        "typed: a later value is stored",
-        "bft/service/values.py",
-        "if not self._predicates[version](value):",
-        "if False:",
-    ),
+    Mutant("typed: a later value is stored", "bft/service/old_encoder.py", "if not is_allowed:", "if False:"),
     Mutant("date: steps back", "bft/execution/executor.py", "max(self.state.position.now_ns, wall_ns)", "wall_ns"),
     Mutant(
         "date: a restart forgets the greatest time",

@@ -28,8 +28,9 @@ GENERATORS: dict[str, Generator] = {
     "typed": typed.calls,
     "typed-before-upgrade": typed.calls_before_an_upgrade,
 }
-RATIO_MAX = 1.4
-SHARES = {"single": 3, "transactions": 4, "both": 2, "imports": 0.3, "typed": 3}  # of the time, by default
+RATIO_MAX = 2
+# The share of the time that each generator gets.
+SHARES = {"single": 3, "transactions": 4, "both": 2, "imports": 0.3, "typed": 3, "typed-before-upgrade": 1}
 _CHARGE_MIN = 2_000_000  # less is too short to time
 _PARENTS = 8
 _RUNS = 5

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 from uuid import UUID
 
 from bft.service import (
+    ApplicationError,
     Context,
     Meta,
     ReadContext,
@@ -29,6 +30,7 @@ from tests.prices.plans import Choices, Scene, one_request
 _MOMENT = datetime(2027, 1, 1, 1, 1, 1, 1, UTC)
 _AMOUNT = Decimal("1.25")
 _IDENTIFIER = UUID(int=1)
+_LONG_TEXT = "\u00e9" * 50_000
 
 
 class Colour(Enum):
@@ -110,6 +112,17 @@ class Bulk(Service):
         for _ in range(count):
             self.values.get(ctx, 0)
 
+    @query
+    def copies(self, ctx: ReadContext, value: Value, count: int) -> list[Value]:
+        return [value] * count
+
+    @operation
+    def spoil(self, ctx: Context, value: Value, count: int) -> None:
+        """Each put is refused at the last field, after the others have been encoded."""
+        value.text = "\ud800"
+        for _ in range(count):
+            _refused(self.values.put, ctx, 0, value)
+
     @operation
     def loop(self, ctx: Context, action: str, count: int) -> None:
         for number in range(count):
@@ -118,6 +131,14 @@ class Bulk(Service):
     @timer
     def later(self, ctx: Context, number: int) -> None:
         pass
+
+
+def _refused(function: Callable[..., object], *arguments: object) -> None:
+    try:
+        function(*arguments)
+    except ApplicationError as error:
+        if error.code == "too_much_work":
+            raise
 
 
 ACTIONS: dict[str, Callable[[Bulk, Context, int], object]] = {
@@ -140,6 +161,10 @@ ACTIONS: dict[str, Callable[[Bulk, Context, int], object]] = {
     "count index": lambda bulk, ctx, number: bulk.by_parts.count(ctx, 0, start=number),
     "page": lambda bulk, ctx, number: bulk.numbers.page(ctx, "a"),
     "page of index": lambda bulk, ctx, number: bulk.by_parts.page(ctx, 0),
+    "duplicate": lambda bulk, ctx, number: _refused(bulk.indexed.put, ctx, -1, 0),
+    "not found": lambda bulk, ctx, number: _refused(bulk.numbers.require, ctx, ("z", 0, 0)),
+    "long key": lambda bulk, ctx, number: _refused(bulk.numbers.put, ctx, (_LONG_TEXT, 0, 0), 0),
+    "long miss": lambda bulk, ctx, number: bulk.by_value.count(ctx, _LONG_TEXT),
     "emit": lambda bulk, ctx, number: bulk.news.emit(ctx, "a", number),
     "schedule": lambda bulk, ctx, number: bulk.later.schedule(ctx, 10**18 - number, number),
 }
@@ -184,7 +209,8 @@ def calls(choose: Choices) -> Scene:
         return dumps_in_order([method, arguments])
 
     before: list[bytes] = []
-    method = choose.named("method", {name: name for name in ("take", "echo", "keep", "dated", "read", "loop", "other")})
+    methods = ("take", "echo", "keep", "copies", "spoil", "dated", "read", "loop", "other")
+    method = choose.named("method", {name: name for name in methods})
     if method == "loop":
         before = [call("loop", action="insert", count=choose.size("rows", 1, 3000))]
         before += [call("loop", action="index", count=100)]
@@ -196,8 +222,8 @@ def calls(choose: Choices) -> Scene:
     elif method == "read":
         before = [call("keep", value=_value(choose), count=1)]
         encoded = call("read", count=choose.size("count", 1, 40_000))
-    elif method == "keep":
-        encoded = call("keep", value=_value(choose), count=choose.size("count", 1, 20_000))
+    elif method in ("keep", "copies", "spoil"):
+        encoded = call(method, value=_value(choose), count=choose.size("count", 1, 20_000))
     elif method == "dated":
         encoded = call("keep_dated", value=_dated(choose), count=choose.size("count", 1, 20_000))
     elif method == "other":
@@ -210,7 +236,7 @@ def calls(choose: Choices) -> Scene:
         if choose.flag("is malformed at its end"):
             encoded += b" "
     request = one_request([encoded] * choose.size("operations", 1, 1024))
-    is_query = method in ("read", "other") and choose.flag("as a query")
+    is_query = method in ("read", "copies", "other") and choose.flag("as a query")
     return Scene(Bulk(), before, request, is_query=is_query)
 
 

@@ -91,6 +91,7 @@ class World:
             id=replica,
             correct=True,
             is_unapproved=False,
+            knows_approval=True,
             core=core,
             state=state,
             executor=executor,

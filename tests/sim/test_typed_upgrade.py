@@ -105,6 +105,17 @@ def test_a_successor_that_writes_other_rows_before_the_switch_is_noticed(monkeyp
     assert "different" in first_violation()
 
 
+def test_a_successor_that_only_charges_more_before_the_switch_is_noticed(monkeypatch):
+    new_row = NextRegisters.new_row
+
+    def charging(self, ctx, value):
+        ctx.store.charge(1)
+        return new_row(self, ctx, value)
+
+    monkeypatch.setattr(NextRegisters, "new_row", charging)
+    assert "charged different work" in first_violation()
+
+
 def test_a_wrong_value_on_which_all_replicas_agree_is_not_linearizable(monkeypatch):
     new_row = NextRegisters.new_row
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from bft.config import load_cluster
+from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import Cluster, set_protocol, stop
 from tests.golden.executions import depot
@@ -62,6 +63,7 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
                 mixed.install(replica, new)
             mixed.install_everywhere(old)  # the rollback
         mixed.install_everywhere(new)
+        _switch_to_version_3(mixed, old, new)
 
         _finish_load(mixed, load)
         files.assert_archive_continues(mixed.status()["execution"]["active"])
@@ -116,6 +118,18 @@ def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release, new: Rele
         mixed.transfer_state(to=release)
     for release in (old, new):
         mixed.replace(mixed.replicas_of(release)[0])
+
+
+def _switch_to_version_3(mixed: MixedCluster, old: Release, new: Release) -> None:
+    assert mixed.status()["execution"]["active"].startswith("2.")
+    new.bft("cluster", "upgrade", mixed.directory, *PATIENT)
+    assert mixed.settle()["execution"]["active"].startswith("3.")
+
+    mixed.stop(3)
+    error = old.bft_error("replica", "run", mixed.directory / "replica-3", code=ExitCode.OUTDATED)
+    assert "version 3." in error
+    mixed.start(3)
+    mixed.settle()
 
 
 def _finish_load(mixed: MixedCluster, load: Load) -> None:

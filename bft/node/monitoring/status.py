@@ -143,6 +143,8 @@ class StatusReport:
                     "rows_left": each.rows_left,
                     "duplicates": each.duplicates,
                     "failing_key": each.failing_key,
+                    "set_aside": each.set_aside,
+                    "set_aside_keys": each.set_aside_keys,
                 }
                 for each in reports
             },

@@ -24,6 +24,7 @@ from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge_with_markers, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_notes
+from bft.ops.status.service import migration_notes, service_report
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
@@ -64,6 +65,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     ]
     notes = [*_newer_version(cluster, observations, quorums), *(_slow_python() if cluster.local else ())]
     notes += [*_raised_timeouts(observations), *journal_notes(observations), *release_notes(observations, quorums)]
+    notes += migration_notes(service_report(observations, quorums))
     return replace(verdict, findings=tuple(findings)), notes
 
 

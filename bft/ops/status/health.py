@@ -27,7 +27,10 @@ _FAILURE_SHOWN_S: Final = 3600
 _FAILED: Final = {
     "call": "the client received the error `internal`; see the replica's log for the exception",
     "query": "the client received the error `internal`; see the replica's log for the exception",
-    "timer": "a timer is retried until it succeeds; if the count keeps growing, fix the service in a new `version`",
+    "timer": (
+        "a timer is retried until it succeeds; if the count keeps growing, fix the service in a new `version`; the "
+        "attempts of a migration to convert a failing row are counted here too"
+    ),
 }
 _MANY_REJECTIONS: Final = 100  # per second; every view change causes a few
 

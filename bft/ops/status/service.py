@@ -1,6 +1,6 @@
 """Combines what the replicas report about a typed service: its version, its calls and its migrations."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any
 
@@ -46,7 +46,14 @@ def _migration(version: int, reports: Sequence[dict[str, Any]], quorums: Quorums
     figures = {key: _reached(reports, key, quorums) for key in ("is_complete", "rows_done", "rows_left", "duplicates")}
     keys = [report["failing_key"] for report in reports]
     failing_key = next((key for key in keys if key and keys.count(key) >= quorums.weak), "")
-    return {"version": version, **figures, "failing_key": failing_key}
+    listed = Counter([key for report in reports for key in set(report.get("set_aside_keys", ()))])
+    return {
+        "version": version,
+        **figures,
+        "failing_key": failing_key,
+        "set_aside": quorums.vouched([report.get("set_aside", 0) for report in reports]),
+        "set_aside_keys": sorted([key for key, count in listed.items() if count >= quorums.weak]),
+    }
 
 
 def migration_findings(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
@@ -61,7 +68,7 @@ def migration_findings(observations: Sequence[Observation], quorums: Quorums) ->
 
 
 def migration_notes(report: dict[str, Any] | None) -> list[str]:
-    """Return a line for each migration in a `service_report` that is in progress or has found duplicates."""
+    """Return a line for each migration in a `service_report` that is in progress or has left rows to look at."""
     notes = []
     for table, each in (report or {}).get("migrations", {}).items():
         if not each["is_complete"]:
@@ -72,6 +79,12 @@ def migration_notes(report: dict[str, Any] | None) -> list[str]:
         if each["duplicates"]:
             notes.append(
                 f"when version {each['version']} built a unique index on the table {table}, {each['duplicates']:,} "
-                "rows had duplicate values; these rows were kept"
+                "of its rows had duplicate values and were kept; the index's `items` lists them side by side"
+            )
+        if each["set_aside"]:
+            listed = f" ({', '.join(each['set_aside_keys'])})" if each["set_aside_keys"] else ""
+            notes.append(
+                f"the migration of the table {table} has set aside {each['set_aside']:,} of its rows{listed}, which "
+                "are missing from new indexes; overwrite or delete them, or convert them in a new version"
             )
     return notes

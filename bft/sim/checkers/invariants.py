@@ -127,6 +127,7 @@ class Checker(HostObserver):
         self._before_crash = [(0, b"")] * n  # last executed, and the state's root then
         self._durable_beyond: list[set[Seq]] = [set() for _ in range(n)]  # proven by the WAL beyond `_durable`
         self._applied: dict[Seq, tuple[bytes, ...]] = {}  # operations that reached the service, in order
+        self._charges: dict[tuple[Seq, bytes], int] = {}  # see `ObservedOperations.charges`
         self._operations: dict[bytes, Seq] = {}  # where each was executed
         self._outcomes: dict[tuple[RequestId, Seq], tuple[Seq, bytes]] = {}  # where, and the leaf
         self._queries: set[bytes] = set()  # the digests of ordered queries
@@ -470,6 +471,18 @@ class Checker(HostObserver):
                 self._fail(f"an operation was executed twice in batch {seq}")
         elif self._applied[seq] != mine:
             self._fail(f"replica {host.id} executed different operations at seq {seq} than another replica")
+        if self._options.typed:
+            self._check_charges(host)
+
+    def _check_charges(self, host: Host) -> None:
+        """Check that both releases charge the same work.  A difference would split the states only near a limit."""
+        charges = host.state.operations.charges
+        if not (host.had_wrong_code or host.state.damaged):
+            for (seq, request), work in charges.items():
+                known = self._charges.setdefault((seq, request), work)
+                if known != work:
+                    self._fail(f"replica {host.id} charged different work at seq {seq}: {work} instead of {known}")
+        charges.clear()
 
     def _check_time(self, seq: Seq, times: set[int]) -> None:
         """Check that the agreed clock advances, and that all operations in a batch see the same time."""

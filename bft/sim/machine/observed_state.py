@@ -90,6 +90,7 @@ class ObservedOperations(Operations):
     def __init__(self, workspace: Workspace, *, is_dry_run: bool = False) -> None:
         super().__init__(workspace, is_dry_run=is_dry_run)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
+        self.charges: dict[tuple[Seq, bytes], int] = {}  # the work of each request, by its client and first operation
         self.work = 0  # the cost of executed operations that the host has not yet charged as time
 
     def apply_all(
@@ -125,6 +126,8 @@ class ObservedOperations(Operations):
             number=number,
         )
         self.work += work
+        if results and not is_query:
+            self.charges[seq, client + first] = work
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
 

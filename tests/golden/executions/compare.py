@@ -18,7 +18,7 @@ class Recording(NamedTuple):
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 # The release that introduced each version of execution.  Its folder has the version's files.
-RELEASE_OF_VERSION = {1: "0.1", 2: "0.2"}
+RELEASE_OF_VERSION = {1: "0.1", 2: "0.2", 3: "0.3"}
 RECORDINGS = {
     "execution.txt": Recording(key_value.lines, since="0.1"),
     "work.txt": Recording(key_value.work_lines, since="0.1"),
@@ -55,7 +55,7 @@ def difference(name: str, version: int) -> str | None:
         return f"{path.relative_to(GOLDEN)} is missing: run `make test-pythons OTHER_PYTHON={PYTHON} ARGS=--record`"
     pairs = zip_longest(path.read_text().splitlines(), RECORDINGS[name].lines(version))
     for number, (recorded, executed) in enumerate(pairs, 1):
-        if recorded != executed:
+        if recorded != executed and not depths.is_exempt(recorded, executed, version):
             return f"{path.relative_to(GOLDEN)}:{number} has\n    {recorded}\nbut today's code gives\n    {executed}"
     return None
 

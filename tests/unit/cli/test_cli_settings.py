@@ -9,6 +9,7 @@ from bft.config import load_cluster, load_replica
 from bft.errors import ConfigurationError, ExitCode
 from bft.governance.versions import Versions
 from bft.protocol.parameters import SECOND
+from bft.rules.versions import NEWEST
 from tests.unit.cli.members import found, refused
 
 ORDERS = """\
@@ -74,7 +75,7 @@ def test_the_founders_file_depends_on_the_first_values_and_not_on_their_order(bf
     assert len({north, east, west}) == 3
 
 
-@pytest.mark.parametrize("execution", [(), ("--execution", "2.2")])
+@pytest.mark.parametrize("execution", [(), ("--execution", f"{NEWEST}.2")])
 def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_its_release(
     bft, cards, tmp_path, monkeypatch, execution
 ):
@@ -85,22 +86,22 @@ def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_
     service = load_cluster(Path("north")).service_with_release
     found(bft, "south", *cards, *OF_ORDERS, "--service", service, *execution)
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
-    assert load_cluster(Path("north")).versions == Versions(2, 2 if execution else 1)
-    assert ("run the command again with --execution 2.2" in told) == (not execution)
+    assert load_cluster(Path("north")).versions == Versions(NEWEST, 2 if execution else 1)
+    assert (f"run the command again with --execution {NEWEST}.2" in told) == (not execution)
 
 
 def test_founders_with_different_releases_get_the_same_file_if_they_specify_the_versions(bft, cards, monkeypatch):
     with monkeypatch.context() as older:
         older.setattr("bft.ops.founding.NEWEST", 1)
         found(bft, "south", *cards, "--execution", "1.1")
-    assert "--execution 2.1" in found(bft, "north", *cards, "--execution", "1.1")
+    assert f"--execution {NEWEST}.1" in found(bft, "north", *cards, "--execution", "1.1")
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
 
 
 def test_init_begins_with_the_newest_version_also_of_a_service_that_needs_options(bft, tmp_path, monkeypatch):
     install_orders(tmp_path, monkeypatch)
     assert bft("cluster", "init", tmp_path / "c", *OF_ORDERS).code == 0
-    assert load_cluster(tmp_path / "c").versions == Versions(2, 2)
+    assert load_cluster(tmp_path / "c").versions == Versions(NEWEST, 2)
 
 
 @pytest.mark.parametrize("word", ["request_timeout_ms=4s", "history_seconds=-1", "history_seconds=true", "window"])

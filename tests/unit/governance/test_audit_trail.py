@@ -10,6 +10,7 @@ from bft.governance.versions import Versions
 from bft.ops.descriptions import describe_command
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import RequestKind
+from bft.rules.versions import NEWEST
 from bft.state.system_records import SystemRecord
 from tests.unit.governance.consortium import Cluster, code, revocations
 
@@ -21,10 +22,10 @@ def cluster() -> Cluster:
 
 def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothing_is_not():
     cluster = Cluster()
-    cluster.state.in_force.known_versions = Versions(2, 2)
+    cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     cluster.change_policy(("role", "orders"), ("permit", "orders", "readwrite", b"order/", b"order0"))
-    cluster.agree(CommandKind.UPGRADE, b"2.2")
-    cluster.agree(CommandKind.UPGRADE, b"2.2")  # refused
+    cluster.agree(CommandKind.UPGRADE, b"%d.2" % NEWEST)
+    cluster.agree(CommandKind.UPGRADE, b"%d.2" % NEWEST)  # refused
     cluster.propose("west", CommandKind.POLICY, cluster.policy_change(("role", "waiting")))
     for number, serials in enumerate(([10], [10], [10, 11, 12]), start=1):
         cluster.call("west/alice", revocations("west", number, serials), kind=RequestKind.REVOKE)
@@ -38,7 +39,7 @@ def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothi
             others,
             ["change revision 0 of the policy:", "+ role orders", '+ role orders may read and write "order/*"'],
         ),
-        ("east", others, ["use execution version 2.2 from now on"]),
+        ("east", others, [f"use execution version {NEWEST}.2 from now on"]),
         ("west/alice", (), ["revoke the certificates a"]),
         ("west/alice", (), ["revoke the certificates b, c"]),
         ("east", others, ["the threshold is 2", "replica 0 leads first"]),

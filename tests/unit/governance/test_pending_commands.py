@@ -14,6 +14,7 @@ from bft.proofs.changes import MemberChange
 from bft.protocol.messages import Request, RequestKind
 from bft.rules.limits import COMMAND_BYTES_MAX, PROPOSALS_PER_MEMBER_MAX, VALID_NS_MAX
 from bft.rules.prices import SMALL
+from bft.rules.versions import NEWEST
 from bft.service.results import Ok
 from bft.state.system_records import SystemRecord
 from bft_crypto.certificates import Role, der_of_pem
@@ -71,7 +72,7 @@ def test_with_a_threshold_of_one_a_proposal_is_applied_at_once():
 
 @pytest.mark.parametrize(
     ("kind", "command"),
-    [(POLICY, ADD_ROLE), (UPGRADE, b"2.2"), (MEMBERS, MemberChange(1).encode())],
+    [(POLICY, ADD_ROLE), (UPGRADE, b"%d.2" % NEWEST), (MEMBERS, MemberChange(1).encode())],
     ids=["p", "u", "m"],
 )
 def test_a_member_has_one_vote_however_often_it_approves(cluster, kind, command):
@@ -447,24 +448,24 @@ def verdict(cluster: Cluster, name: str, *words: str | bytes | int) -> Upgrade |
 @pytest.mark.parametrize(
     ("name", "versions", "expected"),
     [
-        ("north/admin", b"2.2", Upgrade.PERMITTED),
+        ("north/admin", b"%d.2" % NEWEST, Upgrade.PERMITTED),
         ("north/admin", b"99.1", Upgrade.UNKNOWN_VERSION),
-        ("north/alice", b"2.2", Upgrade.NOT_PERMITTED),
+        ("north/alice", b"%d.2" % NEWEST, Upgrade.NOT_PERMITTED),
         ("north/alice", b"99.1", Upgrade.UNKNOWN_VERSION),
-        ("centre/admin", b"2.2", Upgrade.NOT_PERMITTED),
+        ("centre/admin", b"%d.2" % NEWEST, Upgrade.NOT_PERMITTED),
     ],
 )
 def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
     cluster, name, versions, expected
 ):
-    cluster.state.in_force.known_versions = Versions(2, 2)
+    cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     assert verdict(cluster, name, *cluster.proposing(cluster.draft("north", UPGRADE, versions))) is expected
 
 
 def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster):
     """Replicas had gone back to the old code, and the approval stopped all of them at once."""
-    cluster.state.in_force.known_versions = Versions(2, 2)
-    words = "approve", cluster.propose("north", UPGRADE, b"2.2").digest, b""
+    cluster.state.in_force.known_versions = Versions(NEWEST, 2)
+    words = "approve", cluster.propose("north", UPGRADE, b"%d.2" % NEWEST).digest, b""
     assert verdict(cluster, "south/admin", *words) is Upgrade.PERMITTED
     cluster.state.in_force.known_versions = FIRST
     assert verdict(cluster, "south/admin", *words) is Upgrade.UNKNOWN_VERSION
@@ -472,5 +473,5 @@ def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(c
 
 def test_other_requests_get_no_verdict(cluster):
     assert verdict(cluster, "south/admin", "approve", cluster.propose("north", POLICY, ADD_ROLE).digest, b"") is None
-    operation = encode_decision(*cluster.proposing(cluster.draft("north", UPGRADE, b"2.2")))
+    operation = encode_decision(*cluster.proposing(cluster.draft("north", UPGRADE, b"%d.2" % NEWEST)))
     assert cluster.executor.upgrade_in(Request(bytes(32), 7, 1, 0, RequestKind.APPLICATION, (operation,))) is None

@@ -35,7 +35,8 @@ from tests.unit.core.requests import SESSION, operation, outcomes, register
 from tests.unit.governance.consortium import code
 
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
-NEXT = Versions(NEWEST, 2)  # `Teller` has a version 2
+NEXT = Versions(2, 2)  # `Teller` has a version 2
+KNOWN = Versions(NEWEST, 2)
 BEYOND = Versions(NEWEST + 1, 2)
 CODE, OTHER_CODE = "a" * 40, "b" * 40
 
@@ -104,7 +105,7 @@ def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Sta
 
 @pytest.mark.parametrize(
     "wanted",
-    [FIRST, Versions(NEWEST + 2, 2), Versions(NEWEST, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"],
+    [FIRST, Versions(4, 2), Versions(2, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"],
     ids=str,
 )
 def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
@@ -117,7 +118,7 @@ def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) ->
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on(beyond: Versions) -> None:
     """It did not vote for that, but a quorum did, and shows it the batch."""
-    stage = stage_at(NEXT)
+    stage = stage_at(KNOWN)
     batch = Batch(stage.now.wall_ns, (upgrade(1, beyond),))
     certified = CertifiedBatch(batch, tuple(stage.commit(other, seq=2, digest=batch.digest) for other in (0, 2, 3)))
     for peer in (2, 3):
@@ -126,12 +127,12 @@ def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on
     asked = [effect.to for effect in stage.effects if isinstance(effect, Send)][-1]
     with pytest.raises(UnknownVersion) as stopped:
         stage.receive(asked, Batches((certified,)))
-    assert (stopped.value.agreed, stopped.value.known) == (beyond, NEXT)
+    assert (stopped.value.agreed, stopped.value.known) == (beyond, KNOWN)
 
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -> None:
-    stage = stage_at(NEXT)
+    stage = stage_at(KNOWN)
     assert rejections(stage.step(ClientRequest(upgrade(1, beyond), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 

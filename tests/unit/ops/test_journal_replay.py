@@ -18,6 +18,7 @@ from bft.ops.backup import open_backups
 from bft.ops.journal.replay import MissingBatches
 from bft.proofs.changes import MemberChange
 from bft.protocol import messages as m
+from bft.rules.versions import NEWEST
 from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge
 from tests.checkpoints import blocks_at
@@ -155,7 +156,7 @@ def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_pa
     upgraded, archive = cluster.seq, cluster.archive(tmp_path / "a")
     assert "equal: " in bft("journal", "replay", archive)
     said = bft("journal", "replay", archive, "--service", old, code=10)
-    assert f"the batches after {upgraded} require version 2.2, but this machine only supports 2.1" in said
+    assert f"the batches after {upgraded} require version 2.2, but this machine only supports {NEWEST}.1" in said
     assert "add its directory to PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
 
 

@@ -641,16 +641,29 @@ def reconfigure(
     help="For development: restart all replicas together at a checkpoint, so that results can change without a new "
     "`version`.",
 )
+@click.option(
+    "--no-trial",
+    is_flag=True,
+    help="Do not try migrations on a copy of your data first. Failing rows will be set aside, and duplicates kept.",
+)
 def upgrade(
-    directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, together: bool, reason: str
+    directory: Path,
+    *,
+    identity: str,
+    without: tuple[int, ...],
+    timeout: float,
+    together: bool,
+    no_trial: bool,
+    reason: str,
 ) -> None:
     """Switch all replicas in DIR to a newer version of bft's rules or of your service, at the same batch.
 
     The cluster keeps serving requests during the upgrade. An upgrade cannot be undone.
 
-    For a new release of your service, put that release on PYTHONPATH and run this command before restarting any
-    replica. The command checks the release's declarations and proposes it to the members. If all replicas in DIR were
-    started by `up`, it then restarts them. The release takes effect once a quorum is running it.
+    For a new release of your service, put it on BFT_RELEASE_PATH (or PYTHONPATH) and run this before restarting any
+    replica. The command checks the release's declarations, tries its migrations on a copy of your data, and proposes it
+    to the members. If all replicas in DIR were started by `up`, it then restarts them. The release takes effect once a
+    quorum is running it.
 
     For a new version of bft, and for any service under execution version 1, first install the new code and restart the
     replicas. They continue to execute requests exactly like the old code until you run this command.
@@ -680,12 +693,19 @@ def upgrade(
         raise click.UsageError("--together requires a release of your own service, and execution version 2 or later")
     if approved is None:
         upgrade_cluster(
-            cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo, reason=reason
+            cluster,
+            seen,
+            identity=identity,
+            without=without,
+            trial=not no_trial,
+            timeout_s=timeout,
+            report=click.echo,
+            reason=reason,
         )
         of_release.publish_once_working()
         return
     try:
-        of_release.run(approved, seen, together=together)
+        of_release.run(approved, seen, together=together, without=without, trial=not no_trial)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise

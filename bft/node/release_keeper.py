@@ -38,6 +38,8 @@ class ReleaseKeeper:
         self._warnings = dependency_warnings(code.release)
         self._check_declarations()
         digest = code.release.digest
+        if objection := self._note.objection_to(digest):
+            raise ServiceError(f"refusing to start (nothing was changed): {objection}")
         own = OwnRelease(digest, code.release.source_digest, tuple(code.objections))
         if digest in self._note.approved:
             own = own._replace(approved_at=self._note.seq)
@@ -64,6 +66,7 @@ class ReleaseKeeper:
         for copy in self._data.glob(f"{COPY_PREFIX}*"):  # left behind by processes that were killed
             if copy != self._code.copy:
                 shutil.rmtree(copy, ignore_errors=True)
+        self._save(replace(self._note, is_from_0_2=False))
         self._state.in_force.on_release_change = self._on_change
         self._on_change()
 
@@ -91,15 +94,17 @@ class ReleaseKeeper:
             note = replace(
                 note, declared=Declared(version, in_force.is_bound, declarations_of(self._code.cls, version))
             )
-        note = replace(note, seq=self._state.position.seq, approved=approved)
+        self._save(replace(note, seq=self._state.position.seq, approved=approved))
+        if in_force.own.overridden_since is not None and not note.override:
+            in_force.use_release(in_force.own._replace(overridden_since=None))
+
+    def _save(self, note: ReleaseNote) -> None:
         if note != self._note:
             self._note = note
             try:
                 note.write(self._data)
             except OSError as error:
                 _log.warning("could not save the approved releases, so the next start may be delayed", error=str(error))
-        if in_force.own.overridden_since is not None and not note.override:
-            in_force.use_release(in_force.own._replace(overridden_since=None))
 
     def code_in_force(self) -> str:
         """Return the digest of the release in force.

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from shlex import quote
 from typing import Final
@@ -20,18 +20,20 @@ from bft.governance.versions import Versions
 from bft.ops import launcher, releases
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
-from bft.ops.governance.upgrade import NotYet, versions_in_force
+from bft.ops.governance.upgrade import NotYet, older_bft_advice, versions_in_force
 from bft.ops.lifecycle import ReplicaStopped, bring_up, shut_down
+from bft.ops.migration_trial import try_migrations
 from bft.ops.progress import Report
 from bft.ops.rolling_restart import restart_rolling, restart_together
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import Approved, approved_releases, has_other_terms, is_idle_for_release
 from bft.ops.time_zones import changed_rules
-from bft.rules.versions import NEWEST
+from bft.rules.versions import NEWEST, RULES
+from bft.service import StateMachine
 from bft.service.declarations import Declarations, conflicts_between
 from bft.service.loader import KEY_VALUE, ServiceNotFound
-from bft.service.typed import declarations_of
+from bft.service.typed import declarations_of, widened_with_own_checks
 from bft.storage.release_note import refusal_for
 
 _POLL_S: Final = 0.1
@@ -53,10 +55,19 @@ class ReleaseUpgrade:
         self._reason: Final = reason
         self._directory: Final = quote(str(cluster.directory))
 
-    def run(self, approved: Approved, observations: Sequence[Observation], *, together: bool = False) -> None:
+    def run(
+        self,
+        approved: Approved,
+        observations: Sequence[Observation],
+        *,
+        together: bool = False,
+        without: Collection[int] = (),
+        trial: bool = True,
+    ) -> None:
         """Propose the installed release, wait for its approval, and install it on the replicas.
 
         With `together`, all replicas restart at a checkpoint, so that the release never executes an earlier request.
+        The replicas in `without` may run an older bft.  With `trial`, migrations are first tried on a copy of the data.
         Raises ServiceError if the release cannot follow the one in force, NotYet, or another BftError.
         """
         if together and not self._owns_all_replicas():
@@ -64,6 +75,8 @@ class ReleaseUpgrade:
                 f"nothing was changed: --together requires that all replicas run from {self._directory} and were "
                 "started by `bft cluster up`; give the service a new `version` and omit the option"
             )
+        if advice := older_bft_advice(self._cluster.directory, observations, self._quorums, without=without):
+            raise NotYet(f"nothing was changed: {advice}")
         self.publish_in_force(approved)
         service = self._cluster.config.service
         release = releases.installed_release(service)
@@ -79,6 +92,8 @@ class ReleaseUpgrade:
         if command.code not in approved.successors or has_other_terms(command, observations, self._quorums):
             if not together:
                 self._require_same_time_zones(release, approved, in_force.service)
+            if trial:
+                try_migrations(self._cluster, in_force.service, command.versions.service, report=self._report)
             self._have_approved(release, command)
         self._install(command, together=together)
 
@@ -101,6 +116,7 @@ class ReleaseUpgrade:
                 conflicts = conflicts_between(declared, declarations_of(code.cls, in_force.service), in_force.service)
                 if conflicts:
                     raise ServiceError(f"nothing was changed: {refusal_for(conflicts, in_force.service)}")
+                _require_safe_beside(code.cls, in_force)
                 versions = Versions(min(NEWEST, in_force.bft + 1), code.cls.version)
                 return releases.command_for(release, code.cls, versions)
         except ServiceNotFound as error:
@@ -261,4 +277,14 @@ class ReleaseUpgrade:
             timeout_s=self._timeout_s,
             report=self._report,
             reason=self._reason,
+        )
+
+
+def _require_safe_beside(service: type[StateMachine], in_force: Versions) -> None:
+    """Raise ServiceError if the rules in force could make the code disagree with the release that it succeeds."""
+    widened = widened_with_own_checks(service, in_force.service)
+    if widened and not RULES[min(in_force.bft, NEWEST)].encodes_in_one_pass:
+        raise ServiceError(
+            f"nothing was changed: {widened[0]} has a `__post_init__` and is widened, which requires version 3 of "
+            "execution; first run `bft cluster upgrade` with the release in force installed"
         )

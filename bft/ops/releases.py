@@ -84,6 +84,8 @@ def check_installed(cluster: ClusterDirectory, replicas: Sequence[int], approved
     try:
         with loaded(cluster.config.service) as code:
             for note in notes:
+                if objection := note.objection_to(release.digest):
+                    raise ServiceError(f"nothing was changed: {objection}")
                 if note.declared and note.declared.is_binding:
                     conflicts = note.declared.conflicts_with(code.cls)
                     if conflicts:

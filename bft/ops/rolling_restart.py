@@ -12,7 +12,7 @@ from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.divergence import find_dissent, own_traces
-from bft.ops.governance.upgrade import claimed_code, claimed_versions
+from bft.ops.governance.upgrade import NotYet, claimed_code, claimed_versions, skipped_release_advice
 from bft.ops.lifecycle import NotReady, bring_up, check_alive, check_settings, log_tail, shut_down, start, still_waiting
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import check_installed, not_approved, override
@@ -36,7 +36,7 @@ def restart_rolling(
 
     The primary is restarted last, and each restart waits until the previous replica votes again.  The procedure stops
     at the first problem, leaving the remaining replicas running.  Raises ConfigurationError, EnvironmentFailure,
-    ReplicaStopped or NotReady, or ServiceError if a restarted replica computes different results.
+    ReplicaStopped, NotYet or NotReady, or ServiceError if a restarted replica computes different results.
     """
     replicas = cluster.select(only)
     check_settings(cluster, replicas)
@@ -49,6 +49,8 @@ def restart_rolling(
             )
     left = list(replicas)
     earlier = observe(cluster)
+    if advice := skipped_release_advice(earlier, Quorums.of(len(earlier))):
+        raise NotYet(f"nothing was changed: {advice}")
     has_warned = False
     unapproved = check_installed(cluster, replicas, approved_releases(earlier, Quorums.of(len(earlier))))
     if unapproved is not None:

@@ -45,6 +45,19 @@ class ReleaseNote(Struct, frozen=True):
     approved: tuple[str, ...] = ()  # the release in force and its successors; none if the cluster binds no release
     declared: Declared | None = None
     override: str = ""  # a release that the operator allows to execute until the release in force changes
+    is_from_0_2: bool = True  # no later bft has started on the directory since 0.2 wrote the note, without this field
+
+    def objection_to(self, installed: str) -> str:
+        """Return why the replica must not move on from bft 0.2 with the release `installed`, or "" if it may.
+
+        Under 0.2, a successor that is not in force yet charges some refused calls wrongly, and this code does not.
+        """
+        if not self.is_from_0_2 or installed not in self.approved or installed == self.approved[0]:
+            return ""
+        return (
+            f"bft cannot be upgraded from 0.2 while the release {installed[:12]} is installed but not in force; finish "
+            f"that upgrade with bft 0.2, or go back to the release {self.approved[0][:12]} until bft is upgraded"
+        )
 
     @classmethod
     def read(cls, data: Path) -> "ReleaseNote":

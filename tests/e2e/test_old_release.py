@@ -7,9 +7,14 @@ from typing import Final
 
 import pytest
 
+from bft.errors import ExitCode
+from bft.ops.free_addresses import free_base_port
+from tests.e2e.harness import Cluster, stop
+from tests.e2e.shop import SERVICE, ShopCode
 from tests.programs import skip_unless_required
 from tests.upgrade import scenario
-from tests.upgrade.releases import MissingHistory, Release, old_release
+from tests.upgrade.mixed_cluster import PATIENT
+from tests.upgrade.releases import NEW, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
@@ -44,3 +49,34 @@ def test_a_cluster_with_the_default_parameters_survives_several_upgrades_and_rol
     pairs = itertools.cycle([(0, 1), (2, 0), (3, 2), (1, 3), (0, 3), (2, 1)])
     form = scenario.Form(protocol={}, pause_s=0.02, first_upgraded=list(itertools.islice(pairs, ROUNDS)))
     scenario.run(old, workload, form, tmp_path)
+
+
+@pytest.mark.timeout(600)
+def test_bft_is_not_upgraded_while_a_successor_is_installed_and_going_back_to_the_release_in_force_helps(
+    old: Release, tmp_path: Path
+) -> None:
+    code = ShopCode(tmp_path / "code")
+    old = old.with_service(code.directory)
+    new = NEW.with_service(code.directory)
+    shop = Cluster(tmp_path / "c")
+    restart = ("cluster", "restart", shop.directory, *PATIENT)
+    upgrade = ("cluster", "upgrade", shop.directory, *PATIENT)
+    try:
+        old.bft("cluster", "init", shop.directory, "--service", SERVICE, "--base-port", str(free_base_port(4)))
+        old.bft("cluster", "up", shop.directory, *PATIENT)
+        code.install(version=2)
+        assert "is newer than the one running" in new.bft_error(*upgrade, code=ExitCode.UNAVAILABLE)
+        old.bft("cluster", "down", shop.directory, "--replica", "3")  # so that the next command restarts nobody
+        assert "takes effect once" in old.bft(*upgrade)
+
+        assert "installed but not in force" in new.bft_error(*restart, "--together", code=ExitCode.SERVICE)
+        old.bft("cluster", "down", shop.directory)
+        refusal = new.bft_error("replica", "run", shop.directory / "replica-0", code=ExitCode.SERVICE)
+        assert "installed but not in force" in refusal
+
+        code.install(version=1)
+        new.bft("cluster", "up", shop.directory, *PATIENT)
+        code.install(version=2)
+        assert "now use version 3.2" in new.bft(*upgrade)
+    finally:
+        stop(shop)

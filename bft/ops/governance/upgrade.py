@@ -14,6 +14,7 @@ from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST, UpgradeCommand, Versions, is_code_digest
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
+from bft.ops.migration_trial import try_migrations
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.status.health import approved_code
@@ -36,13 +37,15 @@ def upgrade_cluster(
     *,
     identity: str = "admin",
     without: Collection[int] = (),
+    trial: bool = True,
     timeout_s: float = 60.0,
     report: Report = ignore,
     reason: str = "",
 ) -> None:
     """Switch, one version at a time, to the newest version that the observed replicas support.
 
-    Does not wait for the replicas in `without`.  Raises NotYet or another BftError.
+    Does not wait for the replicas in `without`.  With `trial`, migrations are first tried on a copy of the data.
+    Raises NotYet or another BftError.
     """
     quorums = Quorums.of(len(cluster.config.replicas))
     running = {claimed_code(o) for o in observations} - {""}
@@ -57,6 +60,9 @@ def upgrade_cluster(
             raise NotYet(f"nothing was changed: {advice}")
         report("nothing to do: the replicas support no newer version")
     while wanted is not None:
+        service_in_force = versions_in_force(observations, quorums).service
+        if trial and wanted.versions.service > service_in_force:
+            try_migrations(cluster, service_in_force, wanted.versions.service, report=report)
         _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
         with_code = f", with the code {wanted.code}" if wanted.code else ""
@@ -74,18 +80,34 @@ def upgrade_cluster(
             report(f"replica {o.id} does not answer; it needs the new version too")
 
 
-def older_bft_advice(directory: Path, observations: Sequence[Observation], quorums: Quorums) -> str:
+def older_bft_advice(
+    directory: Path, observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
+) -> str:
     """Return advice about replicas that run an older bft than the one installed here, or "" if there are none.
 
     Such replicas prevent the cluster from switching to the newest rules.  Usually the new bft has been installed, but
     the replicas have not been restarted yet.
     """
-    older = [o.id for o in observations if o.reachable and claimed_versions(o)[1].bft < NEWEST]
+    if advice := skipped_release_advice(observations, quorums):
+        return advice
+    excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
+    older = [o.id for o in observations if o.reachable and o.id not in excused and claimed_versions(o)[1].bft < NEWEST]
     if not older or versions_in_force(observations, quorums).bft >= NEWEST:
         return ""
     return (
         f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
         f"install it on any other machines and restart with `bft cluster restart {quote(str(directory))}`"
+    )
+
+
+def skipped_release_advice(observations: Sequence[Observation], quorums: Quorums) -> str:
+    """Return advice if f + 1 replicas run a bft that has no wire version in common with this one, or "" otherwise."""
+    oldest = [o.id for o in observations if (o.get("version") or "").startswith("0.1.")]
+    if len(oldest) < quorums.weak:
+        return ""
+    return (
+        f"bft 0.1 is running at replica {', '.join(map(str, oldest))}, and cannot connect to the bft that is installed "
+        "here; upgrade all replicas to 0.2 first"
     )
 
 

@@ -109,3 +109,15 @@ def test_an_upgrade_that_comes_before_the_restart_names_the_replicas_with_the_ol
 def test_a_replica_that_claims_an_older_bft_does_not_make_a_finished_upgrade_fail() -> None:
     upgraded = new(f"{NEWEST}.1", f"{NEWEST}.1")
     assert older_bft_advice(Path("prod"), observed(OLD, *[upgraded] * 3), FOUR) == ""
+
+
+def test_replicas_of_0_1_are_sent_to_0_2_first_but_not_on_one_replicas_word() -> None:
+    oldest = OLD | {"version": "0.1.0"}
+    assert "to 0.2 first" in older_bft_advice(Path("prod"), observed(oldest, oldest, OLD, OLD), FOUR)
+    assert "to 0.2 first" not in older_bft_advice(Path("prod"), observed(oldest, OLD, OLD, OLD), FOUR)
+
+
+def test_a_faulty_replica_cannot_hold_up_a_release_by_claiming_an_older_bft() -> None:
+    statuses = [*[new(known=f"{NEWEST}.1")] * 3, OLD]
+    assert older_bft_advice(Path("prod"), observed(*statuses), FOUR, without=[3]) == ""
+    assert older_bft_advice(Path("prod"), observed(*statuses, convicted=(3,)), FOUR) == ""

@@ -1,0 +1,82 @@
+"""An upgrade meets the data of a real replica before it is final."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from bft.errors import ExitCode
+from bft.governance.versions import Versions
+from bft.ops.directory import ClusterDirectory
+from bft.ops.migration_trial import try_migrations
+from tests.e2e.harness import Cluster, stop, wait_until
+from tests.e2e.shop import ShopCode, call, make_shop
+
+pytestmark = pytest.mark.e2e
+
+UNIQUE = "    by_total = sold.index(lambda total: total, unique=True, since=2)\n"
+CHECKED = """\
+    from typing import Annotated
+    from bft.service import Meta, Record, since
+
+    Small = Annotated[int, {bounds}]
+    Checked = type(Record)("Checked", (Record,), dict(__annotations__=dict(n=Small), __post_init__=lambda self: None))
+    checked = Table[str, Checked]()
+"""
+
+
+def install(code: ShopCode, version: int, members: str) -> None:
+    code.install(version=version)
+    source = code.directory / "shop.py"
+    source.write_text(source.read_text() + members)
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Iterator[Path]:
+    yield tmp_path / "c"
+    stop(Cluster(tmp_path / "c"))
+
+
+def test_a_long_row_stops_the_upgrade_and_is_set_aside_if_the_operator_insists(
+    directory: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = make_shop(directory)
+    shop.up()
+    call(shop, "sell", f"item={'x' * 4085}")
+    call(shop, "refund", "item=vase")
+    wait_until(lambda: len({replica["last_executed"] for replica in shop.status()["replicas"]}) == 1)
+    install(code, 2, UNIQUE)
+    told = shop.bft("cluster", "upgrade", directory, code=ExitCode.SERVICE)
+    assert "rows that fail: 1, starting with sold/xxx" in told
+    assert "its value in a new index exceed 4,096 bytes" in told
+    assert call(shop, "rules") == "1"
+
+    with monkeypatch.context() as patch:
+        patch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=-1))
+        warnings: list[str] = []
+        try_migrations(ClusterDirectory.open(directory), 1, 2, report=warnings.append)
+    assert warnings[0].startswith("warning: going on without trying the migration")
+
+    shop.bft("cluster", "upgrade", directory, "--no-trial")
+    wait_until(lambda: shop.status()["service"]["migrations"]["sold"]["is_complete"])
+    assert call(shop, "sell", "item=vase") == "100"
+    assert "has set aside 1 of its rows (sold/xxx" in shop.bft("cluster", "status", directory)
+
+
+@pytest.mark.slow
+def test_a_type_with_its_own_check_is_widened_only_after_the_switch_to_version_3(
+    directory: Path, code: ShopCode
+) -> None:
+    narrow = CHECKED.format(bounds="Meta(le=1)")
+    wide = CHECKED.format(bounds="Meta(le=2), since(2, before=Meta(le=1))")
+    install(code, 1, narrow)
+    shop = make_shop(directory, Versions(2, 1))
+    shop.up()
+    install(code, 2, wide)
+    assert "requires version 3" in shop.bft("cluster", "upgrade", directory, code=ExitCode.SERVICE)
+    install(code, 1, narrow)
+    assert "now use version 3.1" in shop.bft("cluster", "upgrade", directory)
+    install(code, 2, wide + UNIQUE)
+    assert "must wait" in shop.bft("cluster", "upgrade", directory)
+    assert call(shop, "rules") == "2"

@@ -37,7 +37,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or campaign)))
 WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
-.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices mutants mutants-sim track-record twins spec witness sumdb bench lock clean
+.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices fuzz mutants mutants-sim track-record twins spec witness sumdb bench lock clean
 
 FIRST_TARGETS := setup demo test test-all check format docs
 HELP := sed -nE 's/^([a-z-]+):.*\#\# (.*)/  \1\t\2/p' Makefile | expand -t 21
@@ -138,6 +138,9 @@ attacks: $(READY) ## Measure a client's performance alongside hostile tenants an
 
 prices: $(READY) ## Search for the request that uses the most CPU time relative to its charge, for BUDGET=300 seconds; ARGS='--version 1'
 	@$(PY) -m tests.prices.run --budget $(BUDGET) $(ARGS)
+
+fuzz: $(READY) ## Generate typed services with their releases, and check them against a model for BUDGET=300 seconds; ARGS='--seed 7'
+	@$(PY) -m tests.fuzz.run --budget $(BUDGET) $(ARGS)
 
 mutants: $(READY) ## Weaken the protocol in known ways, and check that the tests catch each one; ARGS='--spread 10' runs a sample
 	@$(PY) -m tests.mutants.run $(ARGS)

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [dense, sim, mutants, crash, soak, upgrade, python, lowest]
+        step: [dense, sim, fuzz, mutants, crash, soak, upgrade, python, lowest]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -1,0 +1,279 @@
+"""One run of the fuzzer: a seed draws a service, and the calls and the administration that it goes through."""
+
+import cProfile
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Any, Final
+
+from bft.codec.auth import KeySigner
+from bft.governance.pending_commands import CommandKind, encode_decision
+from bft.governance.releases import Override, Runs
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import Versions
+from bft.ops.releases import command_for
+from bft.proofs.changes import MemberChange
+from bft.protocol.messages import RequestKind
+from bft.rules.limits import OPERATION_WORK_MAX
+from bft.rules.prices import SMALL
+from bft.rules.versions import NEWEST
+from bft.testing import check_declarations
+from tests.fuzz.model import SECOND, Call, require
+from tests.fuzz.oracle import QUERIES, Oracle
+from tests.fuzz.replicas import Replicas
+from tests.fuzz.services import Plan, TablePlan
+from tests.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
+from tests.unit.governance.consortium import card, code, key_of
+
+CLIENTS: Final = ("north/ada", "north/portal", "south/bob", "east/eve")
+_STEPS: Final = 60
+_ACTIONS: Final = {
+    "put": 12,
+    "grow": 5,
+    "drop": 2,
+    "each": 2,
+    "later": 3,
+    "fill": 0.2,
+    "copies": 1,
+    "scan": 1,
+    "pages": 1,
+    "find": 2,
+    "context": 1,
+    "misfit": 0.3,
+    "burn": 0.5,
+}
+_WORK_PER_CALL_MIN: Final = 12  # of a Python or C function; far below any price, so only unbounded work exceeds it
+
+
+class Run:
+    def __init__(self, seed: int, seen: Counter[str]) -> None:
+        self._chance = chance = Random(seed)
+        self._seen = seen
+        self.plan = Plan(chance)
+        self._replicas = Replicas(self.plan, chance.choice([2, NEWEST, NEWEST]), chance)
+        self._oracle = Oracle(self.plan, self._replicas, seen)
+        self._replicas.observe = self._oracle.execute
+        self._model = self._oracle.model
+        self._approved: Runs | None = None
+        self._liar = "r3"  # the key of west's replica
+        self._lie = chance.choice(VERSIONS)
+        self._timers = 0
+        # Each run leaves some kinds of calls out, to go deeper with the others.
+        self._weights = {action: weight * chance.choice([0, 1, 1, 4]) for action, weight in _ACTIONS.items()}
+        self._weights["put"] = _ACTIONS["put"]
+
+    def run(self) -> None:
+        """Raises Violation."""
+        for release in VERSIONS[1:]:
+            for earlier in range(1, release):
+                check_declarations(self.plan.classes[release], self.plan.classes[earlier])
+        steps: dict[Callable[[], None], float] = {
+            self._send_calls: 30,
+            self._pass_time: 6,
+            self._change_policy: 3,
+            self._advance_release: 5,
+            self._oracle.check_store: 3,
+            self._settle: 0.7,
+            self._ask_for_too_much: 0.3,
+            self._claim_override: 1,
+            self._replace_replica: 0.4,
+            self._restore: 0.2,
+        }
+        self._change_policy()
+        for step in self._chance.choices(list(steps), list(steps.values()), k=_STEPS):
+            self._seen[f"step {step.__name__.strip('_')}"] += 1
+            step()
+        self._settle()
+        self._replicas.until_checkpoint()
+        if not self._replicas.is_restored and (self._liar != "r3" or self._chance.random() < 0.2):
+            self._seen["replays"] += 1
+            self._replicas.audit()
+
+    @property
+    def _versions(self) -> Versions:
+        return self._replicas.state.in_force.versions
+
+    # --- calls
+
+    def _send_calls(self) -> None:
+        chance = self._chance
+        requests = []
+        for client in chance.sample(CLIENTS, chance.choice([1, 1, 2, 3])):
+            calls = [self._call(client) for _ in range(chance.choice([1, 1, 3, 8]))]
+            if chance.random() < 0.8:  # a request ends where it switches between calls and queries
+                calls = [call for call in calls if (call.action in QUERIES) == (calls[0].action in QUERIES)]
+            if chance.random() < 0.05 and calls[0].action not in ("later", "fill"):
+                calls = calls[:1] * 40
+            self._oracle.sent.update({call.encode(): call for call in calls})
+            is_query = chance.random() < (0.5 if calls[0].action in QUERIES else 0.02)
+            kind = RequestKind.QUERY if is_query else RequestKind.APPLICATION
+            requests.append(self._replicas.request(client, *[call.encode() for call in calls], kind=kind))
+        self._replicas.execute(*requests)
+
+    def _call(self, client: str) -> Call:
+        chance = self._chance
+        (action,) = chance.choices(list(self._weights), list(self._weights.values()))
+        user = chance.choice(["sam", "a}b"]) if chance.random() < (0.7 if "portal" in client else 0.02) else ""
+        if action in ("context", "misfit"):
+            return Call(action, "", {}, user)
+        if action == "burn":
+            return Call(action, "", {"work": chance.choice([SMALL, OPERATION_WORK_MAX - SMALL, OPERATION_WORK_MAX])})
+        table = chance.choice(list(self.plan.tables.values()))
+        if action == "find" and not self._indexes(table):
+            action = "scan"
+        if action == "later" and self._versions.service < self.plan.timers_since:
+            action = "put"
+        arguments = self._arguments(action, table)
+        if not isinstance(arguments, dict):
+            arguments = {}
+        return Call(action, table.name, arguments, user, is_garbled=chance.random() < 0.01)
+
+    def _indexes(self, table: TablePlan) -> list[Any]:
+        return [index for index in table.indexes if index.lifetime.since <= self._versions.service]
+
+    def _key(self, table: TablePlan) -> Any:
+        rows = self._model.rows[table.name]
+        if rows and self._chance.random() < 0.5:
+            return self._chance.choice(list(rows.values())).key
+        return self._varied(table, table.key.draw(self._chance, self._versions.service))
+
+    def _varied(self, table: TablePlan, key: Any) -> Any:
+        last = table.key.parts[-1] if isinstance(table.key, Fixed) else table.key
+        if not isinstance(last, Integer) or last.most.first != 10**6:
+            return key
+        number = self._chance.randint(-500, 500)
+        return [key[0], number] if isinstance(table.key, Fixed) else number
+
+    def _arguments(self, action: str, table: TablePlan) -> Any:  # noqa: PLR0911 - one case for each action
+        chance = self._chance
+        version = self._versions.service
+        key = self._key(table)
+        row = table.row.draw(chance, version)
+        order = {"limit": chance.randrange(4), "reverse": chance.random() < 0.5}
+        match action:
+            case "put":
+                drawn = table.put.draw(chance, version if chance.random() < 0.85 else chance.choice(VERSIONS))
+                drawn |= {"key": key, "regret": chance.random() < 0.1}
+                return damaged(drawn, chance) if chance.random() < 0.15 else drawn
+            case "grow":
+                return {"key": key, "by": chance.choice([-1, 0, 1, 10]), "tag": chance.choice(["a", "abc", "abcd"])}
+            case "each":
+                keys = [key, self._key(table), key]
+                puts = [[each, table.row.draw(chance, version), chance.random() < 0.3] for each in keys]
+                return {"puts": puts, "regret": chance.random() < 0.3}
+            case "fill":
+                return {"keys": [self._varied(table, key) for _ in range(150)], "row": row}
+            case "later":
+                self._timers += 1
+                times = chance.choice([1, 1, 2]) if self._versions.bft == NEWEST else 1  # version 2 may merge the two
+                when = {"seconds": chance.choices([-5, 1, 2, 30, 900], k=times), "by_date": chance.random() < 0.5}
+                return when | {"number": self._timers, "key": key, "row": row}
+            case "copies":
+                return {"key": key, "count": chance.randrange(3)}
+            case "scan":
+                return {"after": key, **order}
+            case "pages":
+                return {"index": chance.choice(["", *[index.name for index in self._indexes(table)]]), **order}
+            case "find":
+                index = chance.choice(self._indexes(table))
+                return {"index": index.name, "parts": index.parts, "row": row}
+        return {"key": key}
+
+    def _ask_for_too_much(self) -> None:
+        """A call that exceeds its budget has to stop soon afterwards.  Calls of functions stand for CPU time."""
+        if self._versions.bft != NEWEST:
+            return
+        table = self.plan.tables["t"]
+        row = table.row.draw(self._chance, self._versions.service)
+        key = self._key(table)
+        long_result = Call("copies", "t", {"key": key, "count": 5000})
+        long_call = Call("each", "t", {"puts": [[key, row, False]] * 300, "regret": None})
+        budget = SMALL // 4
+        for call in (long_result, long_call):
+            operations = [call.encode()]
+            dry_run = self._replicas.state.operations.scratch()
+            with cProfile.Profile() as profile:
+                dry_run.apply_all(operations, client=b"", client_name="a", seq=1, time_ns=1, budget=1, work_max=budget)
+            calls = sum([function.callcount for function in profile.getstats()])
+            require(calls * _WORK_PER_CALL_MIN < 2 * budget, "work comes after its charge", call.name, calls)
+
+    # --- time
+
+    def _pass_time(self) -> None:
+        """The wall clock may also jump, as in an outage, or fall behind that of an earlier primary."""
+        self._replicas.now_ns += self._chance.choice([1, 1, 3, 40]) * SECOND
+        self._replicas.lead_ns += self._chance.choice([0, 0, -5, 60]) * SECOND
+        self._replicas.execute()
+
+    def _settle(self) -> None:
+        self._set_policy([rule for rule in self._model.rules if rule[0] != "suspend"])
+        for _ in range(60):
+            self._replicas.now_ns += 1100 * SECOND
+            self._replicas.execute()
+            if self._oracle.is_settled() or self._versions.bft != NEWEST:
+                break
+        self._oracle.check_settled()
+        self._oracle.check_store()
+
+    # --- administration
+
+    def _change_policy(self) -> None:
+        chance = self._chance
+        table = chance.choice(list(self.plan.tables))
+        size = self._replicas.state.reads.store_bytes + chance.choice([1, 700, 5000])
+        keys = max(0, len(self._model.rows[table]) + chance.randint(-1, 3))
+        rules: list[Any] = [("access-control",), ("role", "clerk"), ("role", "act-for-users")]
+        rules.append(("grant", "north/portal", "act-for-users"))
+        rules += [("grant", client, "clerk") for client in chance.sample(CLIENTS, 2)]
+        restrictions = [
+            ("quota", f"{table}/".encode(), *chance.choice([(None, keys), (700 * keys + 1, None)])),
+            ("store-limit", size),
+            ("suspend", f"ring_{table}"),
+            ("suspend", f"{chance.choice(list(_ACTIONS))}_{table}"),
+        ]
+        self._set_policy(rules + [rule for rule in restrictions if chance.random() < 0.25])
+
+    def _set_policy(self, rules: list[Any]) -> None:
+        if rules != self._model.rules:
+            self._replicas.change_policy(*rules, removed=self._model.rules)
+            self._model.rules = rules
+
+    def _advance_release(self) -> None:
+        """Approve the next release, or let a quorum report that it runs the approved one."""
+        replicas = self._replicas
+        before = self._versions
+        if self._approved is not None:
+            for key in ("r0", "r0", "stranger", "r1", "r2"):
+                require(self._versions == before, "a release needs a quorum", key)
+                self._state(key, self._approved.encode())
+            require(self._versions == self._approved.versions, "a release takes effect", self._approved)
+            self._approved = None
+            self._seen["switches"] += 1
+            return
+        release = min(before.service + self._chance.choice([1, 1, 1, 2]), VERSIONS[-1])
+        versions = Versions(self._chance.choice([before.bft, min(before.bft + 1, NEWEST)]), release)
+        if versions != before:
+            files = self.plan.releases[release]
+            replicas.call("north/admin", encode_decision("publish", files.encode()), kind=RequestKind.PROPOSAL)
+            command = command_for(files, self.plan.classes[release], versions)
+            require(code(replicas.agree(CommandKind.RELEASE, command.encode())) == "", "approval", versions)
+            self._approved = Runs(files.digest, versions)
+
+    def _state(self, label: str, subject: bytes) -> None:
+        replicas = self._replicas
+        key = key_of(label)
+        statement = ready_statement(key.public.raw, subject, replicas.now_ns + replicas.lead_ns)
+        replicas.execute(KeySigner(key, replicas.config.domain).sign(statement))
+
+    def _claim_override(self) -> None:
+        self._state(self._liar, Override(self.plan.releases[self._lie].digest, 0).encode())
+
+    def _replace_replica(self) -> None:
+        if not self._replicas.is_restored and self._liar != "r7":
+            self._liar = f"r{int(self._liar[1]) + 1}"
+            self._replicas.begin_epoch(MemberChange(3, card=card("west", self._liar)), by="west")
+
+    def _restore(self) -> None:
+        self._replicas.restore()
+        self._model.now_ns = self._replicas.executor.wall_ns  # the date forgets any jump before the last batch
+        self._approved = None

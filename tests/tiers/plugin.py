@@ -18,7 +18,7 @@ import pytest
 COSTS_FILE: Final = "tests/tiers/costs.json"
 CATCHERS_FILE: Final = "tests/mutants/caught_by.json"
 
-_FUNCTION_ALLOWANCE_S: Final = 0.08
+_FUNCTION_ALLOWANCE_S: Final = 0.05
 _CASE_ALLOWANCE_S: Final = 0.005  # in addition, so that a long table of cheap cases stays
 _NOTICE_FACTOR: Final = 20  # leaves room for a slower machine, and for the first test that fills a cache
 _CHOSEN_BY_HAND: Final = ("essential", "e2e", "slow")

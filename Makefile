@@ -56,7 +56,7 @@ demo: $(READY) ## Show four replica processes surviving an equivocating primary 
 test: $(READY) ## Run the quick tests, with a real cluster (three minutes); ARGS=tests/sim runs all tests of a folder
 	@$(PYTEST) -m '$(SELECTED)' $(ARGS)
 
-test-all: $(READY) ## Also run the costly tests and those of real processes (a quarter of an hour)
+test-all: $(READY) ## Also run the costly tests and those of real processes (twenty minutes on two cores)
 	@$(PYTEST) -m 'not slow' $(ARGS)
 
 test-scenarios: $(READY) ## Run the slow tests that tests/tiers/scenarios.txt lists; none begins after SCENARIOS_BUDGET=3600 seconds

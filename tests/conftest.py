@@ -3,11 +3,13 @@
 import gc
 import os
 import signal
+import sys
 from collections.abc import Iterator
 
 import pytest
 from hypothesis import settings
 
+from bft.config.release_path import Isolation
 from tests.programs import need
 
 # By default a property test repeats exactly: red means a change, not luck. HYPOTHESIS_PROFILE=explore searches.
@@ -44,3 +46,12 @@ def small_reserve() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("bft.storage.disk_space.RESERVE_BYTES", 4096)
         yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def same_import_path() -> Iterator[None]:
+    """A replica takes its service's folder off the import path for the life of its process, which is this one."""
+    entries = list(sys.path)
+    yield
+    sys.meta_path[:] = [finder for finder in sys.meta_path if not isinstance(finder, Isolation)]
+    sys.path[:] = entries

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -75,6 +76,13 @@ class Pods:
     def log(self, replica: Path) -> str:
         return (self.home(replica) / launcher.LOG_FILE).read_text()
 
+    def never_helped(self, cluster: Cluster) -> Path:
+        """Return a backup that has not asked for help with a lost disk, which peers grant once in ten minutes.
+
+        The replica that gets its order last may ask, if the others are already running by then.
+        """
+        return next(each for each in reversed(replicas_of(cluster)) if not re.search('"until": [1-9]', self.log(each)))
+
     def stop(self) -> None:
         launcher.stop([*self._root.glob("*/replica-*")], grace_s=0)
 
@@ -114,14 +122,14 @@ def test_a_cluster_begins_once_and_never_again_after_its_volumes_are_lost(cluste
 @pytest.mark.slow
 def test_a_replica_that_has_rejoined_gets_no_first_start_from_an_old_copy_of_the_directory(cluster, pods, tmp_path):
     old = Cluster(Path(shutil.copytree(cluster.directory, tmp_path / "old")))
-    *others, last = replicas_of(cluster)
-    pods.start(*others, last)
+    pods.start(*replicas_of(cluster))
     begin(cluster)
+    last = pods.never_helped(cluster)
     pods.lose_volumes(last)
     pods.await_ready(last)
     assert not pods.status(last)["blank_volume"]
 
-    launcher.stop([pods.home(others[0])])  # so that it cannot rejoin again
+    launcher.stop([pods.home(cluster.replica(0))])  # so that it cannot rejoin again
     pods.lose_volumes(last)
     wait_until(lambda: bool(pods.status(last)["blank_volume"]))
     assert "too late" in begin(old, "--timeout", "3", code=ExitCode.UNAVAILABLE)
@@ -147,11 +155,12 @@ def test_a_restored_cluster_gets_its_state_and_a_lost_volume_needs_no_copy_of_it
     begin(new)
     new.bft("kv", "put", "later", "write", "--cluster", new.directory)
 
-    pods.lose_volumes(new.replica(3))
-    pods.await_ready(new.replica(3))
+    lost = pods.never_helped(new)
+    pods.lose_volumes(lost)
+    pods.await_ready(lost)
     launcher.stop([pods.home(new.replica(0))])
     assert len(new.bft("kv", "get", "large/2", "--cluster", new.directory)) == 256_000
-    assert "diverged" not in pods.log(new.replica(3))
+    assert "diverged" not in pods.log(lost)
 
 
 @pytest.mark.slow

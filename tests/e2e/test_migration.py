@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -52,13 +53,9 @@ def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_re
         for start in range(0, ROWS, 1000):
             call(shop, "fill", f"start={start}")
         install(2, FILLING + MIGRATING)
-        shop.bft("cluster", "upgrade", shop.directory)
+        shop.bft("cluster", "upgrade", shop.directory, "--no-trial")
         kill(shop, 3)
-        wait_until(lambda: f"fails at the row rows/{2500:020d}" in str(shop.status()["findings"]))
-        assert "migrating the table rows to version 2: 2,500 of 3,000 rows" in shop.bft(
-            "cluster", "status", shop.directory
-        )
-        assert "migrating" in call(shop, "below", "stop=10", code=1)
+        wait_until(lambda: f"1 of its rows (rows/{2500:020d})" in shop.bft("cluster", "status", shop.directory))
         shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")
         shutil.rmtree(shop.replica(3) / "data")
         shop.up()
@@ -77,9 +74,13 @@ def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_re
 
 
 def finish(shop: Cluster) -> None:
+    def migration() -> Any:
+        return (shop.status()["service"] or {}).get("migrations", {}).get("rows", {})
+
+    wait_until(lambda: migration().get("is_complete") and migration().get("set_aside") == 1)
+    assert (call(shop, "below", "stop=10"), call(shop, "below", f"stop={ROWS}")) == ("20", str(ROWS - 1))
     call(shop, "drop", "key=2500")
-    wait_until(lambda: shop.status()["service"]["migrations"]["rows"]["is_complete"])
-    assert call(shop, "below", "stop=10") == "20"
+    wait_until(lambda: migration().get("set_aside") == 0)
 
 
 def replayed(shop: Cluster, archive: Path) -> str:

@@ -58,7 +58,7 @@ class Rounds:
         self._clock = ports.clock
         self._local: list[Event] = []  # the replica's own events, for the next round
         self._is_lost = False  # blocks of the saved state are missing
-        self._now = Instant(0, 0)  # when the round began
+        self._now = Instant(0, 0)  # when the round began, or when its latest frame was handled
         self._throttled: frozenset[Tenant] = frozenset()  # as last reported to the core
         self._sweep_ns = 0  # monotonic
         self.count = 0  # the number of rounds so far
@@ -215,6 +215,9 @@ class Rounds:
 
     def on_frame(self, connection: AccountedConnection, frame: Frame) -> Work:
         """Handle a frame.  Its effects are encoded immediately, so the sender is charged for the cost of the answer."""
+        # The process may have been paused since the round began.  A message that was sent during that pause must not be
+        # dated before it: a peer's reading of the agreed clock would seem to be ahead, and a lease would end early.
+        self._now = self._read_clock()
         is_unknown = not self.connections.knows_admitted and connection.account.replica is None
         if is_unknown and frame.type not in _NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)

@@ -240,3 +240,14 @@ def test_the_backlog_is_the_wait_that_input_of_a_correct_peer_has_reached(peers,
     machine.now_ns += 5 * SECOND
     machine.rounds.run()
     assert [event.backlog_ns // SECOND for event in machine.events if isinstance(event, Tick)][-1] == backlog_s
+
+
+def test_a_report_that_arrives_during_a_pause_of_the_round_does_not_move_the_agreed_clock_ahead():
+    machine = Machine()
+    machine.session(machine.client())
+    offset_ns = machine.executor.time_ns - machine.now_ns
+    machine.inbound[3].say(Status(0, True, 1, 0, 1, (), offset_ns + 1000 * SECOND))  # a lie
+    machine.run()
+    machine.inbound[2].say(Status(0, True, 1, 0, 1, (), offset_ns + machine.now_ns + SECOND), takes_ns=SECOND)
+    machine.run()
+    assert machine.outbound[0].heard(Status)[-1].clock_ns == offset_ns + machine.now_ns

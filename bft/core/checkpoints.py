@@ -28,11 +28,12 @@ class Checkpoints:
         self._context = context
         self._votes: dict[ReplicaId, dict[Seq, Authenticated[Checkpoint]]] = {}  # see _slots_max
         self._roots: dict[Seq, Digest] = {}  # the local state's roots, at and above the stable checkpoint
-        self._saved: set[Seq] = set()  # snapshots that are durable, above `_truncated`
-        self._certified: set[Seq] = set()  # checkpoints with a certificate in the WAL, above `_truncated`
-        self._truncated: Seq = 0
+        self._saved: set[Seq] = set()  # snapshots that are durable, above `truncated`
+        self._certified: set[Seq] = set()  # checkpoints with a certificate in the WAL, above `truncated`
+        self.truncated: Seq = context.parameters.begins.seq  # the WAL need not hold any batch up to here
+        self._voted: Seq = 0  # the highest checkpoint that this replica has voted for
         self._withdrawn: set[Seq] = set()  # our votes that may be for a wrong state, and are not retransmitted
-        self._fetched: Seq = 0  # the checkpoint of a state that was fetched from peers and is not on disk yet, or 0
+        self._gap: Seq = 0  # the WAL does not lead to this checkpoint, and no saved state covers it yet; or 0
         self._released: tuple[Seq, Digest] | None = None  # see `release`
         self.stable = CheckpointCertificate((), context.parameters.begins)  # the highest proven checkpoint
 
@@ -69,7 +70,7 @@ class Checkpoints:
 
     def _may_vote(self, seq: Seq) -> bool:
         is_reserved = seq == self._high_watermark and (seq, self._roots[seq]) != self._released
-        return not (self._fetched or is_reserved) and seq > self.stable.seq
+        return not (self._gap or is_reserved) and seq > self.stable.seq
 
     @property
     def _high_watermark(self) -> Seq:
@@ -92,12 +93,12 @@ class Checkpoints:
         A stable checkpoint guarantees that f + 1 correct replicas can restore its state from their own disks after a
         crash.  A WAL is of no use for that if the state that it continues from is lost.
         """
-        self._fetched = seq
+        self._gap = max(self._gap, seq)
 
     @property
     def waits_for_disk(self) -> bool:
-        """Whether checkpoint votes are suspended because a fetched state is not on disk yet."""
-        return self._fetched > 0
+        """Whether checkpoint votes are suspended until a state from which the WAL continues is on disk."""
+        return self._gap > 0
 
     def highest_of(self, replica: ReplicaId) -> Seq:
         """Return the highest checkpoint that ``replica`` is known to have voted for, or 0 if there is none."""
@@ -106,6 +107,7 @@ class Checkpoints:
     def _vote(self, seq: Seq, root: Digest) -> None:
         vote = self._context.sign(Checkpoint(seq, root, self._context.id))
         self._keep(vote)
+        self._voted = max(self._voted, seq)
         self._context.persist(effects.CheckpointTaken(vote))
         self._context.broadcast(vote)
 
@@ -177,10 +179,12 @@ class Checkpoints:
         own = self._votes.get(self._context.id, {})
         return [v for seq, v in sorted(own.items()) if seq > self.stable.seq and seq not in self._withdrawn]
 
-    def restore(self, stable: CheckpointCertificate, own: Iterable[Authenticated[Checkpoint]] = ()) -> None:
+    def restore(self, stable: CheckpointCertificate, own: Iterable[Authenticated[Checkpoint]], *, saved: Seq) -> None:
         """Restore the stable certificate (the snapshot's or a later one) and our later votes after a restart."""
         self.stable = stable
+        self.truncated = saved
         for vote in own:
+            self._voted = max(self._voted, vote.message.seq)
             if vote.message.seq > stable.seq:
                 self._keep(vote)
                 self._roots[vote.message.seq] = vote.message.root
@@ -188,22 +192,35 @@ class Checkpoints:
     def saved(self, seq: Seq) -> None:
         """Note that the snapshot of checkpoint ``seq`` is durable."""
         self._saved.add(seq)
-        if seq >= self._fetched:
-            self._fetched = 0
+        if seq >= self._gap:
+            self._gap = 0
 
     def truncatable(self) -> Seq | None:
         """Return a new checkpoint up to which the WAL may be truncated, or None if there is none.
 
-        Truncation requires a certificate *and* a durable snapshot.  Both must belong to the same checkpoint, because
-        recovery does not accept a snapshot without the matching certificate.
+        This is the latest checkpoint that has both a certificate and a durable snapshot, because recovery needs the
+        two together.  A replica that never holds the stable state while it is the latest one saves nothing, however,
+        whether it is far away, fetching a state or unable to execute.  Once a window has piled up, such a replica
+        truncates up to the stable checkpoint anyway, and votes for no checkpoint until it has saved a state again.
         """
         covered = max(self._saved & self._certified, default=0)
-        if covered <= self._truncated:
+        if self._is_overtaken and self.stable.seq - max(covered, self.truncated) >= self._context.parameters.window:
+            covered = self._gap = self.stable.seq
+        if covered <= self.truncated:
             return None
-        self._truncated = covered
+        self.truncated = covered
         self._saved = {seq for seq in self._saved if seq > covered}
         self._certified = {seq for seq in self._certified if seq > covered}
         return covered
+
+    @property
+    def _is_overtaken(self) -> bool:
+        """Whether the stable checkpoint was certified without this replica, which does not have that state either.
+
+        Nobody then relies on the replica's records up to there.  The f + 1 correct replicas that voted for the
+        checkpoint can restore it, and keep that ability until a later checkpoint is stable.
+        """
+        return self._voted < self.stable.seq and self.stable.seq not in self._roots
 
     def _keep(self, vote: Authenticated[Checkpoint]) -> None:
         votes = self._votes.setdefault(vote.message.replica, {})

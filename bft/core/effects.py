@@ -222,7 +222,7 @@ class SaveSnapshot(Struct, frozen=True, gc=False):
 class TruncateWal(Struct, frozen=True, gc=False):
     """An instruction to truncate the WAL up to and including stable checkpoint ``seq``.
 
-    Everything up to that point is covered by a durable snapshot and its certificate.
+    Either the state of that checkpoint is saved, or the replica lags so far behind that nobody relies on its copy.
     """
 
     seq: Seq

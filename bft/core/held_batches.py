@@ -22,7 +22,7 @@ REQUEST_ID = struct.Struct(">32sQQ")
 
 
 class HeldBatch:
-    """A batch at a sequence number, whose WAL record was emitted in the current step or an earlier one."""
+    """A batch at a sequence number.  Above the stable checkpoint, its WAL record has been emitted by this step."""
 
     __slots__ = ("_batch", "_ids", "_wal", "accused", "clock_ns", "digest", "footprint", "requests", "seq", "size")
 

@@ -26,7 +26,9 @@ class DataDisk:
     truncation.
     """
 
-    def __init__(self, data: DataDirectory, on_synced: Callable[[int], None], on_truncated: Callable[[], None]) -> None:
+    def __init__(
+        self, data: DataDirectory, on_synced: Callable[[int], None], on_truncated: Callable[[Seq], None]
+    ) -> None:
         self._data: Final = data
         self._on_synced = on_synced
         self._on_truncated = on_truncated
@@ -64,9 +66,9 @@ class DataDisk:
         if written.exception() is None and not self._data.wal.failed.done():
             self._on_synced(number)
 
-    def truncate(self, seq: Seq) -> None:
-        self._data.truncate(seq)
-        self._on_truncated()
+    def truncate(self, seq: Seq, *, saved: Seq) -> None:
+        self._data.truncate(seq, saved=saved)
+        self._on_truncated(seq)
 
     async def drain(self) -> None:
         """Wait until all WAL writes so far have finished.  Raises StorageFailure if one of them failed."""

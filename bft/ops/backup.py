@@ -146,7 +146,7 @@ def back_up_replica(directory: Path, out: Path) -> SavedBackup:
     place = out.absolute().parent
     _require_new(out)
     with scratch_directory(place) as scratch, scratch_blocks(place) as blocks:
-        # The order matters: the WAL drops only what a saved state contains, and refers only to epochs on file.
+        # The order matters: the WAL relies on a state that was saved before it, and refers only to epochs on file.
         wal = copy_wal(config.data, identity, scratch / "wal") if config.data.exists() else (0, [])
         truncated, entries = wal or (0, [])
         damaged = ["WAL"] if wal is None else []

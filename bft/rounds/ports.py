@@ -153,8 +153,11 @@ class Disk(Protocol):
         """
         ...
 
-    def truncate(self, seq: Seq) -> None:
-        """Allow the WAL to drop the records covered by checkpoint `seq`, once all records so far are durable."""
+    def truncate(self, seq: Seq, *, saved: Seq) -> None:
+        """Allow the WAL to drop the records covered by checkpoint `seq`, once all records so far are durable.
+
+        `saved` is the checkpoint whose state is on disk.  It is lower than `seq` only at a lagging replica.
+        """
         ...
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:

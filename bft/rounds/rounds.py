@@ -291,7 +291,7 @@ class Rounds:
                 case fx.SaveSnapshot(seq):
                     self.saves.want(seq)
                 case fx.TruncateWal(seq):
-                    outgoing.truncate(seq)
+                    outgoing.truncate(seq, saved=min(seq, self.saves.durable))
         if replies:
             outgoing.reply(replies)
 

@@ -158,9 +158,9 @@ class DataDirectory:
             self.batches.note(record, entry)
         return entry
 
-    def truncate(self, seq: Seq) -> None:
-        """Allow the WAL to drop the records that are obsolete now that the state of checkpoint `seq` is saved."""
-        self.wal.truncate(seq)
+    def truncate(self, seq: Seq, *, saved: Seq | None = None) -> None:
+        """Allow the WAL to drop the records up to checkpoint `seq`.  See `Wal.truncate` for `saved`."""
+        self.wal.truncate(seq, saved=saved)
 
     def enter_epoch(self, limits: Limits) -> None:
         """Start accepting the records of the next epoch, which begins at the saved state."""

@@ -130,12 +130,12 @@ class RecentResults:
             self._append(first, _DISOWNED)
         self.close()
 
-    def trim(self, saved: Seq) -> None:
-        """Remove old traces now that checkpoint `saved` is on disk.
+    def trim(self, truncated: Seq) -> None:
+        """Remove old traces now that no replay repeats the batches up to checkpoint `truncated`.
 
         One earlier interval is kept, to show what was corrected when a wrong state was replaced.
         """
-        for first in [first for first in self._ends if first + 2 * self._interval <= saved + 1]:
+        for first in [first for first in self._ends if first + 2 * self._interval <= truncated + 1]:
             del self._ends[first]
             with suppress(OSError):
                 self._path(first).unlink()

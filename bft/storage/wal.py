@@ -63,8 +63,11 @@ class Wal(Protocol):
         """
         ...
 
-    def truncate(self, seq: int) -> None:
-        """Allow the WAL to drop the entries that `retained` no longer keeps at `seq`."""
+    def truncate(self, seq: int, *, saved: int | None = None) -> None:
+        """Allow the WAL to drop the entries that `retained` no longer keeps at `seq`.
+
+        The next start requires the state of checkpoint `saved` or a later one.  By default, that is `seq`.
+        """
         ...
 
     async def close(self) -> None:
@@ -88,7 +91,7 @@ class MemoryWal:
         done.set_result(None)
         return done
 
-    def truncate(self, seq: int) -> None:
+    def truncate(self, seq: int, *, saved: int | None = None) -> None:
         pass
 
     async def close(self) -> None:
@@ -100,7 +103,7 @@ class _Job:
     """Work for the writer thread: entries to append, a truncation, a seal, or the request to stop."""
 
     entries: Sequence[WalEntry] = ()
-    truncated: int | None = None
+    truncated: tuple[int, int] | None = None  # up to which checkpoint, and the checkpoint of the saved state
     done: "asyncio.Future[None] | None" = None
     seals: bool = False  # nothing was written for a while
     stops: bool = False
@@ -123,7 +126,9 @@ class FileWal:
         self._identity = identity
         self._retention = retention
         self._sync = sync
-        self.truncated = found.base.truncated  # as of `open`: entries about numbers up to here may be missing
+        self.truncated = (
+            found.base.truncated
+        )  # as of `open`: the WAL relies on a saved state at or after this checkpoint
         self.syncs = 0
         self.sync_ns = 0
         self.bytes_written = 0
@@ -183,9 +188,9 @@ class FileWal:
         self._seal_later()
         return done
 
-    def truncate(self, seq: int) -> None:
+    def truncate(self, seq: int, *, saved: int | None = None) -> None:
         if not self.failed.done():
-            self._enqueue(_Job(truncated=seq))
+            self._enqueue(_Job(truncated=(seq, seq if saved is None else saved)))
 
     def search(self, types: Container[int], seq: int, match: Callable[[WalEntry], T | None]) -> T | None:
         """Call `match` on the written entries for `seq`, newest first, and return the first result that is not None.
@@ -267,7 +272,8 @@ class FileWal:
                     finished = len(jobs)
                 self._report(done, None, finished)
                 done = []
-                self._truncate(truncated)
+                if truncated is not None:
+                    self._truncate(*truncated)
                 if seals and not self._sealed and not self.failed.done():
                     self._write(GroupKind.SEAL)
                 if not finished:
@@ -332,17 +338,36 @@ class FileWal:
             self._active = following
         self._next = self._pool.prepare(following.number + 1)
 
-    def _truncate(self, seq: int | None) -> None:
+    def _truncate(self, seq: int, saved: int) -> None:
+        if not self._closed or (len(self._closed) < CLOSED_MIN and self._pool.has_ample_space):
+            return
+        if saved < seq:
+            self._drop_all_segments(seq, saved)
+        else:
+            self._drop_oldest_segments(seq)
+
+    def _drop_all_segments(self, seq: int, saved: int) -> None:
+        """Replace the whole WAL by a base with the entries that are still needed, if that frees half of its bytes.
+
+        A start skips leftover entries only if the saved state covers them.  Above that state, a vote whose batch was
+        in a dropped segment would look like damage, so no entry up to `seq` may be left over.
+        """
+        parts: list[Base | WalSegment] = [self._base, *self._closed, self._active]
+        stored = [StoredEntry(at.type, at.seq, part.path, at) for part in parts for at in part.positions]
+        kept = [stored[index] for index in self._retention([(each.type, each.seq) for each in stored], seq)]
+        if 2 * _length([each.position for each in kept]) <= sum([segment.size for segment in self._closed]):
+            self._rotate_segment()
+            self._replace_base([(each.path, [each.position]) for each in kept], len(self._closed), saved)
+
+    def _drop_oldest_segments(self, seq: int) -> None:
         """Drop the oldest segments if at most half of their bytes are still needed, copying those to a new base.
 
-        The base is built in memory, so it is limited to the size of one segment.  Any further segments wait for a later
+        Appends wait for the copy, so it is limited to the size of one segment.  Any further segments wait for a later
         checkpoint, by which time they are no longer needed.
 
         The retention rule is applied to each segment separately, so an entry may be carried over even though a later
         entry supersedes it.  This is safe, and lets a checkpoint examine only the oldest segments, not the whole WAL.
         """
-        if seq is None or not self._closed or (len(self._closed) < CLOSED_MIN and self._pool.has_ample_space):
-            return
         kept = [self._kept(self._base.positions, seq)]
         needed = _length(kept[0])
         held = 0
@@ -354,24 +379,27 @@ class FileWal:
                 break
             kept.append(positions)
         count = len(kept) - 1
-        if not count:
-            return
+        if count:
+            paths = [self._base.path, *[segment.path for segment in self._closed[:count]]]
+            self._replace_base(list(zip(paths, kept, strict=True)), count, seq)
+
+    def _replace_base(self, kept: Sequence[tuple[Path, list[WalPosition]]], count: int, saved: int) -> None:
+        """Replace the base and the oldest `count` segments by a new base that contains the entries in `kept`."""
         old = self._base
-        superseded = self._closed[:count]
-        paths = [old.path, *(segment.path for segment in superseded)]
-        entries = [entry for path, part in zip(paths, kept, strict=True) for entry in segments.read_entries(path, part)]
+        superseded = [segment.path for segment in self._closed[:count]]
+        entries = (entry for path, positions in kept for entry in segments.read_entries(path, positions))
         following = (*self._closed, self._active)[count]
-        base = segments.make_base(old.path.parent, self._identity, following.number, seq, entries)
+        base = segments.make_base(old.path.parent, self._identity, following.number, saved, entries)
         with self._files_lock:  # only now, because the new base must be durable first
             self._base = base
             self._closed = self._closed[count:]
         files.unlink(old.path)
-        self._pool.recycle(paths[1:])
+        self._pool.recycle(superseded)
         if self._next.done() and self._next.exception() is not None:
             self._next = self._pool.prepare(self._active.number + 1)  # the disk was full before
 
     def _kept(self, positions: Sequence[WalPosition], seq: int) -> list[WalPosition]:
-        return [positions[index] for index in self._retention([(p.type, p.seq) for p in positions], seq)]
+        return [positions[index] for index in sorted(self._retention([(p.type, p.seq) for p in positions], seq))]
 
     def _report(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
         if finished:  # before the loop's thread may write again

@@ -44,6 +44,7 @@ from bft.storage.wal_format import (
 SEGMENT: Final = "log-"
 BASE: Final = "base-"
 _SPARE: Final = "spare-"
+_BASE_GROUP_BYTES: Final = 4 << 20
 _TEMPORARY: Final = ".tmp"
 _ZEROS: Final = bytes(1 << 16)  # written in pieces, because a 4 MB buffer would stay in the process's memory
 SPARES_MAX: Final = 16
@@ -148,22 +149,42 @@ def load(stored: Iterable[StoredEntry]) -> Iterator[WalEntry]:
             raise StorageFailure.of_file(path, error) from error
 
 
-def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Sequence[WalEntry]) -> Base:
+def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Iterable[WalEntry]) -> Base:
     """Write the base that precedes segment `number`.  The base is durable on return."""
     path = name(directory, BASE, number)
     temporary = path.with_name(path.name + _TEMPORARY)
     header, key = encode_header(identity, FileKind.BASE, number, _salt(), truncated)
-    data, positions = encode_group(key, GroupKind.DATA, 0, entries, len(header))
-    end, _ = encode_group(key, GroupKind.END, 1, (), len(header) + len(data))
+    positions: list[WalPosition] = []
+    offset = len(header)
     descriptor = files.create(temporary)
     try:
-        files.write_at(descriptor, header + data + end, 0)
+        files.write_at(descriptor, header, 0)
+        for index, (kind, group) in enumerate(_base_groups(entries)):
+            data, written = encode_group(key, kind, index, group, offset)
+            files.write_at(descriptor, data, offset)
+            positions += written
+            offset += len(data)
         files.sync(descriptor)
     finally:
         os.close(descriptor)
     files.rename(temporary, path)
     files.sync_directory(directory)
     return Base(path, number, truncated, positions)
+
+
+def _base_groups(entries: Iterable[WalEntry]) -> Iterator[tuple[GroupKind, list[WalEntry]]]:
+    """Split the entries of a base into groups, so that a large base need not fit in memory."""
+    group: list[WalEntry] = []
+    size = 0
+    for entry in entries:
+        if size > _BASE_GROUP_BYTES:
+            yield GroupKind.DATA, group
+            group = []
+            size = 0
+        group.append(entry)
+        size += len(entry.payload)
+    yield GroupKind.DATA, group
+    yield GroupKind.END, []
 
 
 def make_segment(directory: Path, identity: Identity, number: int, capacity: int, spare: Path | None) -> WalSegment:

@@ -42,6 +42,7 @@ class Replay:
         self._checkpoints = checkpoints
         self._view_changes = view_changes
         self._amnesia = amnesia
+        self._saved = snapshot.seq
         self._stable = snapshot
         self._own_checkpoints: list[Authenticated[Checkpoint]] = []
         self._bodies: dict[tuple[Seq, Digest], HeldBatch] = {}  # those in memory; the others are read again
@@ -64,7 +65,7 @@ class Replay:
         """Finish the replay after the last record has been applied."""
         self._forget()
         self._ordering.late_votes.end_replay()
-        self._checkpoints.restore(self._stable, self._own_checkpoints)
+        self._checkpoints.restore(self._stable, self._own_checkpoints, saved=self._saved)
 
     def _restore(self, record: Record) -> None:  # noqa: C901, PLR0912 - one case per record type
         ordering = self._ordering

@@ -92,11 +92,10 @@ class Recovery:
         self._context.guilty.note_recorded(self._execution.executor.convictions)
 
     def resume_signing(self) -> None:
-        """End the recovery, and cast the votes that were withheld during it."""
+        """End the recovery, and cast the votes on batches that were withheld during it."""
         context = self._context
         self._amnesia.resume_signing()
         self._returning_until_ns = context.now_ns + context.parameters.straggler_wait_ns
-        self._checkpoints.resume_signing()
         if self._current.active and context.quorums.primary(self._current.view) not in context.guilty:
             self._ordering.resume_signing()
 

@@ -597,7 +597,7 @@ class Host:
             self.disk.append(record)
         self._after_sync(partial(self.rounds.outgoing.on_synced, number))
 
-    def truncate(self, seq: Seq) -> None:
+    def truncate(self, seq: Seq, *, saved: Seq) -> None:
         self._after_sync(partial(self._truncate, seq))
 
     def _truncate(self, seq: Seq) -> None:

@@ -432,7 +432,7 @@ def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its
     for peer in (0, 2):
         change = ViewChange(4, CheckpointCertificate(votes), prepared, peer)
         new += stage.receive(peer, stage.signers[peer].sign(change))
-    assert said(new) == ["Checkpoint", "ViewChange"]
+    assert said(new) == ["ViewChange", "Checkpoint"]
     (vote,) = sent(new, Checkpoint)
     for peer in (0, 2):
         new = stage.receive(peer, stage.checkpoint(peer, seq=vote.seq, root=vote.root))

@@ -10,6 +10,7 @@ from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheck
 from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, sent
 from tests.unit.core.pair import Pair
+from tests.unit.core.restarted import Restarted
 
 K, L = 4, 8
 
@@ -85,3 +86,15 @@ def test_a_second_release_gets_no_vote_for_a_second_root() -> None:
     pair.wrong.step(ReleaseCheckpoint(root_at(pair.wrong, L)))
     pair.wrong.restart()
     assert not voted(pair.wrong.step(ReleaseCheckpoint(root_at(pair.honest, L))))
+
+
+def test_a_vote_at_the_end_of_a_recovery_completes_the_certificate() -> None:
+    stage = Restarted(n=4, me=1)
+    stage.again(records=[])
+    for seq in range(1, K + 1):
+        stage.commit_batch(seq)
+    for vote in certificate(stage, K).checkpoints[:2]:
+        stage.receive(vote.message.replica, vote)
+    for peer in (0, 2, 3):
+        stage.answer(peer)
+    assert stage.replica.stable.seq == K

@@ -220,7 +220,7 @@ class Machine:
         if not self.is_slow:
             self.rounds.outgoing.on_synced(number)
 
-    def truncate(self, seq: Seq) -> None:
+    def truncate(self, seq: Seq, *, saved: Seq) -> None:
         self.disk_calls.append(("truncate", seq))
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:

@@ -229,6 +229,24 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
     assert not (path / "base-0000000001").exists()
 
 
+async def test_a_wal_truncated_beyond_the_saved_state_begins_with_its_certificate_and_has_no_leftovers(
+    path, monkeypatch
+):
+    """Each vote is two batches behind its proposal, so every boundary between segments separates such a pair."""
+    monkeypatch.setattr(FileWal, "open", partial(FileWal.open, segment_bytes=300_000))
+    monkeypatch.setattr(segments, "_BASE_GROUP_BYTES", 1000)
+    data, _ = open_directory(path)
+    data.snapshots.save(stable(4), TOP)
+    for seq in range(1, 27):
+        records = [accepted_in(0, seq=seq)[0], *[accepted_in(0, 1, seq=seq - 2)[1]] * (seq > 2)]
+        await data.wal.append([data.encode(record) for record in records])
+    await data.wal.append([data.encode(fx.Stable(stable(24)))])
+    data.truncate(24, saved=4)
+    await data.close()
+    later = [accepted_in(0, seq=seq)[0] for seq in (25, 26)]
+    assert (await recovered(path)).records == [fx.Stable(stable(24)), *later]
+
+
 async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_was_saved_with_it(path):
     await write(path, commit(1), commit(5), saved=stable(4))
     found = await recovered(path)

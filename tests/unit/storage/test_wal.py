@@ -479,7 +479,7 @@ def test_retention_keeps_the_highest_view_the_certificates_from_the_truncation_o
         (RecordType.CHECKPOINT_TAKEN, 10),
         (RecordType.FETCHED, 12),
     ]
-    assert [heads[i] for i in retained(heads, 10)] == [
+    assert [heads[i] for i in sorted(retained(heads, 10))] == [
         (RecordType.LEFT_VIEW, 4),
         (RecordType.ENTERED_VIEW, 3),
         (RecordType.PREPARED, 11),

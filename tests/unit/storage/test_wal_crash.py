@@ -46,7 +46,7 @@ async def work(wal: FileWal, disk: Disk, chance: random.Random, first: int, roun
             disk.note("acknowledge", entries)
         if chance.random() < 0.3:
             disk.note("truncate", number - 3)
-            wal.truncate(max(number - 3, 0))
+            wal.truncate(max(number - 3, 0), saved=chance.choice((None, 0)))
         if chance.random() < 0.1:
             await asyncio.sleep(2 * log_module.SEAL_AFTER_S)  # long enough for a seal
 
@@ -61,9 +61,9 @@ def last_view(entries: Sequence[WalEntry]) -> int:
 
 
 def is_within(part: Sequence[WalEntry], whole: Sequence[WalEntry]) -> bool:
-    """Whether `part` is in `whole`, in the same order."""
+    """Whether `part` is in `whole`, in the same order except for certificates, which a truncation may move."""
     remaining = iter(whole)
-    return all(entry in remaining for entry in part)
+    return all(entry in (whole if entry.type == RecordType.STABLE else remaining) for entry in part)
 
 
 def check(found: Sequence[WalEntry], operations: Sequence[Operation], before: Sequence[WalEntry]) -> None:

@@ -21,6 +21,7 @@ class Occasion(Enum):
     STABLE = auto()
     CATCH_UP = auto()  # it has fetched a batch, or a part of a state
     RESTART = auto()
+    REJOINED = auto()  # it has resumed signing
     EPOCH = auto()
 
 

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from bft.protocol.parameters import Thresholds
+from bft.sim.liar import STANDING_LIES
 from bft.sim.options import SimOptions, draw_limits
 from bft.sim.scheduler import MS
 
@@ -124,6 +125,9 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         wrong_readings=chance.choice((0, 0, 0, 0.3) if is_bare else (0, 0.5, 0.9)),
         liars_stop=chance.random() < 0.3,
         outsiders=chance.choice((f, f, f, 0)),
+        standing_lie=chance.choice(STANDING_LIES) if liars and chance.random() < 0.4 else "",
+        slowdowns=chance.choice((0, 0, 0, 1, 2)),
+        interruptions=sometimes(0.5, 3),
         keyed=is_keyed,
     )
     if random.Random(f"typed service {seed}").random() < _TYPED and not is_keyed:

@@ -13,6 +13,7 @@ from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse
 from bft.sim.clients import SimulatedClient
 from bft.sim.coverage import ActiveFaults, Occasion
 from bft.sim.epoch import Epoch
+from bft.sim.liar import MOVES
 from bft.sim.machine.disk import DiskCopy
 from bft.sim.machine.hosts import AMPLE_DISK, Host
 from bft.sim.machine.network import Address, Hold, SimulatedNetwork
@@ -77,12 +78,14 @@ class Faults:
         self.changing_until = 0  # the epoch that the latest proposed reconfiguration leads to
         self.active_faults = ActiveFaults()
         swarm = random.Random(f"moves {options.seed}")
-        moves = list(epochs[0].liar.moves)
-        self._moves = swarm.sample(moves, swarm.choice((3, 5, 8, len(moves))))  # the liar's moves
+        self._moves = swarm.sample(MOVES, swarm.choice((3, 5, 8, len(MOVES))))  # the liar's moves
         self._kinds = [swarm.choice(groups) for groups in swarm.sample(_KINDS, swarm.choice((2, 2, 3, 5)))]
         self._scapegoat = swarm.choice([host.address for host in epochs[0].hosts if host.correct] or [0])
         self._occasions = [each for each in Occasion if each is not Occasion.EPOCH or options.changes]
         self._provoking = [each for each in Occasion if swarm.random() < (0.8 if each in _RARE else 0.1)]
+        self._interruptions_left = options.interruptions
+        self._interruption_random = random.Random(f"interruptions {options.seed}")
+        self._outliving: dict[Address, Hold] = {}  # frames from before a machine lost its disk, until it signs again
         self._volleys_left = options.volleys
         self._volley_random = random.Random(f"volleys {options.seed}")
         self._waiting: defaultdict[Occasion, list[Callable[[], None]]] = defaultdict(list)
@@ -143,9 +146,10 @@ class Faults:
             ("crash", options.crashes, self._crash),
             ("power-loss", options.power_losses, self._plan_power_loss),
             ("pause", options.pauses, self._pause),
+            ("slowdown", options.slowdowns, self._slow_down),
             ("planned-stop", options.planned_stops, self._stop_as_planned),
             ("clock", options.clock_steps, self._step_clock),
-            ("lost-disk", options.lost_disks, self._lose_disk),
+            ("lost-disk", options.lost_disks, self._plan_disk_loss),
             ("rollback", options.rollbacks, self._copy_disk),
             ("damage", options.damages, self._damage_state),
             ("low-disk", options.low_disks, self._fill_disks),
@@ -167,6 +171,8 @@ class Faults:
                         self._strike(kind, chance, strike)
                     else:
                         self._plan(chance, partial(self._strike, kind, chance, strike))
+        if options.standing_lie:
+            self._repeat_lie()
         hosts = self._epochs[0].hosts
         begins_ns = 0
         for length_ns, groups in options.rounds:
@@ -205,6 +211,11 @@ class Faults:
         """Start or end, within the next few beats, the faults that are waiting for `occasion`."""
         if occasion in self._provoking and host.address == self._scapegoat:
             self._volley(host.address)
+        if occasion is Occasion.RESTART:
+            self._plan_interruption(host)
+        elif occasion is Occasion.REJOINED and host.address in self._outliving:
+            self._note(f"the delayed messages of {host.id} arrive")
+            self._network.deliver(self._outliving.pop(host.address).frames)
         for call in self._waiting.pop(occasion, ()):
             if not self.is_healed:
                 self._scheduler.after(self._scheduler.random.randrange(3 * self._options.beat_ns), call)
@@ -228,6 +239,7 @@ class Faults:
                 host.stop()
             if host.address not in self.outsiders:
                 host.disk_use = AMPLE_DISK
+                host.slowness_ns = 0
                 host.resume()
                 host.restart()
         if self._options.lies or self._options.volleys:
@@ -396,8 +408,7 @@ class Faults:
         self._volleys_left -= 1
         chance = self._volley_random
         beat_ns = self._options.beat_ns
-        moves = list(self._epochs[0].liar.moves)
-        for name in chance.sample(moves, len(moves)):
+        for name in chance.sample(MOVES, len(MOVES)):
             move = partial(self._move, chance, [name], [address], is_direct=True)
             self._scheduler.after(beat_ns - self._scheduler.now_ns % beat_ns, move)
 
@@ -409,6 +420,17 @@ class Faults:
             hosts = [host for host in epoch.hosts if host.address in audience and host.correct and host.is_serving]
             if move := epoch.liar.strike(chance, moves, hosts, is_direct=is_direct):
                 self._note(f"the liar's move against {[host.id for host in hosts]}: {move}")
+
+    def _repeat_lie(self) -> None:
+        """Have the liar make its standing move.  Its random choices are the same each time, and so is the lie."""
+        options = self._options
+        chance = random.Random(f"standing lie {options.seed}")
+        audience = chance.choice(([self._scapegoat], [host.address for host in self.machines]))
+        story = chance.random()
+        for address in audience:
+            self._move(random.Random(story), [options.standing_lie], [address], is_direct=True)
+        pause_ns = options.parameters.status_interval_ns // (1 if len(audience) > 1 else 4)
+        self._scheduler.after(pause_ns, self._repeat_lie)
 
     def _lie_for_ever(self, chance: random.Random) -> None:
         self._strike("lie", random.Random(chance.random()), self._lie)
@@ -468,6 +490,25 @@ class Faults:
         self._note(f"crash {host.id}")
         host.crash()
         self._while_faulty(self._some_span(1 * MS, 3 * SECOND), self._restart, host)
+
+    def _plan_interruption(self, host: Host) -> None:
+        chance = self._interruption_random
+        if self._interruptions_left and not self.is_healed and chance.random() < 0.5:
+            self._interruptions_left -= 1
+            span_ns = chance.choice((3 * self._options.delay_ns, self._options.request_timeout_ns))
+            self._scheduler.after(chance.randrange(span_ns), self._interrupt, host)
+
+    def _interrupt(self, host: Host) -> None:
+        """Stop a replica again soon after its restart, usually cleanly, and start it once more."""
+        if self.is_healed or not host.is_serving:
+            return
+        if self._interruption_random.random() < 0.7:
+            self._note(f"{host.id} is shut down again")
+            host.shut_down()
+        else:
+            self._note(f"crash {host.id} again")
+            host.crash()
+        self._restart(host)
 
     def _be_late(self, host: Host) -> None:
         """Start the replica only after the others have been running for a while, or have begun the next epoch."""
@@ -560,8 +601,26 @@ class Faults:
         is_sound = host.correct and host.up and host.address not in self.faulty()
         return not self.is_healed and is_sound and self._may_fail(host)
 
-    def _lose_disk(self) -> None:
+    def _plan_disk_loss(self) -> None:
+        """Lose a replica's disk.  Often its last messages reach some peers only after it has resumed signing."""
         host = self._victim()
+        chance = self._random
+        if not self._options.beat_ns or chance.random() < 0.5 or not self._may_lose_disk(host):
+            self._lose_disk(host)
+            return
+        peers = [peer.address for peer in self._replicas if peer is not host and chance.random() < 0.8]
+        hold = Hold(frozenset(product([host.address], peers)), _ALL_KINDS, drops=False)
+        self._note(f"hold everything from {host.id} to {peers} beyond the loss of its disk")
+        self._network.hold(hold)
+        self._request()
+        self._while_faulty(chance.randrange(2 * self._options.request_timeout_ns), self._outlive_disk, host, hold)
+
+    def _outlive_disk(self, host: Host, hold: Hold) -> None:
+        self._network.end_hold(hold)
+        self._outliving[host.address] = hold
+        self._lose_disk(host)
+
+    def _lose_disk(self, host: Host) -> None:
         if not self._may_lose_disk(host):
             return
         self._note(f"disk of {host.id} is lost")
@@ -623,7 +682,7 @@ class Faults:
         if self.is_healed or not host.up:
             return
         self._note(f"pause {host.id}")
-        host.pause()
+        host.pause(inside_round=self._random.random() < 0.5)
         self._volley(host.address)
         if self._options.beat_ns and self._random.random() < 0.5:  # the others continue without it
             self._request()
@@ -632,6 +691,29 @@ class Faults:
             )
             return
         self._while_faulty(self._some_span(50 * MS, 5 * SECOND), self._resume, host)
+
+    def _slow_down(self) -> None:
+        """Starve a replica of CPU time for a while, so that time passes inside its rounds."""
+        host = self._victim()
+        if self.is_healed:
+            return
+        self._note(f"{host.id} is slow")
+        host.slowness_ns = self._random.randint(1, self._options.delay_ns // 4)
+        self._stutter(host, random.Random(self._random.random()))
+        self._while_faulty(self._some_span(50 * MS, 5 * SECOND), self._speed_up, host)
+
+    def _stutter(self, host: Host, chance: random.Random) -> None:
+        if self.is_healed or not host.slowness_ns:
+            return
+        pause_ns = chance.randrange(self._options.parameters.status_interval_ns)
+        if not host.paused:
+            host.pause(inside_round=True)
+            self._scheduler.after(pause_ns, host.resume)
+        self._scheduler.after(2 * pause_ns + self._options.delay_ns, self._stutter, host, chance)
+
+    def _speed_up(self, host: Host) -> None:
+        self._note(f"{host.id} is fast again")
+        host.slowness_ns = 0
 
     def _resume(self, host: Host) -> None:
         self._note(f"resume {host.id}")

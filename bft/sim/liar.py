@@ -17,11 +17,13 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Records
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.new_view import headers
 from bft.core.quorum import Quorums
 from bft.core.replica import Replica
 from bft.errors import InvalidMessage
+from bft.governance.releases import IsApproved, Override, Runs
 from bft.protocol.messages import (
     NULL_BATCH,
     NULL_DIGEST,
@@ -35,7 +37,11 @@ from bft.protocol.messages import (
     Commit,
     Complaint,
     Digest,
+    DiskRoom,
     Evidence,
+    FetchBatches,
+    FetchBodies,
+    FetchState,
     NewView,
     Prepare,
     PreparedCertificate,
@@ -48,12 +54,13 @@ from bft.protocol.messages import (
     Seq,
     ShortNewView,
     StableCheckpoint,
+    StateChunk,
     Status,
     View,
     ViewChange,
     ViewChangeAck,
 )
-from bft.rules.limits import CLOCK_ERROR_NS
+from bft.rules.limits import CLOCK_ERROR_NS, CODE_DIGITS
 from bft.sim.behaviours.base import Behaviour, receivers
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.machine.hosts import Host
@@ -66,6 +73,14 @@ T = TypeVar("T")
 Header = Authenticated[PrePrepare]
 Move = Callable[[Replica], Sequence[Any]]  # the messages for a replica with this core
 
+#: Each move is a method of `Liar`.  Together they produce every kind of frame that a replica reads from a peer.
+MOVES: Final = (
+    *("replay", "alter", "vote", "propose", "leave_view", "acknowledge", "begin_view", "shorten", "serve", "certify"),
+    *("accuse", "claim", "complain", "ask", "answer", "say_ready", "fetch", "serve_state", "invent_journal"),
+)
+#: A claim that nothing proves can mislead a replica only while it stands, so those moves are drawn more often.
+STANDING_LIES: Final = (*MOVES, *2 * ("claim", "complain", "ask", "answer", "say_ready"))
+_CLAIMS: Final = frozenset({Status, ReplyStable, ViewChangeAck, StateChunk, Batches})
 _SLOPPY: Final = 0.1  # the fraction of incomplete certificates that are sent anyway
 _ALTERED: Final = 0.05  # the fraction of each move's messages that are altered
 _REPLICA_STATEMENTS: Final = (PrePrepare, Prepare, Commit, Checkpoint, ViewChange)
@@ -89,6 +104,7 @@ class Liar:
         self._parameters = options.parameters
         self._quorums = Quorums.of(options.n)
         self._own = options.liars
+        self._standing_lie = options.standing_lie
         self._signers = {replica: SymbolicSigner(registry, replica) for replica in options.liars}
         self._random = random.Random(f"liar {options.seed}")
         self._seen: defaultdict[type, list[Any]] = defaultdict(list)  # by the type of the message or statement
@@ -99,23 +115,8 @@ class Liar:
         self._nonces: dict[ReplicaId, int] = {}  # of each replica's latest QUERY-STABLE
         self._lost_until: Seq = 0  # the checkpoint that the liar claims to wait for, as an amnesiac
         self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock minus virtual time, as last reported by a replica
-        self.moves: Final[dict[str, Move]] = {
-            "replay": self._replay,
-            "alter": self._alter,
-            "vote": self._vote,
-            "propose": self._propose,
-            "leave": self._leave_view,
-            "acknowledge": self._acknowledge,
-            "begin": self._begin_view,
-            "shorten": self._shorten,
-            "serve": self._serve,
-            "certify": self._certify,
-            "accuse": self._accuse,
-            "claim": self._claim,
-            "complain": self._complain,
-            "ask": self._ask,
-            "answer": self._answer,
-        }
+        self.overruled: set[type] = set()  # the claims that its replicas withhold, because of a standing lie
+        self.moves: Final[dict[str, Move]] = {name: getattr(self, f"_{name}") for name in MOVES}
 
     # --- what the liar knows
 
@@ -175,6 +176,8 @@ class Liar:
                 messages = self.moves[name](target)
             except _Impossible:
                 continue
+            if name == self._standing_lie:
+                self.overruled |= _CLAIMS.intersection(map(type, messages))
             for message in messages:
                 sent = self.altered(message) if chance.random() < _ALTERED else message
                 self._send(sent, audience, is_direct=is_direct)
@@ -219,7 +222,12 @@ class Liar:
         return [self._any(self._seen[self._random.choice(kinds)])]
 
     def _alter(self, target: Replica) -> list[Any]:
-        return [self.altered(message) for message in self._replay(target)]
+        """Alter a message.  All faulty replicas sign an altered vote, so that it is as convincing as it can be."""
+        message = self.altered(self._replay(target)[0])
+        statement = getattr(message, "message", None)
+        if isinstance(statement, Prepare | Commit | Checkpoint | ViewChange) and statement.replica in self._own:
+            return [self._sign(replace(statement, replica=replica)) for replica in self._own]
+        return [message]
 
     def altered(self, message: T) -> T:
         """Return the message with one field changed at any depth, or unchanged if the liar cannot sign the result."""
@@ -439,7 +447,9 @@ class Liar:
         executed = chance.choice((0, target.last_executed, target.last_executed + 1, target.last_executed + 100))
         stable = chance.choice((0, target.stable.seq, executed + 1))
         clock_ns = chance.choice((0, 1, self.reading_ns(), self.reading_ns()))
-        return [Status(view, chance.random() < 0.7, executed, stable, chance.choice((1, executed + 1)), (), clock_ns)]
+        oldest = chance.choice((1, executed + 1))
+        disk = chance.choice((DiskRoom.AMPLE, DiskRoom.AMPLE, *DiskRoom))
+        return [Status(view, chance.random() < 0.7, executed, stable, oldest, (), clock_ns, disk)]
 
     def _complain(self, target: Replica) -> list[Any]:
         return [Complaint(target.view + self._random.choice((0, 0, 1)))]
@@ -464,6 +474,51 @@ class Liar:
         latest = votes[-4 * self._parameters.window :]
         return [ReplyStable(nonce, view, self._stable(), tuple(latest), tuple(changes[-1:]))]
 
+    def _say_ready(self, target: Replica) -> list[Any]:
+        """Claim to be ready for a change of members or to run a release, or that the target's release is approved."""
+        chance = self._random
+        victim = self.hosts[target.id]
+        in_force = victim.state.in_force
+        signers = [self.hosts[replica] for replica in self._own if self.hosts[replica].up]
+        proposals = list(victim.executor.admin_commands.proposals.waiting.values())
+        if proposals and chance.random() < 0.5:
+            return list(filter(None, [host.say_ready(proposals[0]) for host in signers]))
+        code = in_force.own.code or "0" * CODE_DIGITS
+        subjects: list[IsApproved | Override | Runs] = [
+            *[IsApproved(code, seq) for seq in (0, target.last_executed + 1, target.last_executed + 100)],
+            *[successor.release for successor in in_force.releases.successors],
+            Override(code, target.last_executed),
+            Runs(code, in_force.versions),
+        ]
+        subject = chance.choice(subjects).encode()
+        return [host.sign_statement(subject) for host in signers]
+
+    # --- questions, and answers that hashes must expose
+
+    def _fetch(self, target: Replica) -> list[Any]:
+        chance = self._random
+        seq = chance.choice((target.stable.seq, chance.randint(0, target.last_executed + 1)))
+        names = [name for chunk in self._seen[StateChunk][-4:] for name, _ in chunk.nodes if chunk.seq == seq]
+        return [FetchBatches(seq), FetchBodies(tuple(reversed(self._bodies))[:4]), FetchState(seq, (b"", *names))]
+
+    def _serve_state(self, target: Replica) -> list[Any]:
+        """Deny having the state that the target may be fetching, or answer with blocks from any other answer."""
+        asked = [query.seq for query in self._seen[FetchState][-1:]]
+        nodes = self._random.choice(((), *[chunk.nodes for chunk in self._seen[StateChunk][-2:]]))
+        return [StateChunk(self._random.choice((target.stable.seq, *asked)), nodes)]
+
+    def _invent_journal(self, target: Replica) -> list[Any]:
+        chance = self._random
+        size = chance.choice((target.stable.seq, chance.randint(0, target.stable.seq + self._parameters.window)))
+        first = max(1, size + 1 - self._parameters.checkpoint_interval)
+        data = chance.randbytes(chance.choice((0, 64)))
+        messages = (
+            JournalSignature(size, chance.randbytes(32), chance.randbytes(64)),
+            *(FetchEntries(first, size), FetchRecords(first, 0), FetchHashes(size)),
+            *(Entries(size, data, b""), Records(first, 0, data), Hashes(size, data)),
+        )
+        return chance.sample(messages, 2)
+
 
 class LiarsReplica(Behaviour):
     """The behaviour of a faulty replica that runs a correct core, but whose output is controlled by the liar."""
@@ -480,6 +535,8 @@ class LiarsReplica(Behaviour):
         return batch
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        if type(effect.message) in self._liar.overruled:
+            return ()
         if not self._liar.is_active or not (self._altered or self._withheld):
             return (effect,)
         sends = []

@@ -145,11 +145,14 @@ class SimOptions:
     extra_requests: int = 0  # requests that are scheduled like faults
     lies: int = 0  # bursts of moves by the liar during the fault phase
     volleys: int = 0  # the maximum number of times the liar makes all its moves in one beat, after a rare event
+    standing_lie: str = ""  # a move that all liars repeat together, in the same way, for the whole run
     halts: int = 0  # faults in which some replicas run nondeterministic code until their operators fix it
     questions: int = 0  # administrative queries
     crashes: int = 0  # each followed by a restart
     restarts: int = 0  # spread evenly over the clients' requests, so that some meet full tables
     pauses: int = 0
+    slowdowns: int = 0  # faults in which a replica takes long for each frame, and is often paused inside a round
+    interruptions: int = 0  # restarts that are followed by another stop, clean or not, during the recovery
     planned_stops: int = 0  # the replica transfers leadership first, and is started again
     power_losses: int = 0  # affect some or all replicas at once; half of them occur right after a late vote
     clock_offset_ns: int = 0  # wall clocks differ by up to twice this

@@ -413,6 +413,8 @@ class Simulation:
         if epoch.end is None and host.core is not None:
             self._begin_next_epoch(epoch, host.core)
             self._faults.on_occasion(Occasion.EPOCH, host)
+        if epoch.end is not None:
+            epoch.checker.on_left_epoch(host, succession, epoch.end.seq)
         if succession.keeps_state and host.core is not None and host.correct:
             self._check_last_state(epoch, host.core)
             for client in self.clients:

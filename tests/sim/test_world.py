@@ -58,10 +58,10 @@ def test_truncation_keeps_views_and_what_is_above():
 @pytest.mark.parametrize("drift_ppm", [-500, 0, 333])
 def test_a_timer_fires_when_the_clock_shows_its_time_and_not_before(drift_ppm):
     clock = SimulatedClock(random.Random(1), wall_offset_ns=0, drift_ppm=drift_ppm)
-    deadline = clock.read(5 * SECOND).monotonic_ns + 12_345
+    deadline = clock.monotonic_ns(5 * SECOND) + 12_345
     at = clock.when(deadline)
-    assert clock.read(at).monotonic_ns >= deadline
-    assert clock.read(at - 1).monotonic_ns < deadline
+    assert clock.monotonic_ns(at) >= deadline
+    assert clock.monotonic_ns(at - 1) < deadline
 
 
 def delivered(network, scheduler, count):

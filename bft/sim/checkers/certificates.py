@@ -21,13 +21,16 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
+from bft.protocol.parameters import Parameters
 from bft.sim.trace import describe
 
 
 class Certificates:
     """Tracks all certificates in a run, and calls `fail` with a description if one is invalid."""
 
-    def __init__(self, n: int, fail: Callable[[str], NoReturn]) -> None:
+    def __init__(self, parameters: Parameters, fail: Callable[[str], NoReturn]) -> None:
+        self._parameters = parameters
+        n = parameters.n
         f = (n - 1) // 3
         self._quorum = (n + f + 1 + 1) // 2  # ceil((n + f + 1) / 2): any two share f + 1
         self._fail = fail
@@ -36,17 +39,39 @@ class Certificates:
         self._prepared: dict[tuple[View, Seq], Digest] = {}
         self._committed: dict[Seq, tuple[View, Digest]] = {}  # with the lowest view that was seen
         self._committed_max: Seq = 0
+        self._view_changes: dict[int, tuple[ViewChange, bool]] = {}  # by identity, each with its validity
 
     def _is_quorum(self, signers: Iterable[ReplicaId]) -> bool:
         seen = list(signers)
         return len(set(seen)) == len(seen) >= self._quorum
 
-    def check_prepared(self, certificate: PreparedCertificate) -> None:
+    def _is_prepared(self, certificate: PreparedCertificate) -> bool:
         header = certificate.header.message
         votes = [vote.message for vote in certificate.prepares]
-        if not self._is_quorum([header.replica, *(vote.replica for vote in votes)]) or any(
-            vote.header.message != header for vote in votes
-        ):
+        is_quorum = self._is_quorum([header.replica, *(vote.replica for vote in votes)])
+        return is_quorum and all(vote.header.message == header for vote in votes)
+
+    def is_stable(self, certificate: CheckpointCertificate) -> bool:
+        """Return whether the certificate proves its checkpoint.  The beginning of an epoch needs no votes."""
+        votes = [checkpoint.message for checkpoint in certificate.checkpoints]
+        is_quorum = self._is_quorum(vote.replica for vote in votes)
+        return not votes or (is_quorum and len({(vote.seq, vote.root) for vote in votes}) == 1)
+
+    def is_valid_view_change(self, vote: ViewChange) -> bool:
+        """Return whether the VIEW-CHANGE proves its checkpoint, and one batch at each later number that it lists."""
+        if id(vote) not in self._view_changes:
+            seqs = [certificate.seq for certificate in vote.prepared]
+            is_valid = (
+                self.is_stable(vote.stable)
+                and seqs == sorted({seq for seq in seqs if 0 < seq - vote.stable.seq <= self._parameters.window})
+                and all(each.view < vote.view and self._is_prepared(each) for each in vote.prepared)
+            )
+            self._view_changes[id(vote)] = vote, is_valid
+        return self._view_changes[id(vote)][1]
+
+    def check_prepared(self, certificate: PreparedCertificate) -> None:
+        header = certificate.header.message
+        if not self._is_prepared(certificate):
             self._fail(
                 f"the prepared certificate for view {header.view}, seq {header.seq} has no quorum of valid votes"
             )
@@ -67,8 +92,7 @@ class Certificates:
         self._committed_max = max(self._committed_max, seq)
 
     def check_stable(self, certificate: CheckpointCertificate) -> None:
-        votes = [checkpoint.message for checkpoint in certificate.checkpoints]
-        if not self._is_quorum(vote.replica for vote in votes) or len({(vote.seq, vote.root) for vote in votes}) != 1:
+        if not (certificate.checkpoints and self.is_stable(certificate)):
             self._fail(f"checkpoint {certificate.seq} became stable with no quorum of matching votes")
         self.same_root(certificate.seq, certificate.root)
         self.stable.add(certificate.seq)

@@ -6,7 +6,7 @@ for the message types, and counts quorums itself.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Any, NoReturn
 
@@ -48,7 +48,6 @@ from bft.core.memory import sizes_max
 from bft.protocol.messages import (
     Authenticated,
     Commit,
-    Complaint,
     Digest,
     Evidence,
     NewView,
@@ -66,12 +65,15 @@ from bft.protocol.messages import (
     ShortNewView,
 )
 from bft.protocol.parameters import Beginning
+from bft.rounds.epoch_end import Succession
 from bft.sim.checkers.certificates import Certificates
 from bft.sim.checkers.delay import DelayChecker
 from bft.sim.checkers.early_outcomes import EarlyOutcomes
 from bft.sim.checkers.governance import GovernanceChecker
+from bft.sim.checkers.rules.base import ClusterFacts
+from bft.sim.checkers.rules.process import ProcessChecks
 from bft.sim.checkers.true_time import TimeChecker
-from bft.sim.contradictions import Contradictions, contradict
+from bft.sim.contradictions import Contradictions, contradict, position
 from bft.sim.coverage import ActiveFaults, Coverage, Occasion
 from bft.sim.lost_statements import AmnesiaTracker
 from bft.sim.machine.hosts import Host, HostObserver
@@ -117,7 +119,6 @@ class Checker(HostObserver):
         self._became_stable = [0] * n  # each replica's latest stable checkpoint since it last started
         self._truncated = [0] * n
         self._new_views: dict[bytes, Authenticated[NewView]] = {}  # by signature
-        self._complained = [-1] * n  # the highest view of each replica's COMPLAINTs
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the single agreed history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
@@ -131,13 +132,16 @@ class Checker(HostObserver):
         self._operations: dict[bytes, Seq] = {}  # where each was executed
         self._outcomes: dict[tuple[RequestId, Seq], tuple[Seq, bytes]] = {}  # where, and the leaf
         self._queries: set[bytes] = set()  # the digests of ordered queries
-        self._proven = proven = Certificates(n, self._fail)
+        self._proven = proven = Certificates(options.parameters, self._fail)
         self._clock = [(0, 0)]  # seq and agreed time of the operations executed anywhere, ascending
         self._position = [0] * n  # last executed of each replica
         self._view = [0] * n
         self._said = Contradictions(n)
         self.amnesia = AmnesiaTracker(self._said, n)
         self._doubtful: list[str] = []  # violations, unless the replica turns out to be excused
+        self._signed: defaultdict[tuple[ReplicaId, type], set[object]] = defaultdict(set)
+        self._facts = ClusterFacts(self._byzantine, self._said, self._signed, proven, self._fail)
+        self._processes: dict[Host, ProcessChecks] = {}  # of each correct replica's latest process
         self._parameters = parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = sizes_max(parameters)
@@ -185,6 +189,16 @@ class Checker(HostObserver):
 
     # --- the hosts' notifications
 
+    def checks_for(self, host: Host) -> ProcessChecks | None:
+        if host.correct and self._options.within_f:
+            self._processes[host] = ProcessChecks(host, self._facts)
+        return self._processes.get(host)
+
+    def on_left_epoch(self, host: Host, succession: Succession, end: Seq) -> None:
+        """Check how a replica leaves the epoch, whose last checkpoint is `end`."""
+        if process := self._processes.get(host):
+            process.recovery.check_succession(succession, end)
+
     def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None:
         self.events += 1
         self._trace.add(self._scheduler.now_ns, host.id, event, effects)
@@ -192,6 +206,8 @@ class Checker(HostObserver):
         if not host.correct or core is None:
             host.state.operations.applied.clear()
             return
+        if process := self._processes.get(host):
+            process.on_step(event, effects)
         self.time.on_step(self._scheduler.now_ns)
         self.coverage.add(core, event, self.active_faults.now)
         if self._options.rollbacks:
@@ -248,6 +264,8 @@ class Checker(HostObserver):
             check = self._records.get(type(record))
             if check is not None:
                 check(host, record)
+            if process := self._processes.get(host):
+                process.on_durable(record)
 
     def on_crash(self, host: Host) -> None:
         """Record that the replica is about to lose its volatile state.
@@ -280,8 +298,8 @@ class Checker(HostObserver):
             return
         if isinstance(message, Replies):  # perhaps before the WAL says that the batch committed
             self._answered = max(self._answered, *[reply.outcome.seq for reply in message.replies])
-        if type(message) is Complaint:
-            self._complained[host.id] = max(self._complained[host.id], message.view)
+        if process := self._processes.get(host):
+            process.on_flushed(message)
         statement = message.header if isinstance(message, Proposal) else message
         if type(message) is ShortNewView and message.replica == host.id:
             statement = self._new_views[message.signature]
@@ -300,12 +318,10 @@ class Checker(HostObserver):
 
         This is called once all earlier records are durable, not when the core requests the truncation.
         """
-        if host.correct and seq > host.disk.saved_seq:
-            self._fail(
-                f"replica {host.id} truncated its WAL at seq {seq}, "
-                f"but its saved state is only at seq {host.disk.saved_seq}"
-            )
-        self._recoverable[host.id] = max(seq, self._recoverable[host.id])
+        if process := self._processes.get(host):
+            process.checkpoints.check_truncation(seq)
+        saved = host.disk.saved_seq
+        self._recoverable[host.id] = saved if seq > saved else max(seq, self._recoverable[host.id])
         self._truncated[host.id] = seq
 
     def has_freed_disk(self, host: Host, seq: Seq) -> bool:
@@ -561,29 +577,10 @@ class Checker(HostObserver):
         self.rejections[effect.reason] += 1
 
     def _on_view_change_started(self, host: Host, effect: ViewChangeStarted) -> None:
-        """Check that no correct replica joins a view change that only faulty replicas want."""
         self.coverage.on_effect(effect)
         self.on_occasion(Occasion.VIEW_LEFT, host)
         self.view_changes += 1
         self.causes[effect.cause] += 1
-        if effect.cause is ViewChangeCause.SLOW_PRIMARY:
-            self._check_not_alone(host)
-        left = [self._said.left_view[r] for r in range(self._options.n) if r not in self._byzantine | {host.id}]
-        # proven equivocators' views are skipped: at most n in a row
-        joined = effect.cause is ViewChangeCause.JOINED
-        if joined and not any(self._view[host.id] < view and effect.view <= view + self._options.n for view in left):
-            self._fail(f"replica {host.id} joined a change to view {effect.view} that no correct replica requested")
-
-    def _check_not_alone(self, host: Host) -> None:
-        """Check that a replica abandons a slow primary only if enough correct replicas agree for all to follow."""
-        view = self._view[host.id]
-        n = self._options.n
-        others = [replica for replica in range(n) if replica not in self._byzantine and replica != host.id]
-        agreeing = [other for other in others if self._complained[other] >= view or self._said.left_view[other] > view]
-        if len(agreeing) < (n - 1) // 3:
-            self._fail(
-                f"replica {host.id} abandoned the slow primary of view {view} without enough support from its peers"
-            )
 
     def _on_amnesia_detected(self, host: Host, effect: AmnesiaDetected) -> None:
         """Check that lies cannot make a replica detect amnesia while its disk contains all of its statements."""
@@ -596,7 +593,10 @@ class Checker(HostObserver):
         message = statement.message
         if isinstance(message, NewView):
             self._new_views[statement.signature] = statement
-        if replica in self._byzantine or not isinstance(message, (PrePrepare, Prepare, Commit)):
+        if replica in self._byzantine:
+            self._signed[replica, type(message)].add(position(message))
+            return
+        if not isinstance(message, (PrePrepare, Prepare, Commit)):
             return
         if message.view < self._said.left_view[replica]:
             what = f"replica {replica} signed a message in a view that it had already left: {describe(message)}"
@@ -611,6 +611,7 @@ class Checker(HostObserver):
         self._doubtful.clear()
 
     def _on_rejoined(self, host: Host, effect: Rejoined) -> None:
+        self.on_occasion(Occasion.REJOINED, host)
         if not self.amnesia.on_may_sign(host, was_amnesiac=effect.was_amnesiac):
             self._fail(f"replica {host.id} was shown a lost statement, but immediately resumed signing")
 

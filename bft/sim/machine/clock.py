@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 
-from bft.core.events import Instant
 from bft.sim.scheduler import SECOND, WALL_EPOCH_NS
 
 _PPM = 1_000_000
@@ -18,12 +17,12 @@ class SimulatedClock:
         self._drift_ppm = drift_ppm
         self.wall_offset_ns = wall_offset_ns
 
-    def read(self, now_ns: int) -> Instant:
-        elapsed = now_ns + now_ns * self._drift_ppm // _PPM
-        return Instant(elapsed + self._offset_ns, WALL_EPOCH_NS + elapsed + self.wall_offset_ns)
-
     def monotonic_ns(self, now_ns: int) -> int:
         return now_ns + now_ns * self._drift_ppm // _PPM + self._offset_ns
+
+    def wall_at(self, monotonic_ns: int) -> int:
+        """Return the wall clock's reading that goes with a reading of the monotonic clock."""
+        return WALL_EPOCH_NS + monotonic_ns - self._offset_ns + self.wall_offset_ns
 
     def when(self, monotonic_ns: int) -> int:
         """Return the first virtual instant at which the monotonic clock reads at least `monotonic_ns`."""

@@ -49,6 +49,7 @@ class DiskCopy:
     saved: Saved | None
     is_marked_lost: bool
     journal: dict[Seq, bytes]
+    history: tuple[tuple[Record, ...], ...]
 
 
 class SimulatedDisk:
@@ -66,8 +67,11 @@ class SimulatedDisk:
         self.is_marked_lost = False  # the file LOST of a data directory
         self.approved_codes: tuple[str, ...] = ()  # the `ReleaseNote` of a data directory: the approved releases,
         self.approved_at: Seq = 0  # and the batch whose state approves them
+        # For the checks only: the records that each process of this epoch made durable, including truncated ones.
+        self.history: list[list[Record]] = [[]]
         self._durable: list[Entry] = []
         self._tail: list[Entry] = []  # the entries [synced, appended)
+        self._begins: Seq = 0  # the checkpoint after which the current epoch began
         self._index = wal.BatchIndex()
         self.read = RecordedBatches(self.records).read
 
@@ -86,7 +90,13 @@ class SimulatedDisk:
         del self._tail[:count]
         self.synced += len(entries)
         self._durable += entries
-        return _records_in(entries)
+        records = _records_in(entries)
+        self.history[-1] += records
+        return records
+
+    def durable_records(self) -> list[Record]:
+        """Return the records of the current epoch that would survive a crash now."""
+        return _records_in(list(wal.of_epoch(self._durable, self._begins) or ()))
 
     def records(self) -> list[Record]:
         """Return the records that a running process can read, whether or not they are durable."""
@@ -123,7 +133,10 @@ class SimulatedDisk:
         `limits` is given, the records are also encoded and decoded, which requires real signatures.
         """
         entries = wal.of_epoch(self._durable, begins)
+        self._begins = begins
+        self.history.append([])
         if entries is None:
+            self.history = [[]]
             marker = wal.epoch_begins(begins)
             self._append(Entry(marker.type, marker.seq, None))
             entries = ()
@@ -147,6 +160,7 @@ class SimulatedDisk:
         self.approved_codes = ()
         self.approved_at = 0
         self._durable = []
+        self.history = [[]]
         self.saved = None
         self.is_marked_lost = True
         self.journal.replace({})
@@ -162,13 +176,15 @@ class SimulatedDisk:
 
     def copy(self) -> DiskCopy:
         """Return a copy of the durable contents, like a backup or a virtual machine snapshot."""
-        return DiskCopy(tuple(self._durable), self.saved, self.is_marked_lost, dict(self.journal.sealed))
+        history = tuple(map(tuple, self.history))
+        return DiskCopy(tuple(self._durable), self.saved, self.is_marked_lost, dict(self.journal.sealed), history)
 
     def roll_back(self, copy: DiskCopy) -> list[Record]:
         """Restore an older copy, and return the records lost as a result.  Call this only while the process is down."""
         kept = {id(entry) for entry in copy.entries}
         lost = [entry for entry in self._durable if id(entry) not in kept]
         self._durable = list(copy.entries)
+        self.history = [list(records) for records in copy.history]
         self.saved = copy.saved
         self.is_marked_lost = copy.is_marked_lost
         self.journal.replace(copy.journal)

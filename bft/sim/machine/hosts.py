@@ -6,9 +6,9 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
-from bft.codec import Begin, Examine, Limits
+from bft.codec import Begin, Examine, FrameMessage, Limits
 from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.ports import Signer
@@ -49,8 +49,22 @@ _SCRUB_CHANCE = 0.03  # the probability of running a slice of the scrub after a 
 _SCRUB_BYTES_MAX = 512 << 10  # per slice
 
 
+class ProcessObserver(Protocol):
+    """Interface for an observer of the rounds of one process."""
+
+    def on_read(self, sender: ReplicaId | None, message: Any) -> None: ...
+
+    def on_encoded(self, message: Any) -> None: ...
+
+    def on_round(self) -> None: ...
+
+
 class HostObserver(ABC):
     """Interface for observers that are notified of everything a replica does."""
+
+    @abstractmethod
+    def checks_for(self, host: Host) -> ProcessObserver | None:
+        """Return the observer for a process that has replayed its WAL and is about to start, if it needs one."""
 
     @abstractmethod
     def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None: ...
@@ -148,6 +162,7 @@ class Host:
         self._options = options
         self._member_keys = member_keys
         self._work_ns = options.execution_ns_per_byte if self.correct else 0
+        self.slowness_ns = 0  # added to each step of the core; set by the faults
         self._members = members
         self._scheduler = scheduler
         self._carrier = carrier
@@ -197,6 +212,10 @@ class Host:
     def _boot(self) -> None:
         self.clock = self._new_clock()
         self._read_at_ns = self._monotonic_ns = -1  # in virtual time, and what the clock showed then
+        self._frozen_ns: int | None = None  # in virtual time: when a pause interrupted the current round
+        self._arrived_frozen: set[SimulatedTransport] = set()  # the connections with frames from during that pause
+        self.dated_ns = 0  # monotonic: the date that the process gave its latest event, or a later read of a frame
+        self._checks: ProcessObserver | None = None
         self.state = ObservedState(
             self._members.first_policy,
             self._options.versions,
@@ -243,7 +262,7 @@ class Host:
         files.on_sealed = partial(self._observer.on_sealed, self)
         files.lies = None if self.correct else self._journal_random
         journal = journal_ports(files, self.id, self.parameters.n, partial(self._observer.on_journal_signed, self))
-        ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=self._registry.seal)
+        ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=self._encode)
         self.rounds = Rounds(core, self.executor, self.parameters, ports)
 
     def leave(self, succession: Succession) -> None:
@@ -287,6 +306,7 @@ class Host:
         if self.release is not None:
             self.state.in_force.on_release_change = self._note_releases
             self._note_releases()
+        self._checks = self._observer.checks_for(self)
         self._guarded(self.rounds.start, start)
         if self.up:
             self._carrier.on_started(self)
@@ -351,7 +371,15 @@ class Host:
         self.has_wrong_code = self.had_wrong_code = True
         self.state.stray_value = b"%d" % self.address
 
-    def pause(self) -> None:
+    def pause(self, *, inside_round: bool = False) -> None:
+        """Stop the process until `resume`, either between two rounds or just after a round has begun.
+
+        An interrupted round runs only after the pause.  Its clocks still show the earlier time until it reads a frame
+        that arrived during the pause, which the process cannot tell from having been stopped just before that read.
+        """
+        if inside_round and self.is_serving and self._frozen_ns is None and not self.paused:
+            self._frozen_ns = self._now_ns
+            self._arrived_frozen.clear()
         self.paused = self.is_serving
 
     def resume(self) -> None:
@@ -374,7 +402,7 @@ class Host:
     @property
     def can_repair(self) -> bool:
         """Whether the replica could recover from damage: it has a stable checkpoint and no damage since it started."""
-        if self.core is None or self.paused or self.state.damaged or self.had_wrong_code:
+        if self.core is None or self.paused or self._frozen_ns or self.state.damaged or self.had_wrong_code:
             return False
         return 0 < self.core.stable.seq <= self.core.last_executed
 
@@ -405,14 +433,15 @@ class Host:
         return max(self._scheduler.now_ns, self._busy_until_ns) if self._busy_until_ns else self._scheduler.now_ns
 
     def monotonic_ns(self) -> int:
-        now_ns = self._now_ns
+        now_ns = self._frozen_ns or self._now_ns
         if now_ns != self._read_at_ns:  # a round reads the clock many times
             self._read_at_ns = now_ns
             self._monotonic_ns = self.clock.monotonic_ns(now_ns)
         return self._monotonic_ns
 
     def time_ns(self) -> int:
-        return self.clock.read(self._now_ns).wall_ns
+        self.dated_ns = self.monotonic_ns()
+        return self.clock.wall_at(self.dated_ns)
 
     def thread_time_ns(self) -> int:
         return self._cpu_ns
@@ -454,7 +483,11 @@ class Host:
         if self._scheduler.now_ns < self._busy_until_ns:
             self._run_at(self._busy_until_ns)
             return
+        count = self.rounds.count
         due_ns = self.rounds.run()
+        self._frozen_ns = None
+        if self._checks is not None and self.rounds.count > count:
+            self._checks.on_round()
         if self._options.changes and self.rounds.epoch_end.is_reached:
             self._carrier.on_epoch_ended(self)
             return
@@ -465,6 +498,8 @@ class Host:
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
         self._observer.on_step(self, event, effects)
+        if self.slowness_ns:
+            self._work(self.slowness_ns)
         for effect in effects:
             if type(effect) is Persist and effect.is_late and type(effect.record) is Accepted:
                 self._late_votes.add(id(effect.record.prepare or effect.record.proposal))
@@ -551,14 +586,27 @@ class Host:
 
     def _arrive(self, transport: SimulatedTransport, frame: Sealed) -> None:
         self._arrived += 1
+        if self._frozen_ns is not None:
+            self._arrived_frozen.add(transport)
         if transport.arrive(frame):
             self.rounds.connections.on_readable(transport)
         elif self._arrived == self._options.round_events_max:
             self.wake()
 
-    def _on_read(self, frame: Sealed) -> None:
+    def _on_read(self, transport: SimulatedTransport, frames: list[Sealed]) -> None:
+        if transport in self._arrived_frozen:
+            self._frozen_ns = None
         if self._work_ns:
-            self._work(_FRAME_NS + len(frame))
+            self._work(sum([_FRAME_NS + len(frame) for frame in frames]))
+        if self._checks is not None:
+            self.dated_ns = self.monotonic_ns()
+            for frame in frames:
+                self._checks.on_read(transport.remote.replica, frame.message)
+
+    def _encode(self, message: FrameMessage) -> Sealed:
+        if self._checks is not None:
+            self._checks.on_encoded(message)
+        return self._registry.seal(message)
 
     def _on_flush(self, transport: SimulatedTransport, frames: list[Sealed]) -> None:
         if self.processor is not None:

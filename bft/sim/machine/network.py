@@ -126,10 +126,14 @@ class SimulatedNetwork:
         self._holds.append(hold)
 
     def release(self, hold: Hold) -> None:
-        self._holds.remove(hold)
-        self._deliver(hold.frames)
+        self.end_hold(hold)
+        self.deliver(hold.frames)
 
-    def _deliver(self, frames: Iterable[tuple[Link, Call, tuple[Any, ...]]]) -> None:
+    def end_hold(self, hold: Hold) -> None:
+        """Let later frames pass.  Those that were held arrive only when they are passed to `deliver`."""
+        self._holds.remove(hold)
+
+    def deliver(self, frames: Iterable[tuple[Link, Call, tuple[Any, ...]]]) -> None:
         for link, deliver, args in frames:
             self._scheduler.at(self._arrival_ns(link, self._scheduler.now_ns), deliver, *args)
 
@@ -147,7 +151,7 @@ class SimulatedNetwork:
         if self._transfer_delay_ns:  # a transfer ends only if it is faster than the state changes
             self._scheduler.after(2 * self._options.request_timeout_ns, self._speed_up_transfers)
         for hold in self._holds:
-            self._deliver([frame for frame in hold.frames if not stays(frame[0])])
+            self.deliver([frame for frame in hold.frames if not stays(frame[0])])
         holds = [
             Hold(frozenset(filter(stays, hold.links)), hold.kinds, drops=not hold.delay_ns, delay_ns=hold.delay_ns)
             for hold in self._holds

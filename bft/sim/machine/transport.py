@@ -27,7 +27,7 @@ class SimulatedTransport:
         remote: Remote,
         dialled: ReplicaId | None,
         *,
-        on_read: Callable[[Sealed], None],
+        on_read: Callable[[SimulatedTransport, list[Sealed]], None],
         on_flush: Callable[[SimulatedTransport, list[Sealed]], None],
         on_close: Callable[[SimulatedTransport, str], None],
     ) -> None:
@@ -62,8 +62,7 @@ class SimulatedTransport:
             frames.append(self._unread.popleft())
         self.unfinished_bytes = 0
         self.is_readable = bool(self._unread)
-        for frame in frames:
-            self._on_read(frame)
+        self._on_read(self, frames)
         return [(frame.kind, frame) for frame in frames]
 
     def send(self, frame: bytes) -> None:

@@ -1,0 +1,223 @@
+"""What one process of a correct replica can know, as reconstructed by the simulator from its disk and its effects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from bft.core import effects as fx
+from bft.core.events import Event, Received, Start, Tick
+from bft.protocol.messages import Authenticated, Batch, Digest, ReplicaId, Seq, View
+from bft.sim.machine.hosts import Host
+
+M = TypeVar("M")
+
+
+def unwrapped(message: Any) -> Any:
+    """Return the statement inside a signed message, or an unsigned message unchanged."""
+    return message.message if type(message) is Authenticated else message
+
+
+def committed_in(record: fx.Record) -> tuple[Seq, Digest] | None:
+    """Return the sequence number and digest that a record proves to have committed, or None for other records."""
+    if type(record) is fx.Committed:
+        return record.commits[0].message.seq, record.commits[0].message.digest
+    if type(record) is fx.Fetched:
+        return record.certified.seq, record.certified.batch.digest
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedBatch:
+    """A batch that the replica has accepted or proposed in its current view."""
+
+    batch: Batch
+    since_ns: int
+
+
+class Knowledge:
+    """The position of a process and the statements that bind it.  Times are on the replica's monotonic clock.
+
+    It starts from every record that the disk has ever made durable in this epoch, including truncated ones.  A replica
+    that forgets too much when it truncates, encodes or replays its WAL therefore breaks a rule afterwards.
+    """
+
+    def __init__(self, host: Host) -> None:
+        self.host: Final = host
+        self.id: Final = host.id
+        self.parameters: Final = host.parameters
+        self.n: Final = host.parameters.n
+        self.f: Final = (self.n - 1) // 3
+        self.quorum: Final = (self.n + self.f) // 2 + 1  # any two share f + 1 replicas
+        self.peers: Final = [peer for peer in range(self.n) if peer != host.id]
+        self.now_ns = self.started_ns = host.monotonic_ns()  # the first is the date of the latest step
+        self.event: Event | None = None  # of the current step
+        self.effects: list[fx.Effect] = []
+        self.stable = max(host.parameters.begins.seq, host.disk.saved_seq)
+        self.executed = host.executor.last_executed
+        self.is_recovering = False
+        self.amnesia: fx.Amnesia | None = None
+        self.is_repairing = False
+        self.guilty: set[ReplicaId] = set(host.executor.convictions)
+        self.proven: set[ReplicaId] = set()  # the replica holds the proof itself
+        self.bodies: dict[Digest, Batch] = {}
+        self.prepared: dict[Seq, tuple[View, Digest]] = {}  # its COMMIT of the highest view
+        self.checkpoint_votes: dict[Seq, Digest] = {}
+        self._has_stopped_cleanly = False  # and has not resumed signing since
+        self._set_view(host.parameters.begins.view, is_active=True)
+        self.updates: Final[dict[type, Callable[[Any], None]]] = {
+            fx.Accepted: self._on_accepted,
+            fx.AcceptedAgain: self._on_accepted,
+            fx.FetchedBody: self._on_body,
+            fx.Fetched: self._on_body,
+            fx.Prepared: self._on_prepared,
+            fx.CheckpointTaken: self._on_checkpoint_taken,
+            fx.Stable: self._on_stable,
+            fx.LeftView: self._on_left_view,
+            fx.EnteredView: self._on_entered_view,
+            fx.Proven: self._on_proven,
+            fx.Amnesia: self._on_amnesia,
+            fx.SigningResumed: self._on_signing_resumed,
+            fx.Stopped: self._on_stopped,
+            fx.Executed: self._on_executed,
+            fx.CatchingUp: self._on_catching_up,
+            fx.Diverged: self._on_diverged,
+        }
+        for records in host.disk.history:
+            for record in records:
+                if update := self.updates.get(type(record)):
+                    update(record)
+            self._on_process_ended()
+
+    # --- questions
+
+    @property
+    def is_primary(self) -> bool:
+        return self.primary == self.id
+
+    @property
+    def high_watermark(self) -> Seq:
+        return self.stable + self.parameters.window
+
+    @property
+    def may_execute(self) -> bool:
+        """Whether the installed release may execute.  `ReleaseRules` checks the replica's own verdict on that."""
+        return self.host.state.in_force.may_execute
+
+    @property
+    def has_state(self) -> bool:
+        return self.executed >= self.stable and not self.is_repairing
+
+    @property
+    def is_epoch_over(self) -> bool:
+        end = self.host.executor.epoch_end
+        return end is not None and self.executed >= end
+
+    @property
+    def is_tick(self) -> bool:
+        """Whether the current step checks the timers.  A STATUS in such a step means that its timer has expired."""
+        return type(self.event) is Tick or type(self.event) is Start
+
+    def received(self, kind: type) -> bool:
+        """Return whether the current step handles a peer's message of this kind."""
+        return type(self.event) is Received and type(unwrapped(self.event.message)) is kind
+
+    def is_checkpoint(self, seq: Seq) -> bool:
+        return seq % self.parameters.checkpoint_interval == 0
+
+    def sent_to(self, peer: ReplicaId, kind: type[M]) -> list[M]:
+        """Return the messages or statements of one kind that the current step sends to `peer`."""
+        sent = [
+            unwrapped(effect.message)
+            for effect in self.effects
+            if type(effect) is fx.Broadcast or (type(effect) is fx.Send and effect.to == peer)
+        ]
+        return [message for message in sent if type(message) is kind]
+
+    def has_effect(self, kind: type) -> bool:
+        """Return whether the current step has an effect of this kind."""
+        return kind in map(type, self.effects)
+
+    # --- updates
+
+    def _set_view(self, view: View, *, is_active: bool) -> None:
+        self.view = view
+        self.primary = view % self.n
+        self.is_active = is_active
+        self.view_since_ns = self.now_ns
+        self.reproposed: dict[Seq, Digest] = {}  # by the NEW-VIEW
+        self.new_view_bytes = 0  # the size of its VIEW-CHANGEs
+        self.accepted: dict[Seq, AcceptedBatch] = {}
+        self.voted: set[Seq] = set()  # where it has signed a PRE-PREPARE or PREPARE in this view
+        self.commit_sent: set[Seq] = set()  # where it has signed a COMMIT in this view
+        self.in_doubt: set[Seq] = set()
+
+    def _on_body(self, record: fx.Record) -> None:
+        if found := fx.batch_in(record):
+            self.bodies[found[1].digest] = found[1]
+
+    def _on_accepted(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
+        self._on_body(record)
+        header = record.header.message
+        self.accepted.setdefault(header.seq, AcceptedBatch(self.bodies[header.digest], self.now_ns))
+        if record.prepare is not None or self.is_primary:
+            self.voted.add(header.seq)
+
+    def _on_prepared(self, record: fx.Prepared) -> None:
+        commit = record.commit.message
+        self.commit_sent.add(commit.seq)
+        self.prepared[commit.seq] = commit.view, commit.digest
+
+    def _on_checkpoint_taken(self, record: fx.CheckpointTaken) -> None:
+        self.checkpoint_votes[record.checkpoint.message.seq] = record.checkpoint.message.root
+
+    def _on_stable(self, record: fx.Stable) -> None:
+        self.stable = max(self.stable, record.certificate.seq)
+        self.prepared = {seq: vote for seq, vote in self.prepared.items() if seq > self.stable}
+        self.accepted = {seq: accepted for seq, accepted in self.accepted.items() if seq > self.stable}
+
+    def _on_left_view(self, record: fx.LeftView) -> None:
+        self._set_view(record.view_change.message.view, is_active=False)
+
+    def _on_entered_view(self, record: fx.EnteredView) -> None:
+        new_view = record.new_view.message
+        self._set_view(new_view.view, is_active=True)
+        self.reproposed = {header.message.seq: header.message.digest for header in new_view.pre_prepares}
+        self.new_view_bytes = sum([vote.message.size for vote in new_view.view_changes])
+        if self.is_primary:
+            self.voted.update(self.reproposed)
+
+    def _on_proven(self, record: fx.Proven) -> None:
+        self.guilty.add(record.evidence.accused)
+        self.proven.add(record.evidence.accused)
+
+    def _on_amnesia(self, record: fx.Amnesia) -> None:
+        self.amnesia = record
+        self.is_recovering = True
+
+    def _on_signing_resumed(self, _: fx.SigningResumed) -> None:
+        self.amnesia = None
+        self.is_recovering = False
+        self._has_stopped_cleanly = False
+
+    def _on_stopped(self, _: fx.Stopped) -> None:
+        self._has_stopped_cleanly = True
+
+    def _on_process_ended(self) -> None:
+        """Add the doubts that a crash causes.  A clean shutdown adds none, but does not remove earlier ones either."""
+        if not self._has_stopped_cleanly:
+            after_commits = {seq + 1 for seq in self.commit_sent if seq > self.stable and not self.is_checkpoint(seq)}
+            self.in_doubt |= after_commits - self.voted
+
+    def _on_executed(self, executed: fx.Executed) -> None:
+        self.executed = executed.seq
+
+    def _on_catching_up(self, progress: fx.CatchingUp) -> None:
+        if not progress.nodes_wanted:
+            self.executed = progress.seq
+            self.is_repairing = False
+            self.guilty.update(self.host.executor.convictions)
+
+    def _on_diverged(self, _: fx.Diverged) -> None:
+        self.is_repairing = True

@@ -1,0 +1,120 @@
+"""Passes everything that one process of a correct replica does to the checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from inspect import isfunction
+from typing import Any, Final
+
+from bft.core.effects import USEFUL, Broadcast, Effect, Persist, Record, Send
+from bft.core.events import Event, Received
+from bft.protocol.messages import ReplicaId
+from bft.sim.checkers.rules.base import TRIGGERS, ClusterFacts, Moment, Rules
+from bft.sim.checkers.rules.catch_up import RetransmissionRules, TransferRules
+from bft.sim.checkers.rules.checkpoints import CheckpointRules
+from bft.sim.checkers.rules.clock import ClockRules
+from bft.sim.checkers.rules.evidence import EvidenceRules
+from bft.sim.checkers.rules.knowledge import Knowledge, unwrapped
+from bft.sim.checkers.rules.reads import ReadRules
+from bft.sim.checkers.rules.recovery import RecoveryRules
+from bft.sim.checkers.rules.releases import ReleaseRules
+from bft.sim.checkers.rules.requests import RequestRules
+from bft.sim.checkers.rules.resources import ResourceRules
+from bft.sim.checkers.rules.views import DepartureRules, NewViewRules
+from bft.sim.checkers.rules.votes import VoteRules
+from bft.sim.machine.hosts import Host
+
+
+class ProcessChecks:
+    """All checks of one process.  Create it after the replay of the WAL and before the first step."""
+
+    def __init__(self, host: Host, facts: ClusterFacts) -> None:
+        self._host: Final = host
+        self._known = known = Knowledge(host)
+        clock = ClockRules(known, facts)
+        requests = RequestRules(known, facts)
+        self.recovery: Final = RecoveryRules(known, facts)
+        self.checkpoints: Final = CheckpointRules(known, facts)
+        groups: tuple[Rules, ...] = (
+            self.recovery,
+            clock,
+            requests,
+            VoteRules(known, facts, clock),
+            self.checkpoints,
+            DepartureRules(known, facts, clock, requests),
+            NewViewRules(known, facts),
+            RetransmissionRules(known, facts),
+            TransferRules(known, facts),
+            EvidenceRules(known, facts),
+            ReadRules(known, facts),
+            ReleaseRules(known, facts),
+            ResourceRules(known, facts),
+        )
+        self._calls: dict[Moment, dict[type, list[Callable[..., None]]]] = {moment: {} for moment in Moment}
+        for group in groups:
+            for method in filter(isfunction, vars(type(group)).values()):
+                for moment, kind in TRIGGERS.get(method, ()):
+                    self._calls[moment].setdefault(kind, []).append(getattr(group, method.__name__))
+        self._on_read = self._calls[Moment.READ]
+        self._on_flushed = self._calls[Moment.FLUSHED]
+        self._on_event = self._calls[Moment.EVENT]
+        self._on_received = self._calls[Moment.RECEIVED]
+        self._on_effect = self._calls[Moment.EFFECT]
+        self._on_sent = self._calls[Moment.SENT]
+        for kind, update in known.updates.items():
+            self._on_effect.setdefault(kind, []).append(update)
+
+    def on_step(self, event: Event | None, effects: list[Effect]) -> None:
+        """Check one step of the core.  `event` is None for the step that settles a round."""
+        self._known.now_ns = self._host.dated_ns
+        self._known.event = event
+        self._known.effects = effects
+        if event is not None:
+            self._begin_step(event)
+        on_effect = self._on_effect
+        for effect in effects:
+            if effect is USEFUL:
+                continue
+            for call in on_effect.get(type(effect), ()):
+                call(effect)
+            if type(effect) is Persist:
+                for call in on_effect.get(type(effect.record), ()):
+                    call(effect.record)
+            elif type(effect) is Broadcast or type(effect) is Send:
+                message = unwrapped(effect.message)
+                for call in self._on_sent.get(type(message), ()):
+                    call(getattr(effect, "to", None), message)
+
+    def _begin_step(self, event: Event) -> None:
+        for call in self._on_event[object]:
+            call(event)
+        if type(event) is Received:
+            message = unwrapped(event.message)
+            for call in self._on_received.get(type(message), ()):
+                call(event.sender, message)
+        else:
+            for call in self._on_event.get(type(event), ()):
+                call(event)
+
+    def on_read(self, sender: ReplicaId | None, message: Any) -> None:
+        message = unwrapped(message)
+        for call in self._on_read.get(type(message), ()):
+            call(sender, message)
+
+    def on_encoded(self, message: Any) -> None:
+        message = unwrapped(message)
+        for call in self._calls[Moment.ENCODED].get(type(message), ()):
+            call(message)
+
+    def on_flushed(self, message: Any) -> None:
+        message = unwrapped(message)
+        for call in self._on_flushed.get(type(message), ()):
+            call(message)
+
+    def on_durable(self, record: Record) -> None:
+        for call in self._calls[Moment.DURABLE].get(type(record), ()):
+            call(record)
+
+    def on_round(self) -> None:
+        for call in self._calls[Moment.ROUND][object]:
+            call()

@@ -1,0 +1,332 @@
+"""The rules of the view change: what justifies a complaint, a departure and a new view, and when each is due."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from bft.core import effects as fx
+from bft.core.effects import ViewChangeCause as Cause
+from bft.core.events import Connected, Received, TransferLeadership
+from bft.protocol.messages import (
+    NULL_DIGEST,
+    Complaint,
+    Digest,
+    NewView,
+    QueryStable,
+    ReplicaId,
+    Status,
+    View,
+    ViewChange,
+    ViewChangeAck,
+)
+from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
+from bft.sim.checkers.rules.clock import ClockRules
+from bft.sim.checkers.rules.knowledge import Knowledge
+from bft.sim.checkers.rules.requests import RequestRules
+
+_MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER, Cause.PRIMARY_LEFT)
+
+
+class DepartureRules(Rules):
+    """Checks the table of reasons under "View change" in docs/consensus.md, and "Complaints"."""
+
+    def __init__(self, known: Knowledge, facts: ClusterFacts, clock: ClockRules, requests: RequestRules) -> None:
+        super().__init__(known, facts)
+        self._clock = clock
+        self._requests = requests
+        self._left_for: dict[ReplicaId, View] = {}  # by peer: the highest view of a valid VIEW-CHANGE
+        self._complained: dict[ReplicaId, View] = {}  # by replica, including this one: the highest view
+        self._quorum_left_ns: int | None = None  # since when a quorum has been in this view change or a later one
+        self._views_failed = 0  # consecutive views that this process left before they began
+        self._executed_ns = known.now_ns
+        self._is_stopping = False
+        self._alone_since_ns: dict[ReplicaId, int] = {}  # by peer: its first of consecutive STATUS from a view change
+        self._amnesiacs: list[tuple[ReplicaId, QueryStable]] = []  # the queries since the last round
+        self._amnesiac_since_ns: int | None = None  # the first such query in this view
+        self._position = known.view, known.is_active  # at the end of the last round
+        self._reasons: dict[Cause, Callable[[], bool]] = {
+            Cause.EQUIVOCATION: lambda: known.primary in known.guilty,
+            Cause.PRIMARY_CRASHED: lambda: known.is_primary and bool(known.in_doubt),
+            Cause.SLOW_PRIMARY: self._has_quorum_complained,
+            Cause.REQUEST_TIMEOUT: self._is_request_overdue,
+            Cause.NEW_VIEW_TIMEOUT: self._is_new_view_overdue,
+            Cause.EMPTY_BATCH_TIMEOUT: self._is_empty_batch_overdue,
+            Cause.ALONE: self._is_peer_alone,
+            Cause.LOST_DISK: self._does_amnesiac_need_view,
+            Cause.LEADERSHIP_TRANSFER: lambda: known.is_primary and (self._is_stopping or not known.may_execute),
+            Cause.JOINED: lambda: len(self._higher_views()) > known.f,
+            Cause.PRIMARY_LEFT: lambda: known.is_active and self._left_for.get(known.primary, 0) > known.view,
+        }
+
+    # --- leaving
+
+    @when(Moment.EFFECT, fx.LeftView)
+    def check_departure(self, record: fx.LeftView) -> None:
+        """A replica leaves a view only for a reason that holds, and skips no more views than the bound V allows."""
+        known = self.known
+        view = record.view_change.message.view
+        cause = next(each.cause for each in known.effects if type(each) is fx.ViewChangeStarted and each.view == view)
+        if not self._reasons[cause]():
+            self.fail(f"left view {known.view} for a reason that does not hold: {cause}")
+        first = min(self._higher_views()) if cause is Cause.JOINED else known.view + 1
+        skipped = [each for each in range(first, min(view, first + 2 * known.n)) if each % known.n not in known.guilty]
+        if view < first or len(skipped) > (cause in _MAY_SKIP_A_VIEW) or view % known.n in known.guilty:
+            self.fail(f"went from view {known.view} to view {view}, which is not the next one: {cause}")
+        self._views_failed = 0 if known.is_active else self._views_failed + 1
+        self._quorum_left_ns = None
+        self._note_quorum(view)
+
+    @when(Moment.ROUND)
+    def check_due_departure(self) -> None:
+        """A replica does not stay through a whole round in a view that it must leave or complain about at once."""
+        known = self.known
+        before = self._position
+        self._position = known.view, known.is_active
+        self._amnesiacs.clear()
+        is_calm = not (known.guilty or known.in_doubt or self._left_for or self._complained)
+        if is_calm or known.is_recovering or self._position != before:
+            return
+        for cause in (Cause.EQUIVOCATION, Cause.SLOW_PRIMARY, Cause.JOINED, Cause.PRIMARY_LEFT):
+            if self._reasons[cause]():
+                self.fail(f"stays in view {known.view}, although {cause}")
+        if known.is_primary and any(seq > known.stable for seq in known.in_doubt):
+            self.fail(f"stays in view {known.view}, although {Cause.PRIMARY_CRASHED}")
+        complainers = self._complainers()
+        if known.is_active and len(complainers) > known.f and known.id not in complainers:
+            self.fail(f"does not join f + 1 complaints about view {known.view}")
+
+    def _higher_views(self) -> list[View]:
+        return [view for view in self._left_for.values() if view > self.known.view]
+
+    def _is_request_overdue(self) -> bool:
+        known = self.known
+        is_backup = known.is_active and not known.is_primary
+        return is_backup and self._requests.longest_wait_ns >= self._requests.request_timeout_ns
+
+    def _is_new_view_overdue(self) -> bool:
+        known = self.known
+        if known.is_active or self._quorum_left_ns is None:
+            return False
+        doublings = min(self._views_failed, known.parameters.timeout_doublings_max)
+        return known.now_ns - self._quorum_left_ns >= self._requests.view_change_timeout_ns << doublings
+
+    def _is_empty_batch_overdue(self) -> bool:
+        known = self.known
+        waiting = known.accepted.get(known.executed + 1)
+        if not known.is_primary or waiting is None or waiting.batch.requests:
+            return False
+        return known.now_ns - max(waiting.since_ns, self._executed_ns) >= self._requests.request_timeout_ns
+
+    def _is_peer_alone(self) -> bool:
+        known = self.known
+        for peer, since_ns in self._alone_since_ns.items():
+            is_plausible = known.view < self._left_for.get(peer, 0) <= known.view + known.f + 2
+            has_waited = known.now_ns - since_ns >= known.parameters.straggler_wait_ns
+            if is_plausible and has_waited and peer not in known.guilty:
+                return known.is_primary and known.is_active
+        return False
+
+    def _does_amnesiac_need_view(self) -> bool:
+        known = self.known
+        if not (known.is_active and self._amnesiacs) or self._amnesiac_since_ns is None:
+            return False
+        for peer, query in self._amnesiacs:
+            is_plausible = known.view <= query.above <= known.view + 2 * (known.f + 2)
+            if is_plausible and (peer == known.primary or (known.is_primary and query.until <= known.stable)):
+                return True
+        # With f = 1, the amnesiac is the only faulty replica, so the primary can be trusted to help.
+        is_refused = known.now_ns - self._amnesiac_since_ns >= known.parameters.straggler_wait_ns
+        return is_refused and known.f > 1 and not known.is_primary
+
+    # --- complaints
+
+    @when(Moment.SENT, Complaint)
+    def check_complaint(self, _: ReplicaId | None, complaint: Complaint) -> None:
+        """A replica complains to all peers, if it has seen the primary misbehave or f + 1 replicas have complained."""
+        known = self.known
+        if complaint.view != known.view or not known.is_active:
+            self.fail(f"complained about view {complaint.view}, in which it is not active")
+        if self._complained.get(known.id) == known.view:
+            return
+        if not (self._requests.may_be_slow or self._clock.may_be_held_back or len(self._complainers()) > known.f):
+            self.fail(f"complained about view {known.view} without a reason of its own or f + 1 complaints")
+        if not all(known.sent_to(peer, Complaint) for peer in known.peers):
+            self.fail("did not send its complaint to all peers")
+        self._complained[known.id] = known.view
+
+    @when(Moment.SENT, Status)
+    def check_complaint_is_repeated(self, _: ReplicaId | None, status: Status) -> None:
+        """A replica repeats its complaint until it leaves, so that every correct replica eventually receives it."""
+        known = self.known
+        has_complained = status.active and self._complained.get(known.id) == status.view
+        if has_complained and known.is_tick and not known.sent_to(known.peers[0], Complaint):
+            self.fail(f"did not repeat its complaint about view {known.view}")
+
+    def _complainers(self) -> set[ReplicaId]:
+        view = self.known.view
+        found = {replica for replica, about in self._complained.items() if about >= view}
+        if found:
+            found.update([peer for peer, later in self._left_for.items() if later > view])
+        return found
+
+    def _has_quorum_complained(self) -> bool:
+        known = self.known
+        has_complained = known.is_active and self._complained.get(known.id) == known.view
+        return has_complained and len(self._complainers()) >= known.quorum
+
+    # --- notes
+
+    @when(Moment.RECEIVED, Complaint)
+    def _note_complaint(self, sender: ReplicaId, complaint: Complaint) -> None:
+        self._complained[sender] = max(complaint.view, self._complained.get(sender, 0))
+
+    @when(Moment.RECEIVED, ViewChange)
+    def _note_view_change(self, _: ReplicaId, vote: ViewChange) -> None:
+        known = self.known
+        is_news = vote.replica != known.id and vote.view > self._left_for.get(vote.replica, known.view - 1)
+        if is_news and self.facts.certificates.is_valid_view_change(vote):
+            self._left_for[vote.replica] = vote.view
+            self._note_quorum(known.view)
+
+    def _note_quorum(self, view: View) -> None:
+        count = 1 + sum(later >= view for later in self._left_for.values())
+        if self._quorum_left_ns is None and count >= self.known.quorum:
+            self._quorum_left_ns = self.known.now_ns
+
+    @when(Moment.EFFECT, fx.EnteredView)
+    def _note_view(self, record: fx.EnteredView) -> None:
+        view = record.new_view.message.view
+        self._left_for = {peer: later for peer, later in self._left_for.items() if later > view}
+        self._amnesiacs.clear()
+        self._amnesiac_since_ns = None
+
+    @when(Moment.RECEIVED, Status)
+    def _note_straggler(self, sender: ReplicaId, status: Status) -> None:
+        if status.active:
+            self._alone_since_ns.pop(sender, None)
+        else:
+            self._alone_since_ns.setdefault(sender, self.known.now_ns)
+
+    @when(Moment.RECEIVED, QueryStable)
+    def _note_amnesiac(self, sender: ReplicaId, query: QueryStable) -> None:
+        known = self.known
+        if 0 < query.until <= known.stable + 2 * known.parameters.window:
+            self._amnesiacs.append((sender, query))
+            self._amnesiac_since_ns = self._amnesiac_since_ns or known.now_ns
+
+    @when(Moment.EVENT, TransferLeadership)
+    def _note_stop(self, _: TransferLeadership) -> None:
+        self._is_stopping = True
+
+    @when(Moment.EFFECT, fx.Executed)
+    def _note_executed(self, _: fx.Executed) -> None:
+        self._executed_ns = self.known.now_ns
+
+
+class NewViewRules(Rules):
+    """Checks the contents of VIEW-CHANGEs and NEW-VIEWs, and "A short NEW-VIEW" in docs/consensus.md."""
+
+    def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
+        super().__init__(known, facts)
+        self._acks: dict[ReplicaId, ViewChangeAck] = {}
+        self._connected: set[ReplicaId] = set()
+        self._held: set[ReplicaId] = set()  # the correct replicas whose VIEW-CHANGE arrived during this view change
+        self._acknowledged = 0  # how many VIEW-CHANGEs the replica has acknowledged during it
+
+    @when(Moment.EFFECT, fx.LeftView)
+    def check_view_change(self, record: fx.LeftView) -> None:
+        """A VIEW-CHANGE proves the stable checkpoint, and the latest certificate for each batch prepared since."""
+        known = self.known
+        vote = record.view_change.message
+        shown = {certificate.seq: (certificate.view, certificate.digest) for certificate in vote.prepared}
+        prepared = {seq: place for seq, place in known.prepared.items() if seq > known.stable}
+        if vote.stable.seq != known.stable or shown != prepared:
+            self.fail(f"sent a VIEW-CHANGE for view {vote.view} that does not show exactly what it has prepared")
+        if not self.facts.certificates.is_valid_view_change(vote):
+            self.fail(f"sent a VIEW-CHANGE for view {vote.view} that does not prove its claims")
+        self._held.clear()
+        self._acknowledged = 0
+
+    @when(Moment.EFFECT, fx.EnteredView)
+    def check_entry(self, record: fx.EnteredView) -> None:
+        """A replica enters a view once, from valid VIEW-CHANGEs, and after adopting their highest checkpoint."""
+        known = self.known
+        new_view = record.new_view.message
+        votes = [vote.message for vote in new_view.view_changes]
+        if new_view.view < known.view + known.is_active:
+            self.fail(f"entered view {new_view.view}, which it had already entered or left")
+        if not all(map(self.facts.certificates.is_valid_view_change, votes)):
+            self.fail(f"entered view {new_view.view} with a VIEW-CHANGE that does not prove its claims")
+        if any(vote.stable.seq > known.stable for vote in votes):
+            self.fail(f"entered view {new_view.view} without adopting its stable checkpoint")
+        self._held.clear()
+
+    @when(Moment.EFFECT, fx.EnteredView)
+    def check_own_new_view(self, record: fx.EnteredView) -> None:
+        """The primary begins its view with VIEW-CHANGEs that a quorum holds, and with batches that it can provide."""
+        known = self.known
+        new_view = record.new_view.message
+        if new_view.replica != known.id or type(known.event) is Received:
+            return
+        for vote in new_view.view_changes:
+            lacking = [peer for peer in self._connected if vote.digest not in self._held_by(peer, new_view.view)]
+            if len(lacking) > known.n - known.quorum:
+                self.fail(f"began view {new_view.view} with a VIEW-CHANGE that no quorum has acknowledged")
+        for header in [each.message for each in new_view.pre_prepares]:
+            if header.seq > known.stable and header.digest != NULL_DIGEST and header.digest not in known.bodies:
+                self.fail(f"began view {new_view.view} without the body of batch {header.seq}")
+        digests = {vote.digest for vote in new_view.view_changes}
+        for peer in known.peers:
+            if digests <= self._held_by(peer, new_view.view) and not known.sent_to(peer, NewView):
+                self.fail(f"did not send its NEW-VIEW to replica {peer}, which holds all of its VIEW-CHANGEs")
+
+    @when(Moment.RECEIVED, NewView)
+    def check_new_view_is_followed(self, sender: ReplicaId, new_view: NewView) -> None:
+        """A replica enters any later view whose NEW-VIEW a correct peer has accepted."""
+        known = self.known
+        is_later = new_view.view >= known.view + known.is_active
+        if is_later and sender not in self.facts.faulty and not known.has_effect(fx.ViewEntered):
+            self.fail(f"ignored the NEW-VIEW for view {new_view.view}")
+
+    @when(Moment.EFFECT, fx.Send)
+    def check_omissions(self, send: fx.Send) -> None:
+        """A NEW-VIEW is sent without exactly those VIEW-CHANGEs that the receiver has acknowledged."""
+        new_view = getattr(send.message, "message", None)
+        if type(new_view) is NewView and send.omitted != self._held_by(send.to, new_view.view):
+            self.fail(f"did not shorten the NEW-VIEW by what replica {send.to} has acknowledged")
+
+    @when(Moment.ROUND)
+    def check_acknowledgement(self) -> None:
+        """During a view change, a replica tells its peers about every VIEW-CHANGE that it holds for the new view."""
+        if self._held and self._connected and self._acknowledged <= len(self._held):
+            self.fail(f"has not acknowledged a VIEW-CHANGE for view {self.known.view}")
+
+    def _held_by(self, peer: ReplicaId, view: View) -> set[Digest]:
+        ack = self._acks.get(peer)
+        return set(ack.digests) if ack is not None and ack.view == view else set()
+
+    @when(Moment.RECEIVED, ViewChange)
+    def _note_view_change(self, _: ReplicaId, vote: ViewChange) -> None:
+        known = self.known
+        if vote.view > known.view:
+            self._held.discard(vote.replica)
+        elif self._connected and not (known.is_active or known.has_effect(fx.Rejected)):
+            self._held.add(vote.replica)
+
+    @when(Moment.SENT, ViewChangeAck)
+    def _note_own_ack(self, _: ReplicaId | None, ack: ViewChangeAck) -> None:
+        self._acknowledged = len(ack.digests)
+
+    @when(Moment.RECEIVED, ViewChangeAck)
+    def _note_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
+        self._acks[sender] = ack
+
+    @when(Moment.RECEIVED, Status)
+    def _note_status(self, sender: ReplicaId, status: Status) -> None:
+        if sender in self._acks and (status.active or status.view != self._acks[sender].view):
+            del self._acks[sender]
+
+    @when(Moment.EVENT, Connected)
+    def _note_connection(self, event: Connected) -> None:
+        self._connected.add(event.peer)
+        self._acks.pop(event.peer, None)

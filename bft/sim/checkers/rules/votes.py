@@ -1,0 +1,280 @@
+"""The rules of the normal case: what justifies a vote or an early reply, and when one is due."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+
+from bft.core import effects as fx
+from bft.protocol.messages import (
+    NULL_DIGEST,
+    Batch,
+    Commit,
+    Digest,
+    EarlyReply,
+    Prepare,
+    PrePrepare,
+    Proposal,
+    ReplicaId,
+    Seq,
+    View,
+)
+from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
+from bft.sim.checkers.rules.clock import ClockRules
+from bft.sim.checkers.rules.knowledge import Knowledge
+
+Subject = tuple[type, View, Seq, Digest]
+
+_SENDERS_FAULT = frozenset(
+    {
+        fx.Rejection.OUTSIDE_WATERMARKS,
+        fx.Rejection.NOT_PRIMARY,
+        fx.Rejection.PRIMARY_PREPARE,
+        fx.Rejection.WRONG_DIGEST,
+        fx.Rejection.BAD_BATCH,
+        fx.Rejection.BAD_CERTIFICATE,
+        fx.Rejection.BAD_NEW_VIEW,
+        fx.Rejection.WRONG_SIGNER,
+        fx.Rejection.NOT_EVIDENCE,
+    }
+)
+
+
+class VoteRules(Rules):
+    """Checks "Normal case" and "Four delays and one sync" in docs/consensus.md."""
+
+    def __init__(self, known: Knowledge, facts: ClusterFacts, clock: ClockRules) -> None:
+        super().__init__(known, facts)
+        self._clock = clock
+        self._voters: defaultdict[Subject, set[ReplicaId]] = defaultdict(set)  # of all delivered votes
+        self._kept: defaultdict[Subject, set[ReplicaId]] = defaultdict(set)  # of those that the replica must have kept
+        self._early: Counter[ReplicaId] = Counter()  # how many votes of each peer were early
+        self._committed: set[Seq] = set()
+        # The places at which a vote was allowed at some point.  A vote after a recovery is as safe as a delayed one.
+        self._justified = {(known.view, seq) for seq in known.commit_sent}
+        self._durable_commits = {(view, seq) for seq, (view, _) in known.prepared.items()}
+        self._late: set[tuple[View, Seq]] = set()
+
+    @when(Moment.RECEIVED, Prepare, Commit)
+    def _note_vote(self, sender: ReplicaId, vote: Prepare | Commit) -> None:
+        known = self.known
+        kind, view, seq, _ = subject = type(vote), vote.view, vote.seq, vote.digest
+        if vote.replica != sender or (kind is Prepare and sender == view % known.n):
+            return
+        self._voters[subject].add(sender)
+        if sender in self.facts.faulty:
+            return
+        self._kept[subject].add(sender)
+        if view > known.view or not known.is_active or seq > known.high_watermark:
+            self._early[sender] += 1
+            if self._early[sender] > known.parameters.held_messages_max:
+                for voters in self._kept.values():
+                    voters.discard(sender)
+
+    # --- the first phase
+
+    @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
+    def check_acceptance(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
+        """A replica accepts one batch per sequence number, from the primary of its view and between the watermarks."""
+        known = self.known
+        header = record.header.message
+        seq = header.seq
+        batch = self._batch_of(record)
+        if not known.is_active or header.view != known.view or header.replica != known.primary:
+            self.fail(f"accepted batch {seq} of view {header.view}, in which it is not active")
+        if not known.stable < seq <= known.high_watermark:
+            self.fail(f"accepted batch {seq} outside its watermarks")
+        bound = known.accepted[seq].batch.digest if seq in known.accepted else known.reproposed.get(seq, batch.digest)
+        if not header.digest == batch.digest == bound:
+            self.fail(f"accepted a batch at seq {seq} that does not match the first PRE-PREPARE there")
+        if seq in known.reproposed or seq in known.accepted:
+            return
+        if batch.digest == NULL_DIGEST or len(batch.requests) > known.parameters.batch_requests_max:
+            self.fail(f"accepted a batch at seq {seq} that no correct primary would propose")
+        if abs(batch.time_ns - known.host.clock.wall_at(known.now_ns)) > known.parameters.clock_bound_ns:
+            self.fail(f"accepted batch {seq}, whose time is too far from its wall clock")
+
+    @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
+    def check_prepare(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
+        """A backup votes once, never in doubt, and for a fresh batch only if it can judge it or f + 1 others have."""
+        known = self.known
+        header = record.header.message
+        seq = header.seq
+        is_vouched_for = (
+            seq in self._committed or 1 + len(self._voters[Prepare, known.view, seq, header.digest]) > known.f
+        )
+        objection = "" if is_vouched_for or seq in known.reproposed else self._objection(seq, self._batch_of(record))
+        if not objection:
+            self._justified.add((known.view, seq))
+        if record.prepare is None:
+            return
+        if known.is_primary or record.prepare.message.header.message != header:
+            self.fail(f"sent a PREPARE at seq {seq} as the primary, or for a batch that it has not accepted")
+        if seq in known.voted or seq in known.in_doubt:
+            self.fail(f"sent a PREPARE at seq {seq}, where it has voted or may have voted before")
+        if (known.view, seq) not in self._justified:
+            self.fail(f"voted for batch {seq} before f + 1 others, although {objection}")
+
+    @when(Moment.EFFECT, fx.Accepted)
+    def check_proposal(self, record: fx.Accepted) -> None:
+        """The primary proposes at the next free sequence number, under a backup's conditions for a vote."""
+        known = self.known
+        seq = record.header.message.seq
+        if not known.is_primary or seq in known.reproposed:
+            return
+        if known.is_recovering or any(doubtful > known.stable for doubtful in known.in_doubt):
+            self.fail(f"proposed batch {seq}, although it may have lost an earlier proposal")
+        if seq != max((known.stable, *known.voted)) + 1:
+            self.fail(f"proposed batch {seq}, which is not its next sequence number")
+        if known.is_epoch_over:
+            self.fail(f"proposed batch {seq} after the end of the epoch")
+        if objection := self._objection(seq, record.proposal.batch):
+            self.fail(f"proposed batch {seq}, although {objection}")
+
+    def _batch_of(self, record: fx.Accepted | fx.AcceptedAgain) -> Batch:
+        if isinstance(record, fx.Accepted):
+            return record.proposal.batch
+        header = record.header.message
+        return self.known.bodies.get(header.digest) or self.fail(f"accepted batch {header.seq} without recording it")
+
+    def _objection(self, seq: Seq, batch: Batch) -> str:
+        """Return why the replica cannot vouch for a fresh batch by itself, or "" if it can."""
+        known = self.known
+        if not known.has_state or known.host.is_unapproved:
+            return "it does not have the state"
+        if seq > known.executed + known.parameters.pipeline_depth:
+            return "the batch is beyond the pipeline"
+        return self._clock.objection(seq, batch.clock_ns)
+
+    @when(Moment.EFFECT, fx.Rejected)
+    def check_rejection(self, rejected: fx.Rejected) -> None:
+        """A correct peer's message is never rejected as malformed or unproven."""
+        sender = rejected.sender
+        if rejected.reason in _SENDERS_FAULT and isinstance(sender, int) and sender not in self.facts.faulty:
+            self.fail(f"rejected a {rejected.message_type} of correct replica {sender}: {rejected.reason}")
+
+    @when(Moment.RECEIVED, Proposal)
+    def check_timely_proposal_is_accepted(self, sender: ReplicaId, proposal: Proposal) -> None:
+        """A backup refuses a correct primary's batch only for its time or its version of execution."""
+        known = self.known
+        header = proposal.header.message
+        is_current = known.is_active and header.view == known.view and known.stable < header.seq <= known.high_watermark
+        if not is_current or sender in self.facts.faulty or header.seq in known.accepted:
+            return
+        is_near = abs(proposal.batch.time_ns - known.host.clock.wall_at(known.now_ns)) < known.parameters.clock_bound_ns
+        if not (is_near and self._clock.has_counted(proposal.batch.clock_ns)) or known.host.old_code:
+            return
+        if not (known.has_effect(fx.Persist) or sender in known.guilty):
+            self.fail(f"did not accept batch {header.seq} from a correct primary")
+
+    # --- late votes
+
+    @when(Moment.EFFECT, fx.Persist)
+    def check_late_record(self, persist: fx.Persist) -> None:
+        """A first-phase vote is late exactly if it follows the replica's COMMIT and no checkpoint lies in between."""
+        known = self.known
+        record = persist.record
+        is_late = type(record) is fx.Committed
+        if type(record) is fx.Accepted or type(record) is fx.AcceptedAgain:
+            seq = record.header.message.seq
+            is_late = seq - 1 in known.commit_sent and not known.is_checkpoint(seq - 1)
+            if is_late:
+                self._late.add((known.view, seq))
+        if persist.is_late != is_late:
+            conduct = "did not wait" if persist.is_late else "needlessly waited"
+            self.fail(f"{conduct} for the disk after writing a record of type {type(record).__name__}")
+
+    @when(Moment.DURABLE, fx.Prepared)
+    def _note_durable_commit(self, record: fx.Prepared) -> None:
+        self._durable_commits.add((record.commit.message.view, record.commit.message.seq))
+
+    @when(Moment.FLUSHED, Proposal, Prepare)
+    def check_doubt_is_on_disk(self, vote: Proposal | Prepare) -> None:
+        """A late vote leaves only after the record that would put it in doubt is on disk."""
+        header: PrePrepare = vote.header.message
+        if (header.view, header.seq) in self._late and (header.view, header.seq - 1) not in self._durable_commits:
+            self.fail(f"sent a late vote at seq {header.seq} before its previous COMMIT was on disk")
+
+    # --- the second phase
+
+    @when(Moment.EFFECT, fx.Prepared)
+    def check_commit(self, record: fx.Prepared) -> None:
+        """A replica sends one COMMIT per view, for the batch that it has accepted and holds a certificate for."""
+        known = self.known
+        commit = record.commit.message
+        certificate = record.certificate
+        accepted = known.accepted.get(commit.seq)
+        if accepted is None or (commit.view, commit.digest) != (known.view, accepted.batch.digest):
+            self.fail(f"sent a COMMIT at seq {commit.seq} for a batch that it has not accepted in its view")
+        if (certificate.view, certificate.seq, certificate.digest) != (commit.view, commit.seq, commit.digest):
+            self.fail(f"sent a COMMIT at seq {commit.seq} with the certificate of another batch")
+        if commit.seq in known.commit_sent:
+            self.fail(f"prepared batch {commit.seq} twice in one view")
+
+    @when(Moment.EFFECT, fx.Committed)
+    def _note_committed(self, record: fx.Committed) -> None:
+        self._committed.add(record.commits[0].message.seq)
+
+    @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain, fx.Prepared, fx.CheckpointTaken, fx.LeftView, fx.Proven)
+    def check_statement_is_broadcast(self, record: fx.Record) -> None:
+        """A vote or a proof is sent to all peers in the step that records it, and not only when it is retransmitted."""
+        known = self.known
+        message: object = None
+        match record:
+            case fx.Accepted(proposal, None) if known.is_primary and record.header.message.seq not in known.reproposed:
+                message = proposal
+            case fx.Accepted(_, vote) | fx.AcceptedAgain(_, vote) | fx.Prepared(_, vote):
+                message = vote
+            case fx.CheckpointTaken(statement) | fx.LeftView(statement) | fx.Proven(statement):
+                message = statement
+        if message and not any(type(each) is fx.Broadcast and each.message is message for each in known.effects):
+            self.fail(f"wrote a record of type {type(record).__name__}, but did not tell its peers")
+
+    @when(Moment.ROUND)
+    def check_due_votes(self) -> None:
+        """By the end of a round, a replica has cast every vote and noticed every commit that its messages justify."""
+        known = self.known
+        if known.is_recovering or known.primary in known.guilty:
+            return
+        for seq, accepted in known.accepted.items():
+            if seq in self._committed and seq in known.commit_sent:
+                continue
+            place = known.view, seq, accepted.batch.digest
+            prepares = 1 + len(self._kept[Prepare, *place]) + (seq in known.voted and not known.is_primary)
+            commits = len(self._kept[Commit, *place]) + (seq in known.commit_sent)
+            if prepares >= known.quorum and seq not in known.commit_sent:
+                self.fail(f"has a quorum of first-phase votes for batch {seq}, but sent no COMMIT")
+            if commits >= known.quorum and seq not in self._committed:
+                self.fail(f"has a quorum of COMMITs for batch {seq}, but did not commit it")
+            if seq not in known.voted and self._owes_prepare(seq, accepted.batch, prepares):
+                self.fail(f"withholds its PREPARE for batch {seq} without a reason")
+
+    def _owes_prepare(self, seq: Seq, batch: Batch, prepares: int) -> bool:
+        known = self.known
+        if seq in known.in_doubt or seq in self._committed:
+            return False
+        if seq in known.reproposed:
+            return True
+        if not (known.has_state and known.may_execute):
+            return prepares > known.f
+        return seq == known.executed + 1 and self._clock.has_counted(batch.clock_ns)
+
+    # --- early replies
+
+    @when(Moment.EFFECT, fx.SendReply)
+    def check_early_reply(self, effect: fx.SendReply) -> None:
+        """An early reply is for the next batch to execute, which the replica has prepared in the view that it names."""
+        known = self.known
+        reply = effect.reply
+        if type(reply) is not EarlyReply:
+            return
+        seq = known.executed + 1
+        if seq not in known.commit_sent or reply.view != known.view or reply.outcome.seq > seq:
+            self.fail(f"sent an early reply, although it has not prepared batch {seq} in view {reply.view}")
+        if known.is_recovering or known.is_repairing or known.is_epoch_over:
+            self.fail(f"sent an early reply for batch {seq} while it could not vouch for the result")
+
+    @when(Moment.FLUSHED, EarlyReply)
+    def check_early_reply_is_on_disk(self, reply: EarlyReply) -> None:
+        """An early reply leaves only after the prepared certificate is on disk."""
+        if (reply.view, reply.outcome.seq) not in self._durable_commits:
+            self.fail(f"sent an early reply for batch {reply.outcome.seq} before its certificate was on disk")

@@ -7,7 +7,7 @@ from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
 from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
-from bft.protocol.messages import Authenticated, ReplicaId, Request, Seq
+from bft.protocol.messages import Authenticated, ReplicaId, Request, RequestKind, Seq
 
 
 @dataclass(slots=True, eq=False)
@@ -44,6 +44,11 @@ class Exchange:
     def vouchers(self) -> Vouchers | None:
         """The vouchers of the request's only call, if the caller wants a receipt."""
         return self.calls[0].vouchers if self.calls else None
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether all calls are queries. That includes the probe of an idle session, which has no calls."""
+        return all(call.kind is RequestKind.QUERY for call in self.calls)
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
         """Replace the request with a copy signed for a new epoch, to be sent to each new replica as it connects."""

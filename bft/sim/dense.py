@@ -22,6 +22,7 @@ from bft.sim.scheduler import MS
 #: The relative frequency of each cluster size.  The cost of a run grows with n², and small clusters reveal most bugs.
 SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
 _BARE: Final = 0.4  # the fraction of runs without machine faults, which are the cheapest
+_CLIENT_FAULTS: Final = 0.3  # the fraction of runs in which calls time out, and sessions and results are lost
 _TYPED: Final = 0.05  # the fraction of runs that upgrade a typed service
 _KEYED_EVERY: Final = 100  # one seed in this many uses real signatures, frames and WAL records
 
@@ -69,7 +70,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         n=n,
         clients=clients,
         requests=requests,
-        operations=1,
+        operations=6,
         in_flight=chance.randint(1, 4),
         think_ns=intervals * interval_ns // (requests * chance.choice((1, 1, 3))),
         queries=chance.random() < 0.1,
@@ -130,9 +131,18 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         interruptions=sometimes(0.5, 3),
         keyed=is_keyed,
     )
+    if random.Random(f"client faults {seed}").random() < _CLIENT_FAULTS:
+        options = with_client_faults(options)
     if random.Random(f"typed service {seed}").random() < _TYPED and not is_keyed:
         return with_typed_service(options)
     return options
+
+
+def with_client_faults(options: SimOptions) -> SimOptions:
+    """Add faults at the clients.  A key has room for one session, which caches few results or none."""
+    cached_bytes = random.Random(f"cached results {options.seed}").choice((1, 3000))
+    limits = dict(options.limits) | {"sessions_per_client_max": 1, "session_reply_bytes_max": cached_bytes}
+    return replace(options, client_faults=0.4, limits=tuple(limits.items()))
 
 
 def with_typed_service(options: SimOptions) -> SimOptions:

@@ -107,6 +107,7 @@ class SimOptions:
     leases: float = 0.0  # the fraction of a client's turns in which it also takes or renews a lease
     watched: int = 0  # the number of correct replicas that are watched
     session_requests: int = 0  # a client opens a new session after this many requests; 0 means never
+    client_faults: float = 0.0  # how often a request meets a deadline, lost replies or the eviction of its session
 
     checkpoint_interval: int = 4
     window: int = 16

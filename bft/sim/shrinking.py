@@ -43,6 +43,7 @@ _ORDINARY = {
     "restarts": 0,
     "limits": (),
     "session_requests": 0,
+    "client_faults": 0.0,
     "changes": 0,
     "new_settings": 0,
     "access_control": False,

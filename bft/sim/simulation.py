@@ -273,6 +273,7 @@ class Simulation:
         if self.members.are_several and options.byzantine_clients:
             self._change_policy()
         self._check_convictions(self.epochs[-1], max(self._cores, key=lambda core: core.last_executed))
+        self._check_errors()
         self._check_history()
         run = self._report()
         if not options.beat_ns or options.seed % _JOURNAL_EVERY == 0:
@@ -487,7 +488,7 @@ class Simulation:
     def _move_client(self, client: SimulatedClient, epoch: Epoch) -> None:
         if epoch.number > self._epoch_of[client].number:
             self._epoch_of[client] = epoch
-            client.enter_epoch(epoch.options)
+            client.enter_epoch(epoch.options, epoch.registry)
             if epoch.options.beat_ns and not self._faults.is_healed:
                 client.request_once_more()
 
@@ -572,6 +573,14 @@ class Simulation:
     @property
     def _history(self) -> list[RecordedCall]:
         return [operation for client in self.clients[: self.options.clients] for operation in client.history]
+
+    def _check_errors(self) -> None:
+        """Check what the SDK's errors said about their operations, now that no request is outstanding."""
+        for client in self.clients:
+            if claim := client.false_claim(self.checker.was_executed):
+                raise self._violation(claim)
+            for bucket in client.errors:
+                self.checker.coverage.note(bucket)
 
     def _check_history(self) -> None:
         """Check that the correct clients' history is linearizable, both in the order of the replies and by search.

@@ -382,6 +382,10 @@ class Checker(HostObserver):
         if host.correct and peer not in self._byzantine and is_in_use:
             self._fail(f"replica {host.id} closed a connection that correct replica {peer} is still using: {reason}")
 
+    def was_executed(self, client: bytes, operation: bytes) -> bool:
+        """Return whether a correct replica has passed the client's operation to the service, in any epoch."""
+        return client + operation in self._operations
+
     def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         """Check an outcome that a correct client has accepted."""
         outcome = accepted.outcome
@@ -390,6 +394,8 @@ class Checker(HostObserver):
         is_revoked = request.client in self._members.authority_of(request.client).revoked
         is_query = request.kind is RequestKind.QUERY  # neither the state nor the journal keeps its answer
         if outcome.status is ReplyStatus.RESULT_DISCARDED and (self._options.limits or is_query) and not is_revoked:
+            return
+        if outcome.status is ReplyStatus.UNKNOWN_SESSION and self._options.client_faults:
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended with unexpected status {outcome.status.name}")

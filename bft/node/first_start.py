@@ -8,10 +8,11 @@ from typing import Any
 import structlog
 
 from bft.codec import Begin
-from bft.config import Member, ReplicaConfig
+from bft.config import ClusterConfig, Member, ReplicaConfig
 from bft.errors import StorageFailure
-from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft.proofs.first_start import FirstStartOrder
+from bft.protocol.messages import Seq
 from bft.storage.directory import DirectoryLock
 from bft.storage.files import rename, sync_directory
 from bft.storage.first_start import Marker, Volume
@@ -48,6 +49,34 @@ def begin_volume(config: ReplicaConfig) -> None:
         raise StorageFailure.of_file(config.data, error) from error
     finally:
         lock.release()
+
+
+def is_too_late(epochs: Epochs, key: bytes, *, stable: Seq) -> bool:
+    """Return whether a replica of the current epoch may have voted on another volume.  This is a pure function."""
+    return epochs.had_earlier(key) or stable > epochs.current.parameters.begins.seq
+
+
+def refusal_of(
+    message: Begin,
+    *,
+    cluster: ClusterConfig,
+    member: str,
+    administrator: bytes,
+    key: bytes,
+    blank_id: str,
+    may_have_voted: bool,
+) -> str:
+    """Return why the replica with this key refuses the order, or "" if it accepts.  This is a pure function."""
+    if not blank_id:
+        return "its volume is already in use"
+    order = FirstStartOrder(key, blank_id, message.state_bytes, message.state_digest)
+    if not verify(administrator, order.signing_input(cluster), message.signature):
+        return f"the order for this volume is not signed by the administrator's key of {member}"
+    if may_have_voted:
+        return "the cluster has been running too long for a first start"
+    if cluster.genesis_root is not None and key in cluster.replica_keys and not message.state_bytes:
+        return "the order does not include the state that the cluster was restored from"
+    return ""
 
 
 class _Refused(Exception):
@@ -88,8 +117,18 @@ class FirstStart:
         `member` is the member that runs this replica.  `may_have_voted` means that the cluster has progressed far
         enough that the replica may already have rejoined using another volume.
         """
+        reason = refusal_of(
+            message,
+            cluster=self._config.cluster,
+            member=member.name,
+            administrator=member.administrator,
+            key=self._key,
+            blank_id=self.blank_id,
+            may_have_voted=may_have_voted,
+        )
+        if reason:
+            return {"refusal": reason}
         try:
-            self._validate(message, member, may_have_voted=may_have_voted)
             self._store(message)
             if self._received_bytes == message.state_bytes:
                 self._begin(message)
@@ -98,18 +137,6 @@ class FirstStart:
         except OSError as error:
             return {"refusal": f"it could not write to its volume: {error.strerror}"}
         return {"refusal": ""}
-
-    def _validate(self, message: Begin, member: Member, *, may_have_voted: bool) -> None:
-        cluster = self._config.cluster
-        if not self.blank_id:
-            raise _Refused("its volume is already in use")
-        order = FirstStartOrder(self._key, self.blank_id, message.state_bytes, message.state_digest)
-        if not verify(member.administrator, order.signing_input(cluster), message.signature):
-            raise _Refused(f"the order for this volume is not signed by the administrator's key of {member.name}")
-        if may_have_voted:
-            raise _Refused("the cluster has been running too long for a first start")
-        if cluster.genesis_root is not None and self._key in cluster.replica_keys and not message.state_bytes:
-            raise _Refused("the order does not include the state that the cluster was restored from")
 
     def _store(self, message: Begin) -> None:
         """Write a piece of the state.  Each piece is synced separately, so that no call blocks the replica for long."""

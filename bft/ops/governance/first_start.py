@@ -93,6 +93,16 @@ def judge_timing(epochs: Epochs, key: bytes, positions: Sequence[Position], *, i
     return Timing.IN_TIME if confirming >= quorums.quorum else Timing.UNKNOWN
 
 
+def has_started(position: Position, *, is_bound: bool) -> bool:
+    """Return whether a replica's report shows that its marker must be spent.  This is a pure function.
+
+    `is_bound` means that the marker is bound to a volume, so an order may have been sent.
+    """
+    is_at_work = position.stable is not None and not (position.has_lost_disk or position.blank_volume)
+    has_taken_order = is_bound and not (position.trouble or position.blank_volume)
+    return is_at_work or has_taken_order
+
+
 async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIdentity) -> Position:
     """Query a replica about its startup, whether it is part of the epoch or still waiting to be added."""
     try:
@@ -196,9 +206,7 @@ def _update_marker(directory: Path, position: Position) -> bool:
     """Spend the marker if the replica has already started.  Return whether the marker allows an order for it."""
     marker = Marker.of(directory)
     has_run_here = any(directory.glob("data/base-*"))
-    is_at_work = position.stable is not None and not (position.has_lost_disk or position.blank_volume)
-    has_taken_order = bool(marker.bound_to) and not (position.trouble or position.blank_volume)
-    if has_run_here or is_at_work or has_taken_order:
+    if has_run_here or has_started(position, is_bound=bool(marker.bound_to)):
         marker.spend()
     return marker.allows(position.blank_volume)
 

@@ -23,6 +23,7 @@ from bft.sim.scheduler import MS
 SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
 _BARE: Final = 0.4  # the fraction of runs without machine faults, which are the cheapest
 _CLIENT_FAULTS: Final = 0.3  # the fraction of runs in which calls time out, and sessions and results are lost
+_BLANK: Final = 0.15  # the fraction of runs with machine faults in which founders wait for a BEGIN
 _TYPED: Final = 0.05  # the fraction of runs that upgrade a typed service
 _KEYED_EVERY: Final = 100  # one seed in this many uses real signatures, frames and WAL records
 
@@ -133,6 +134,8 @@ def draw_dense(seed: int, n: int) -> SimOptions:
     )
     if random.Random(f"client faults {seed}").random() < _CLIENT_FAULTS:
         options = with_client_faults(options)
+    if random.Random(f"blank volumes {seed}").random() < _BLANK and not is_bare:
+        options = with_blank_volumes(options)
     if random.Random(f"typed service {seed}").random() < _TYPED and not is_keyed:
         return with_typed_service(options)
     return options
@@ -143,6 +146,17 @@ def with_client_faults(options: SimOptions) -> SimOptions:
     cached_bytes = random.Random(f"cached results {options.seed}").choice((1, 3000))
     limits = dict(options.limits) | {"sessions_per_client_max": 1, "session_reply_bytes_max": cached_bytes}
     return replace(options, client_faults=0.4, limits=tuple(limits.items()))
+
+
+def with_blank_volumes(options: SimOptions) -> SimOptions:
+    """Start some or all correct founders on blank volumes.  As far as f allows, some get their BEGIN late."""
+    chance = random.Random(f"founders {options.seed}")
+    faulty = {*options.faulty, *options.crash_stop}
+    correct = [replica for replica in range(options.n) if replica not in faulty]
+    blank = chance.sample(correct, chance.choice((len(correct), chance.randint(1, len(correct)))))
+    spare = (options.n - 1) // 3 - len(faulty)
+    late = blank[: chance.choice((spare, chance.randint(0, spare)))]
+    return replace(options, blank=tuple(sorted(blank)), begun_late=tuple(sorted(late)), prologue=True, latecomers=())
 
 
 def with_typed_service(options: SimOptions) -> SimOptions:

@@ -63,6 +63,16 @@ class AmnesiaTracker:
         """Record a rollback to a copy that has the same WAL records, but may be missing the newest snapshot."""
         self._fresh.add(host.id)
 
+    def acquit(self, host: Host) -> None:
+        """Record that an amnesiac has lost nothing, because this is its first start."""
+        self._fresh.add(host.id)
+        self.ever.remove(host.id)
+        del self._losses[host.id]
+
+    def has_ever_signed(self, replica: ReplicaId) -> bool:
+        """Return whether the replica has sent a statement in this epoch, with any of its disks."""
+        return bool(self._said.highest_seq[replica] or self._said.highest_view[replica])
+
     def written(self, host: Host) -> frozenset[bytes]:
         """Return the replica's durable statements, in the form that `strike` accepts as `kept`."""
         return self._said.written(host.id)

@@ -166,6 +166,8 @@ class SimOptions:
     new_settings: int = 0  # proposals for new timeouts and limits, at random times in the fault phase
     crash_stop: tuple[int, ...] = ()  # replicas that stop permanently at a random time in the fault phase
     latecomers: tuple[int, ...] = ()  # replicas that start at some time of the fault phase, or with the next epoch
+    blank: tuple[int, ...] = ()  # founders that start on a blank volume; requires `prologue` and a dense run
+    begun_late: tuple[int, ...] = ()  # those of them whose BEGIN may come too late; see `bft.sim.first_starts`
     transfer_delay_ns: int = 0  # each part of a state takes this much longer, as a large one would
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end

@@ -58,6 +58,8 @@ _ORDINARY = {
     "standing_lie": "",
     "interruptions": 0,
     "outsiders": 0,
+    "blank": (),
+    "begun_late": (),
     "latecomers": (),
     "transfer_delay_ns": 0,
 }

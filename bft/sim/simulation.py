@@ -39,6 +39,7 @@ from bft.sim.clients import ByzantineClient, SimulatedClient
 from bft.sim.coverage import Occasion
 from bft.sim.epoch import Epoch
 from bft.sim.faults import Faults
+from bft.sim.first_starts import FirstStarts
 from bft.sim.linearizability.checks import check, check_by_witness
 from bft.sim.linearizability.history import RecordedCall
 from bft.sim.machine.hosts import Host
@@ -130,6 +131,7 @@ class Simulation:
         operator_key = registry.client_key(_OPERATOR)
         self.members.enrol(operator_key, self.members.of_clients[0])
         self._operator = Operator(operator_key, registry)
+        self._first_starts = FirstStarts(self.epochs, scheduler, operator_key, self._note)
         watched = [host for host in self.hosts if host.correct][: options.watched]
         self._watchers = Watchers(watched, operator_key, scheduler, registry, self._pause_ns)
         self._faults = Faults(
@@ -217,6 +219,7 @@ class Simulation:
             scheduler.after(chance.randrange(options.beat_ns or 100 * MS), host.start)
         for client in self.clients:
             scheduler.at(chance.randrange(3 * options.beat_ns or 200 * MS), client.start)
+        self._first_starts.start()
         self._faults.keep_back_latecomers()
         self._watchers.start()
         self._plan_change(0 if options.prologue else options.fault_phase_ns // 3)

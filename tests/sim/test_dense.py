@@ -35,7 +35,7 @@ FAULTS = (
 def calm(seed: int, **settings) -> SimOptions:
     """The seed's dense run of four replicas, with only the faults in `settings`."""
     none = {"liars": (), "crash_stop": (), "latecomers": (), "loss": 0.0, "keyed": False, "access_control": False}
-    chosen: dict[str, Any] = dict.fromkeys(FAULTS, 0) | none | {"typed": False} | settings
+    chosen: dict[str, Any] = dict.fromkeys(FAULTS, 0) | none | {"typed": False, "blank": ()} | settings
     return replace(draw_dense(seed, 4), **chosen)
 
 

@@ -65,6 +65,8 @@ class SimulatedDisk:
         self.saved: Saved | None = None
         self.journal = MemoryJournal()
         self.is_marked_lost = False  # the file LOST of a data directory
+        self.blank_id = ""  # the file BLANK
+        self.losses = 0
         self.approved_codes: tuple[str, ...] = ()  # the `ReleaseNote` of a data directory: the approved releases,
         self.approved_at: Seq = 0  # and the batch whose state approves them
         # For the checks only: the records that each process of this epoch made durable, including truncated ones.
@@ -164,6 +166,14 @@ class SimulatedDisk:
         self.saved = None
         self.is_marked_lost = True
         self.journal.replace({})
+        self.losses += 1
+        self.blank_id = f"volume {self.losses}"
+
+    def begin(self) -> None:
+        """Discard a blank volume's WAL, as `Volume.begin` does.  Call this only while the process is down."""
+        self._durable = []
+        self.is_marked_lost = False
+        self.blank_id = ""
 
     def lose_block(self) -> None:
         """Damage one block of the saved state, so that the next start has to salvage the others."""

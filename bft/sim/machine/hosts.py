@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from bft.codec import Begin, Examine, FrameMessage, Limits
-from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record
+from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record, Rejoined
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.ports import Signer
 from bft.core.replica import Replica
@@ -159,6 +159,7 @@ class Host:
         self.old_code = replica in options.old_code  # supports only version 1; takes effect at the next start
         self.release = PREDECESSOR if options.typed else None  # takes effect at the next start
         self.after_late_vote: list[Callable[[], None]] = []  # each is called once, after a late vote is sent
+        self.on_begin: Callable[[Begin], None] = lambda _: None  # see `bft.sim.first_starts`
         self._options = options
         self._member_keys = member_keys
         self._work_ns = options.execution_ns_per_byte if self.correct else 0
@@ -507,6 +508,8 @@ class Host:
                 size = self.state.operations.work + effect.batch.size
                 self.state.operations.work = 0
                 self._work(size * self._work_ns + effect.operations * _OPERATION_NS)
+            elif type(effect) is Rejoined:
+                self.disk.blank_id = ""
             elif type(effect) is CannotRepair:
                 raise _CannotRepair
 
@@ -514,12 +517,12 @@ class Host:
         pass
 
     def status(self) -> None:
-        """Do nothing.  Status, the first start and defragmentation are handled by the node, which is not simulated."""
+        """Do nothing.  Status and defragmentation are handled by the node, which is not simulated."""
 
     defragment = status
 
     def begin(self, order: Begin) -> None:
-        """Do nothing.  The first start is handled by the node, which is not simulated."""
+        self.on_begin(order)
 
     def examine(self, question: Examine, name: str, member: str) -> None:
         """Do nothing.  The traces of recent results are kept by the node, which is not simulated."""

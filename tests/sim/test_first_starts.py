@@ -1,0 +1,76 @@
+"""Founders start on blank volumes, and the simulator notices a first start that breaks a rule."""
+
+from dataclasses import replace
+
+import pytest
+
+from bft.node.first_start import refusal_of
+from bft.ops.governance.first_start import Timing
+from bft.sim import first_starts
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import simulate
+from bft.sim.violation import Violation
+
+pytestmark = pytest.mark.sim
+
+ALL_BLANK = SimOptions(
+    seed=0,
+    blank=(0, 1, 2, 3),
+    prologue=True,
+    clients=1,
+    requests=1,
+    checkpoint_interval=2,
+    window=4,
+    beat_ns=20 * MS,
+    delay_ns=20 * MS,
+    fault_phase_ns=2 * SECOND,
+)
+
+
+def first_violation(**settings) -> str:
+    with pytest.raises(Violation) as raised:
+        [simulate(replace(ALL_BLANK, seed=seed, **settings)) for seed in range(200)]
+    return raised.value.what
+
+
+def test_a_cluster_of_blank_volumes_begins_without_a_view_change():
+    run = simulate(ALL_BLANK)
+    assert (run.coverage["first start accepted"], run.view) == (4, 0)
+
+
+def test_an_order_without_the_confirmation_of_a_quorum_is_noticed(monkeypatch):
+    monkeypatch.setattr(first_starts, "judge_timing", lambda *_: Timing.IN_TIME)
+    assert "no quorum of its first epoch" in first_violation(begun_late=(3,))
+
+
+def test_a_replica_that_begins_after_a_stable_checkpoint_is_noticed(monkeypatch):
+    send = first_starts.FirstStarts._send
+
+    def send_after_a_checkpoint(starts, founder, order):
+        if founder.id == 3 and not founder.core.stable.seq:
+            starts._scheduler.after(ALL_BLANK.beat_ns, send_after_a_checkpoint, starts, founder, order)
+        else:
+            send(starts, founder, order)
+
+    monkeypatch.setattr(first_starts.FirstStarts, "_send", send_after_a_checkpoint)
+    monkeypatch.setattr(first_starts, "is_too_late", lambda *_, **__: False)
+    assert "knows the stable checkpoint" in first_violation(begun_late=(3,))
+
+
+def test_a_replica_that_obeys_the_order_for_another_one_is_noticed(monkeypatch):
+    monkeypatch.setattr("bft.node.first_start.verify", lambda *_: True)
+    assert "for another replica, volume or epoch" in first_violation(begun_late=(3,))
+
+
+def test_a_replica_that_obeys_a_repeated_order_after_it_has_signed_is_noticed(monkeypatch):
+    def as_if_still_blank(message, **facts):
+        return refusal_of(message, **facts | {"blank_id": "volume 1"})
+
+    monkeypatch.setattr(first_starts, "refusal_of", as_if_still_blank)
+    assert "accepted a BEGIN" in first_violation(begun_late=(3,))
+
+
+def test_a_marker_that_is_used_again_after_a_lost_volume_is_noticed(monkeypatch):
+    monkeypatch.setattr(first_starts._Marker, "allows", lambda _, volume: bool(volume))
+    assert "signed with an earlier volume" in first_violation(lost_disks=2, checkpoint_interval=16, window=32)

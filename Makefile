@@ -151,7 +151,7 @@ twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2
 spec: $(READY) ## Check the TLA+ specification, and the simulator's runs against it; needs Java and TLA2TOOLS=/path/to/tla2tools.jar
 	@$(PY) -m tests.spec.run $(ARGS)
 
-mutants-sim: $(READY) ## Measure how quickly the dense runs find past bugs; ARGS='--only quorum --tries 1' for other mutants
+mutants-sim: $(READY) ## Measure how quickly the dense runs find past bugs; ARGS='--draw 40 --budget 60 --tries 1' for generated mutants, ARGS=--help
 	@$(PY) -m tests.mutants.seeds $(ARGS)
 
 track-record: $(READY) ## Inject known bugs from other systems into the code, and check that each bug's scenario fails

@@ -86,6 +86,11 @@ def judge(mutant: Mutant, seeds: int, likely: Sequence[str] = (), last_test: str
 def weakened_copy(mutant: Mutant, tree: Path) -> None:
     """Copy the code and its tests to `tree`, weakened.  Raises ValueError as `judge` does."""
     _copy(tree)
+    weaken(mutant, tree)
+
+
+def weaken(mutant: Mutant, tree: Path) -> None:
+    """Apply the mutant to the copy at `tree`.  Raises ValueError as `judge` does."""
     path = tree / mutant.path
     source = path.read_text()
     if source.count(mutant.old) != 1:

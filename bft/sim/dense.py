@@ -18,6 +18,7 @@ from bft.protocol.parameters import Thresholds
 from bft.sim.liar import STANDING_LIES
 from bft.sim.options import SimOptions, draw_limits
 from bft.sim.scheduler import MS
+from bft.sim.small_limits import with_small_limits
 
 #: The relative frequency of each cluster size.  The cost of a run grows with n², and small clusters reveal most bugs.
 SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
@@ -132,6 +133,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         interruptions=sometimes(0.5, 3),
         keyed=is_keyed,
     )
+    options = with_small_limits(options)
     if random.Random(f"client faults {seed}").random() < _CLIENT_FAULTS:
         options = with_client_faults(options)
     if random.Random(f"blank volumes {seed}").random() < _BLANK and not is_bare:

@@ -116,6 +116,8 @@ class SimOptions:
     request_timeout_ns: int = 800 * MS
     view_change_timeout_ns: int = 800 * MS
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
+    constants: tuple[tuple[str, int], ...] = ()  # small values for constants of the code: see `bft.sim.small_limits`
+    churn_seed: int = 0  # unless 0, each batch also overwrites and deletes short keys: see `bft.sim.machine.ballast`
     store_bytes_max: int = STORE_BYTES_MAX
     ballast: bool = False  # a tree of several levels, long values and a short history: see `bft.sim.machine.ballast`
     changes: int = 0  # successive reconfigurations while the clients are active; each begins a new epoch

@@ -42,6 +42,8 @@ _LOAD = ("requests", "operations", "in_flight", "batch_requests_max", "pipeline_
 _ORDINARY = {
     "restarts": 0,
     "limits": (),
+    "constants": (),
+    "churn_seed": 0,
     "session_requests": 0,
     "client_faults": 0.0,
     "changes": 0,
@@ -161,6 +163,7 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
     yield {"twins": (), "rounds": ()}
     yield from _fewer_moves(options)
     yield from _fewer_faults(options)
+    yield from _fewer_constants(options)
     yield from ({name: 0} for name in ("loss", "duplicate", "reorder", "clock_offset_ns", "clock_drift_ppm"))
     yield {"delay_ns": options.beat_ns or QUICK_NS}
     yield {"round_events_max": 1}
@@ -170,6 +173,15 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
             continue
         for part in text.split("+"):
             yield {"byzantine": (*options.byzantine[:index], (replica, part), *options.byzantine[index + 1 :])}
+
+
+def _fewer_constants(options: SimOptions) -> Iterator[Mapping[str, object]]:
+    constants = options.constants
+    count = len(constants) // 2
+    while count:
+        for first in range(0, len(constants), count):
+            yield {"constants": constants[:first] + constants[first + count :]}
+        count //= 2
 
 
 def _fewer_moves(options: SimOptions) -> Iterator[Mapping[str, object]]:

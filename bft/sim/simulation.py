@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -42,6 +42,7 @@ from bft.sim.faults import Faults
 from bft.sim.first_starts import FirstStarts
 from bft.sim.linearizability.checks import check, check_by_witness
 from bft.sim.linearizability.history import RecordedCall
+from bft.sim.machine.checked_tree import CheckedTree
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import FIRST_CLIENT, Address, SimulatedNetwork
 from bft.sim.machine.observed_state import UPGRADE_PATH, UPGRADED
@@ -54,6 +55,7 @@ from bft.sim.rollout import Rollout
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry
 from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
+from bft.sim.small_limits import replaced
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
 from bft.sim.watchers import Watchers
@@ -124,7 +126,8 @@ class Simulation:
             transmit=self._from_tenant,
         )
         self.epochs: list[Epoch] = []
-        self._add_epoch(options, registry, range(options.n + len(options.twins)))
+        with self._scaled_down():
+            self._add_epoch(options, registry, range(options.n + len(options.twins)))
         self.heard: deque[Authenticated[Request]] = deque(maxlen=100)  # correct clients' requests, overheard
         self.clients = self._new_clients()
         self._epoch_of = dict.fromkeys(self.clients, self.epochs[0])
@@ -192,11 +195,19 @@ class Simulation:
     def run(self) -> Run:
         """Run the simulation to completion and return its results.  Raises `Violation` if a property does not hold."""
         try:
-            return self._run()
+            with self._scaled_down():
+                return self._run()
         except Violation as violation:
             raise self._labelled(violation) from violation.__cause__
         except (Exception, StateDamage) as error:  # an exception out of a core is a finding like any other
             raise self._labelled(self._violation(f"{type(error).__name__}: {error}")) from error
+
+    def _scaled_down(self) -> AbstractContextManager[None]:
+        """Put the run's small limits in force.  A run that has any also checks the state tree."""
+        names: dict[str, object] = dict(self._first_options.constants)
+        if names:
+            names["state.working_tree.WorkingTree"] = CheckedTree
+        return replaced(names)
 
     def _violation(self, what: str) -> Violation:
         return Violation(what, event=self._events, now_ns=self.scheduler.now_ns)
@@ -497,10 +508,11 @@ class Simulation:
 
     def watch(self, after_ns: int) -> None:
         """Run the fault phase, heal the network, and run for another `after_ns` without requiring progress."""
-        self._begin()
-        self.scheduler.run_until(self.scheduler.now_ns + self.options.fault_phase_ns)
-        self._faults.heal()
-        self.scheduler.run_until(self.scheduler.now_ns + after_ns)
+        with self._scaled_down():
+            self._begin()
+            self.scheduler.run_until(self.scheduler.now_ns + self.options.fault_phase_ns)
+            self._faults.heal()
+            self.scheduler.run_until(self.scheduler.now_ns + after_ns)
 
     # --- progress
 

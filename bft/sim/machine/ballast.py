@@ -6,6 +6,8 @@ disappear.
 
 With ballast, the clients also write long values to one key, and the history is so short that its entries are removed
 during a run, both by age and by size.
+
+*Churn* is a cheaper kind of ballast for runs with small nodes (`bft.sim.small_limits`), where a few short keys suffice.
 """
 
 import random
@@ -22,6 +24,11 @@ _KEYS: Final = 120
 _NEIGHBOURS_MAX: Final = 10
 _DELETION_CHANCE: Final = 0.2
 _VALUES: Final = (b"", b"short", b"long" * 150, b"longer" * 150)  # few, so that a dropped block may come back
+# With small nodes, every fourth of these keys counts as long.
+_CHURN_KEYS: Final = [PREFIX + b"%02d" % number + b"-" * (number % 4 * 33) for number in range(16)]
+_CHURN_OPERATIONS: Final = 4  # in each batch
+_USUAL_LENGTH: Final = 4  # a value that keeps its length makes its key hot
+_CHURN_LENGTHS: Final = (*[_USUAL_LENGTH] * 6, 0, 40, 201, 201, None, None)  # None deletes the keys
 
 
 def change(store: KeySpace, seq: int) -> None:
@@ -37,4 +44,31 @@ def change(store: KeySpace, seq: int) -> None:
             store.delete(key)
         else:
             store.put(key, chance.choice(_VALUES))
+    store.commit()
+
+
+def churn(store: KeySpace, seed: int, seq: int) -> None:
+    """Read, overwrite and delete some short neighbouring keys in batch `seq`, in the same way at every replica."""
+    if seq == 1:
+        store.begin()
+        for key in _CHURN_KEYS:
+            store.put(key, bytes(_USUAL_LENGTH))
+        store.commit()
+    chance = random.Random(f"churn {seed} {seq}")
+    first = chance.randrange(len(_CHURN_KEYS))
+    for _ in range(_CHURN_OPERATIONS):
+        keys = _CHURN_KEYS[first : first + chance.randint(1, 6)]
+        length = chance.choice(_CHURN_LENGTHS)
+        store.begin()
+        for key in keys:
+            store.get(key)
+            if length is None:
+                store.delete(key)
+            else:
+                store.put(key, chance.choice((b"x", b"y", b"z")) * length)
+        store.commit()
+    store.begin()
+    low, high = sorted(chance.sample(_CHURN_KEYS, 2))
+    list(store.range(low, high, reverse=chance.random() < 0.5))
+    store.count(low, high)
     store.commit()

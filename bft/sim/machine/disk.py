@@ -172,6 +172,7 @@ class SimulatedDisk:
     def begin(self) -> None:
         """Discard a blank volume's WAL, as `Volume.begin` does.  Call this only while the process is down."""
         self._durable = []
+        self.history = [[]]
         self.is_marked_lost = False
         self.blank_id = ""
 

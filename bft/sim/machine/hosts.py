@@ -222,6 +222,7 @@ class Host:
             self._options.versions,
             old_code=self.old_code,
             has_ballast=self._options.ballast,
+            churn_seed=self._options.churn_seed,
             release=self.release,
         )
         if self.release is not None:
@@ -637,7 +638,12 @@ class Host:
 
     # --- the disk -------------------------------------------------------------------------------------------------
 
-    wal_bytes = unsaved_bytes = 0  # so the replica never waits for a save
+    unsaved_bytes = 0
+
+    @property
+    def wal_bytes(self) -> int:
+        """The bytes appended to the WAL so far, as if each record had one KiB."""
+        return self.disk.appended << 10
 
     def measure(self, *, unstored_bytes: int) -> DiskUse:
         self.disk.journal.has_lost |= self.disk_use != AMPLE_DISK

@@ -75,7 +75,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         operations=6,
         in_flight=chance.randint(1, 4),
         think_ns=intervals * interval_ns // (requests * chance.choice((1, 1, 3))),
-        queries=chance.random() < 0.1,
+        queries=chance.random() < 0.25,
         leases=chance.choice((0, 0, 0.3)),
         watched=sometimes(0.15, 2) if interval_ns < 1000 * MS else 0,
         session_requests=sometimes(0.05, 3),

@@ -81,7 +81,7 @@ MOVES: Final = (
 #: A claim that nothing proves can mislead a replica only while it stands, so those moves are drawn more often.
 STANDING_LIES: Final = (*MOVES, *2 * ("claim", "complain", "ask", "answer", "say_ready"))
 _CLAIMS: Final = frozenset({Status, ReplyStable, ViewChangeAck, StateChunk, Batches})
-_SLOPPY: Final = 0.1  # the fraction of incomplete certificates that are sent anyway
+_SLOPPY: Final = 0.2  # the fraction of incomplete certificates that are sent anyway
 _ALTERED: Final = 0.05  # the fraction of each move's messages that are altered
 _REPLICA_STATEMENTS: Final = (PrePrepare, Prepare, Commit, Checkpoint, ViewChange)
 
@@ -295,8 +295,12 @@ class Liar:
             voters = self._random.sample(voters, size)
         elif not voters or self._random.random() > _SLOPPY:
             raise _Impossible
-        elif self._random.random() < 0.5:
+        elif self._random.random() < 0.3:
             voters += self._random.choices(voters, k=size - len(voters))
+        elif self._random.random() < 0.6:  # fill up with votes on other subjects, or the vote that must not count
+            known = {vote.message.replica: vote for vote in self._seen[subject[0]][-20:]} | known
+            known = {voter: vote for voter, vote in known.items() if voter not in self._own}
+            voters += sorted({*known, *self._own} - {*voters})[: size - len(voters)]
         return tuple([known.get(voter) or self._sign(make(voter)) for voter in sorted(voters)])
 
     def _prepared(self, header: Header) -> PreparedCertificate:
@@ -328,11 +332,12 @@ class Liar:
         """Create a VIEW-CHANGE with a random subset of the prepared certificates that the liar can assemble."""
         stable = self._stable()
         shown = self._random.choice((0, 0.5, 1, 1))
+        is_sloppy = self._random.random() < _SLOPPY / 2
         prepared: dict[Seq, PreparedCertificate] = {}
         candidates = [
             header
             for said, header in self._headers.items()
-            if said.view < view and stable.seq < said.seq <= stable.seq + self._parameters.window
+            if is_sloppy or (said.view < view and stable.seq < said.seq <= stable.seq + self._parameters.window)
         ]
         self._random.shuffle(candidates)
         for header in candidates:
@@ -364,8 +369,18 @@ class Liar:
         seq = max(target.last_executed, target.stable.seq) + self._random.choice((1, 1, 1, 2, 2, 3, 5))
         requests = tuple([self._any(self._seen[Request]) for _ in range(self._random.choice((0, 1, 1, 1, 2)))])
         batch = Batch(WALL_EPOCH_NS + self._scheduler.now_ns, requests, (), self.reading_ns())
+        if self._random.random() < _SLOPPY:
+            batch = self._unacceptable(batch)
         header = self._sign(PrePrepare(target.view, seq, batch.digest, target.primary))
         return [Proposal(header, batch), *self._votes_for(header)]
+
+    def _unacceptable(self, batch: Batch) -> Batch:
+        """Return the null batch, or the batch with a wrong date or with evidence that may be old or invalid."""
+        error_ns = self._random.choice((-2, 2)) * self._parameters.clock_bound_ns
+        misdated = Batch(batch.time_ns + error_ns, batch.requests, (), batch.clock_ns)
+        far_behind = Batch(batch.time_ns, batch.requests, (), batch.clock_ns - abs(error_ns))
+        accusing = Batch(batch.time_ns, batch.requests, tuple(self._seen[Evidence][-1:]), batch.clock_ns)
+        return self._random.choice((NULL_BATCH, misdated, far_behind, accusing))
 
     def reading_ns(self) -> int:
         """Return a reading of the agreed clock that either matches the correct replicas' or is off by a random span."""

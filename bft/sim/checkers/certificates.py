@@ -11,6 +11,7 @@ from typing import NoReturn
 from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
+    CertifiedBatch,
     CheckpointCertificate,
     Commit,
     Digest,
@@ -50,6 +51,13 @@ class Certificates:
         votes = [vote.message for vote in certificate.prepares]
         is_quorum = self._is_quorum([header.replica, *(vote.replica for vote in votes)])
         return is_quorum and all(vote.header.message == header for vote in votes)
+
+    def is_committed(self, certified: CertifiedBatch) -> bool:
+        """Return whether a quorum has sent matching COMMITs for the batch."""
+        votes = [commit.message for commit in certified.commits]
+        claims = {(vote.view, vote.seq, vote.digest) for vote in votes}
+        is_quorum = self._is_quorum(vote.replica for vote in votes)
+        return is_quorum and len(claims) == 1 and votes[0].digest == certified.batch.digest
 
     def is_stable(self, certificate: CheckpointCertificate) -> bool:
         """Return whether the certificate proves its checkpoint.  The beginning of an epoch needs no votes."""

@@ -140,7 +140,15 @@ class Checker(HostObserver):
         self.amnesia = AmnesiaTracker(self._said, n)
         self._doubtful: list[str] = []  # violations, unless the replica turns out to be excused
         self._signed: defaultdict[tuple[ReplicaId, type], set[object]] = defaultdict(set)
-        self._facts = ClusterFacts(self._byzantine, self._said, self._signed, proven, self._fail)
+        self._facts = ClusterFacts(
+            faulty=self._byzantine,
+            has_only_small_requests=bool(options.beat_ns) and not options.typed,
+            has_small_accounts=bool(options.constants),
+            said=self._said,
+            signed=self._signed,
+            certificates=proven,
+            fail=self._fail,
+        )
         self._processes: dict[Host, ProcessChecks] = {}  # of each correct replica's latest process
         self._parameters = parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None

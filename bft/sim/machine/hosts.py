@@ -13,7 +13,6 @@ from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, 
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.ports import Signer
 from bft.core.replica import Replica
-from bft.execution.executor import BatchExecutor
 from bft.execution.own_release import OwnRelease
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.ports import MemberKeys
@@ -32,7 +31,7 @@ from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import Saved, SimulatedDisk
 from bft.sim.machine.journal import journal_ports
 from bft.sim.machine.network import Address
-from bft.sim.machine.observed_state import ObservedState
+from bft.sim.machine.observed_state import ObservedExecutor, ObservedState
 from bft.sim.machine.processor import SENDING_NS, Processor
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
@@ -246,7 +245,7 @@ class Host:
             make = partial(
                 ByzantineReplica, behaviour=self.behaviour, chance=self._behaviour_random, conspiracy=self._conspiracy
             )
-        self.executor = BatchExecutor(self.parameters, self._member_keys, self.state)
+        self.executor = ObservedExecutor(self.parameters, self._member_keys, self.state)
         opener = self._registry.opener(self.id)
         signer: Signer = self._signer
         self.processor: Processor | None = None

@@ -155,6 +155,13 @@ def journal_ports(
     )
 
 
+def signers_of(note: bytes, n: int) -> tuple[int, list[int | None]]:
+    """Return the size of a journal checkpoint, and the replica that signed each line, or None for an invalid line."""
+    claim, lines = read_note(note)
+    signers = {_signature(symbolic_replica(replica).key, claim.text): replica for replica in range(n)}
+    return claim.size, [signers.get(signature) for _, signature in lines]
+
+
 def _signature(key: bytes, text: bytes) -> bytes:
     return tagged(b"bft-testing-note", key, text).ljust(SIGNATURE_SIZE)
 

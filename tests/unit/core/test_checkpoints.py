@@ -50,7 +50,6 @@ def test_the_vote_follows_at_once_when_the_checkpoint_before_is_stable(halted: S
 def test_the_vote_follows_also_if_only_a_new_view_shows_the_stable_checkpoint(halted: Stage) -> None:
     changes = [halted.signers[peer].sign(ViewChange(2, certificate(halted, K), (), peer)) for peer in (0, 2, 3)]
     halted.receive(2, halted.new_view(2, changes))
-    halted.wait(2 * SECOND)
     assert voted(halted.effects) == {K, L}
 
 

@@ -50,6 +50,8 @@ class ClusterFacts:
     """What only the simulator knows about an epoch."""
 
     faulty: Container[ReplicaId]
+    has_only_small_requests: bool  # so no relay or timer has to wait because of a request's cost
+    has_small_accounts: bool  # so a query may be dropped for lack of room
     said: Contradictions
     signed: Mapping[tuple[ReplicaId, type], Sized]  # by faulty replica and kind: the positions of its statements
     certificates: Certificates

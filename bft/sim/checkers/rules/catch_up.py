@@ -14,6 +14,7 @@ from bft.protocol.messages import (
     FetchState,
     NewView,
     Prepare,
+    Proposal,
     ReplicaId,
     Seq,
     StableCheckpoint,
@@ -36,6 +37,7 @@ class RetransmissionRules(Rules):
         self._executed_at_status: Seq = -1
         self._busy_since_ns: int | None = None
         self._answered_ns: dict[ReplicaId, int] = {}
+        self._has_voted: set[tuple[ReplicaId, Seq]] = set()  # in any view
         self._shown_view: dict[ReplicaId, View] = {}  # by peer: the last NEW-VIEW that was sent to it
 
     @when(Moment.SENT, Status)
@@ -67,7 +69,8 @@ class RetransmissionRules(Rules):
         is_stalled = known.executed == self._executed_at_status
         self._status_ns = known.now_ns
         self._executed_at_status = known.executed
-        self._busy_since_ns = None
+        is_pending = known.executed < known.stable or self._owes_checkpoint
+        self._busy_since_ns = known.now_ns if is_pending and not known.has_effect(fx.CatchingUp) else None
         if not is_stalled or known.has_effect(fx.Persist) or known.has_effect(fx.CatchingUp) or not known.peers:
             return
         peer = known.peers[0]
@@ -79,9 +82,29 @@ class RetransmissionRules(Rules):
             self.fail(f"is stalled, but did not resend its PREPARE for batch {seq}")
         if seq in known.reproposed and seq not in known.accepted and not known.sent_to(peer, FetchBodies):
             self.fail(f"is stalled, but did not ask for the body of batch {seq}")
-        is_sound = not (known.host.had_wrong_code or known.host.state.damaged)
-        if is_sound and max(known.checkpoint_votes, default=0) > known.stable and not known.sent_to(peer, Checkpoint):
+        if known.is_primary and seq in known.accepted:
+            self._require_proposal(seq)
+        if self._owes_checkpoint and not known.sent_to(peer, Checkpoint):
             self.fail("is stalled, but did not resend its CHECKPOINT")
+
+    @property
+    def _owes_checkpoint(self) -> bool:
+        """Whether the replica has a vote for a checkpoint that is not stable, and no reason to withdraw it."""
+        known = self.known
+        is_sound = not (known.host.had_wrong_code or known.host.state.damaged)
+        return is_sound and max(known.checkpoint_votes, default=0) > known.stable
+
+    def _require_proposal(self, seq: Seq) -> None:
+        known = self.known
+        if seq in known.commit_sent or known.accepted[seq].batch.size > known.parameters.thresholds.large_batch_bytes:
+            return
+        for peer in known.peers:
+            if (peer, seq) not in self._has_voted and not known.sent_to(peer, Proposal):
+                self.fail(f"is stalled, but did not resend batch {seq} to replica {peer}")
+
+    @when(Moment.RECEIVED, Prepare, Commit)
+    def _note_vote(self, sender: ReplicaId, vote: Prepare | Commit) -> None:
+        self._has_voted.add((sender, vote.seq))
 
     @when(Moment.RECEIVED, Status)
     def check_status_is_answered(self, sender: ReplicaId, status: Status) -> None:
@@ -152,7 +175,6 @@ class TransferRules(Rules):
     def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
         super().__init__(known, facts)
         self._stable = {known.stable}  # the checkpoints that this process knows to be stable
-        self._statuses: dict[ReplicaId, Status] = {}
         self._target: Seq | None = None
         self._target_ns = 0
         self._queries: dict[ReplicaId, int] = {}  # when each peer was asked for blocks, until it sends any answer
@@ -179,7 +201,7 @@ class TransferRules(Rules):
             return
         is_lagging = known.executed == self._executed_at_status or known.executed < self._vouched_at_status
         self._executed_at_status = known.executed
-        self._vouched_at_status = self.vouched([each.last_executed for each in self._statuses.values()]) or 0
+        self._vouched_at_status = known.executed_by_correct_peer
         patience_ns = known.parameters.thresholds.transfer_lease_ns // 3
         is_waiting = self._asked_ns is not None and known.now_ns <= self._asked_ns + patience_ns
         if not is_lagging or is_waiting or self._target is not None or known.has_effect(fx.CatchingUp):
@@ -191,7 +213,8 @@ class TransferRules(Rules):
 
     def _able_peers(self) -> list[ReplicaId]:
         seq = self.known.executed + 1
-        return [peer for peer, status in self._statuses.items() if status.oldest_batch <= seq <= status.last_executed]
+        statuses = self.known.statuses
+        return [peer for peer, status in statuses.items() if status.oldest_batch <= seq <= status.last_executed]
 
     @when(Moment.SENT, FetchBatches)
     def check_batch_query(self, receiver: ReplicaId | None, query: FetchBatches) -> None:
@@ -201,7 +224,7 @@ class TransferRules(Rules):
             return
         self._asked_ns = known.now_ns
         able = self._able_peers()
-        if query.after != known.executed or receiver not in able:
+        if query.after != known.executed or self._target is not None or receiver not in able:
             self.fail(f"asked replica {receiver} for batches that it does not need or that the peer does not claim")
         if known.executed < known.stable and len(able) <= known.f:
             self.fail("fetches batches instead of the stable state, although only faulty peers may claim to have them")
@@ -247,8 +270,8 @@ class TransferRules(Rules):
         """A replica executes the next committed batch in the same round, or in the next if the step has no room."""
         known = self.known
         was_due = self._is_execution_due
-        self._is_execution_due = known.executed + 1 in self._committed and known.has_state and self._target is None
-        self._is_execution_due &= self._is_execution_due and known.may_execute and not known.is_epoch_over
+        is_next = known.executed + 1 in self._committed and known.has_state and self._target is None
+        self._is_execution_due = is_next and known.may_execute and not known.is_epoch_over
         if was_due and self._is_execution_due:
             self.fail(f"does not execute batch {known.executed + 1}, which has committed")
 
@@ -261,10 +284,6 @@ class TransferRules(Rules):
     @when(Moment.EFFECT, fx.Executed)
     def _note_executed(self, _: fx.Executed) -> None:
         self._is_execution_due = False
-
-    @when(Moment.RECEIVED, Status)
-    def _note_status(self, sender: ReplicaId, status: Status) -> None:
-        self._statuses[sender] = status
 
     @when(Moment.RECEIVED, Batches)
     def _note_batches(self, _: ReplicaId, __: Batches) -> None:

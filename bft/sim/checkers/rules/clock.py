@@ -27,7 +27,10 @@ class ClockRules(Rules):
         self._agreed_ns = 0  # after the last executed batch
         self._has_time = False  # the cluster has executed a batch that has a time
         self._most_ns = self._least_ns = 0  # the bounds on the offset
-        self._most_in_view_ns = 0  # the highest upper bound at a proposal of the current view
+        self._inherited_until: Seq = 0  # the batches up to here are not the current primary's fault
+        self._outages_ns = 0  # in total
+        # At the last proposal of this view: the time without outages, and bounds on the reading that was expected.
+        self._expected: tuple[int, int, int] | None = None
         self._claims: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer: its last executed batch and its offset
         self._heard_ns = [0] * known.n
         self._silence_ns = known.parameters.idle_status_interval_ns * 3 // 2
@@ -35,6 +38,7 @@ class ClockRules(Rules):
         self._unsure_until_ns = 0  # after a restart, a state transfer or an outage
         self._silent_until_ns = 0  # after an outage
         self.may_be_held_back = False  # a reading in this view was far enough behind to justify a complaint
+        self.is_held_back = False  # it was far enough behind to require one
 
     def objection(self, seq: Seq, reading_ns: int) -> str:
         """Return why the replica may not vouch for this reading at `seq`, or "" if it may."""
@@ -44,6 +48,11 @@ class ClockRules(Rules):
         if self._has_time and reading_ns > known.now_ns + self._most_ns + _AHEAD_NS + _ROUNDING_NS:
             return "its reading claims more time than the replica can have counted"
         return ""
+
+    @property
+    def may_be_unsure(self) -> bool:
+        """Whether the replica may still be waiting for its peers' readings."""
+        return self.known.now_ns < self._unsure_until_ns
 
     def has_counted(self, reading_ns: int) -> bool:
         """Return whether the replica has certainly counted enough time to vote for this reading."""
@@ -56,7 +65,7 @@ class ClockRules(Rules):
         if not self._has_time:
             return
         if not status.clock_ns:
-            if not known.is_recovering and known.now_ns >= self._unsure_until_ns:
+            if not (known.is_recovering or self.may_be_unsure):
                 self.fail("did not report its reading of the agreed clock")
             return
         offset_ns = status.clock_ns - known.now_ns
@@ -97,7 +106,7 @@ class ClockRules(Rules):
 
     @property
     def _is_learning(self) -> bool:
-        if self.known.now_ns >= self._unsure_until_ns or len(self._claims) == len(self.known.peers):
+        if not self.may_be_unsure or len(self._claims) == len(self.known.peers):
             return False
         return any(offset_ns > self._most_ns + _AHEAD_NS + _ROUNDING_NS for _, offset_ns in self._claims.values())
 
@@ -122,7 +131,7 @@ class ClockRules(Rules):
             return
         self._most_ns -= outage_ns
         self._least_ns -= outage_ns
-        self._most_in_view_ns -= outage_ns
+        self._outages_ns += outage_ns
         self._claims = {
             peer: (seq, offset_ns - outage_ns)
             for peer, (seq, offset_ns) in self._claims.items()
@@ -171,8 +180,9 @@ class ClockRules(Rules):
 
     @when(Moment.EFFECT, fx.EnteredView)
     def _note_view(self, record: fx.EnteredView) -> None:
-        self.may_be_held_back = False
-        self._most_in_view_ns = 0
+        self.may_be_held_back = self.is_held_back = False
+        self._expected = None
+        self._inherited_until = max([each.message.seq for each in record.new_view.message.pre_prepares], default=0)
         if record.new_view.message.replica == self.known.id:  # it may wait for backups that execute old batches now
             self._least_ns = min(self._least_ns, self._agreed_ns - _AHEAD_NS - self.known.now_ns)
 
@@ -181,9 +191,17 @@ class ClockRules(Rules):
         known = self.known
         header = record.header.message
         batch = record.proposal.batch if isinstance(record, fx.Accepted) else known.bodies.get(header.digest)
-        if batch is None or header.seq in known.accepted or known.executed < max(known.reproposed, default=0):
+        if batch is None or header.seq in known.accepted or known.executed < self._inherited_until:
             return
-        if self._has_time and known.has_state and header.seq not in known.reproposed:
-            self._most_in_view_ns = max(self._most_in_view_ns, self._most_ns)
-            lag_ns = known.now_ns + self._most_in_view_ns - batch.clock_ns
-            self.may_be_held_back |= lag_ns + _ROUNDING_NS > known.parameters.thresholds.clock_lag_max_ns
+        if header.seq in known.reproposed or known.is_primary:
+            return
+        if not (self._has_time and known.has_state and known.may_execute):
+            return
+        running_ns = known.now_ns - self._outages_ns
+        then_ns, least_ns, most_ns = self._expected or (running_ns, 0, 0)
+        least_ns = max(known.now_ns + self._least_ns, least_ns + (running_ns - then_ns) // 4)
+        most_ns = max(known.now_ns + self._most_ns, most_ns + (running_ns - then_ns) // 4)
+        self._expected = running_ns, least_ns, most_ns
+        tolerated_ns = batch.clock_ns + known.parameters.thresholds.clock_lag_max_ns
+        self.may_be_held_back |= most_ns + _ROUNDING_NS > tolerated_ns
+        self.is_held_back |= least_ns - _ROUNDING_NS > tolerated_ns

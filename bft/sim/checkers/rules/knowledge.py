@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from bft.core import effects as fx
-from bft.core.events import Event, Received, Start, Tick
-from bft.protocol.messages import Authenticated, Batch, Digest, ReplicaId, Seq, View
+from bft.core.events import Event, Received, Start, Tick, TransferLeadership
+from bft.protocol.messages import Authenticated, Batch, Digest, ReplicaId, Seq, Status, View
 from bft.sim.machine.hosts import Host
 
 M = TypeVar("M")
@@ -59,6 +59,9 @@ class Knowledge:
         self.is_recovering = False
         self.amnesia: fx.Amnesia | None = None
         self.is_repairing = False
+        self.stopping_since_ns: int | None = None  # since when it has been transferring its leadership
+        self.statuses: dict[ReplicaId, Status] = {}  # the latest from each peer
+        self.delayed_ns = 0  # when it last found itself paused, or behind with its input
         self.guilty: set[ReplicaId] = set(host.executor.convictions)
         self.proven: set[ReplicaId] = set()  # the replica holds the proof itself
         self.bodies: dict[Digest, Batch] = {}
@@ -115,6 +118,12 @@ class Knowledge:
         return end is not None and self.executed >= end
 
     @property
+    def executed_by_correct_peer(self) -> Seq:
+        """The highest batch that f + 1 peers claim to have executed."""
+        claims = sorted([status.last_executed for status in self.statuses.values()], reverse=True)
+        return claims[self.f] if len(claims) > self.f else 0
+
+    @property
     def is_tick(self) -> bool:
         """Whether the current step checks the timers.  A STATUS in such a step means that its timer has expired."""
         return type(self.event) is Tick or type(self.event) is Start
@@ -140,6 +149,21 @@ class Knowledge:
         return kind in map(type, self.effects)
 
     # --- updates
+
+    def begin_step(self, event: Event | None, effects: list[fx.Effect]) -> None:
+        before_ns = self.now_ns
+        self.now_ns = self.host.dated_ns
+        self.event = event
+        self.effects = effects
+        if self.now_ns - before_ns > 2 * self.parameters.status_interval_ns:
+            self.delayed_ns = self.now_ns
+        if type(event) is Received:
+            if type(event.message) is Status:
+                self.statuses[event.sender] = event.message
+        elif type(event) is Tick and event.backlog_ns:
+            self.delayed_ns = self.now_ns
+        elif type(event) is TransferLeadership and self.stopping_since_ns is None and self.quorum < self.n:
+            self.stopping_since_ns = self.now_ns
 
     def _set_view(self, view: View, *, is_active: bool) -> None:
         self.view = view

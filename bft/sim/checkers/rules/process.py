@@ -14,11 +14,13 @@ from bft.sim.checkers.rules.catch_up import RetransmissionRules, TransferRules
 from bft.sim.checkers.rules.checkpoints import CheckpointRules
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.evidence import EvidenceRules
+from bft.sim.checkers.rules.journal import JournalRules
 from bft.sim.checkers.rules.knowledge import Knowledge, unwrapped
+from bft.sim.checkers.rules.messages import MessageRules
 from bft.sim.checkers.rules.reads import ReadRules
 from bft.sim.checkers.rules.recovery import RecoveryRules
 from bft.sim.checkers.rules.releases import ReleaseRules
-from bft.sim.checkers.rules.requests import RequestRules
+from bft.sim.checkers.rules.requests import ProposalRules, RequestRules
 from bft.sim.checkers.rules.resources import ResourceRules
 from bft.sim.checkers.rules.views import DepartureRules, NewViewRules
 from bft.sim.checkers.rules.votes import VoteRules
@@ -29,16 +31,17 @@ class ProcessChecks:
     """All checks of one process.  Create it after the replay of the WAL and before the first step."""
 
     def __init__(self, host: Host, facts: ClusterFacts) -> None:
-        self._host: Final = host
         self._known = known = Knowledge(host)
         clock = ClockRules(known, facts)
         requests = RequestRules(known, facts)
         self.recovery: Final = RecoveryRules(known, facts)
         self.checkpoints: Final = CheckpointRules(known, facts)
         groups: tuple[Rules, ...] = (
+            MessageRules(known, facts),
             self.recovery,
             clock,
             requests,
+            ProposalRules(known, facts, clock),
             VoteRules(known, facts, clock),
             self.checkpoints,
             DepartureRules(known, facts, clock, requests),
@@ -48,6 +51,7 @@ class ProcessChecks:
             EvidenceRules(known, facts),
             ReadRules(known, facts),
             ReleaseRules(known, facts),
+            JournalRules(known, facts),
             ResourceRules(known, facts),
         )
         self._calls: dict[Moment, dict[type, list[Callable[..., None]]]] = {moment: {} for moment in Moment}
@@ -66,9 +70,7 @@ class ProcessChecks:
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
         """Check one step of the core.  `event` is None for the step that settles a round."""
-        self._known.now_ns = self._host.dated_ns
-        self._known.event = event
-        self._known.effects = effects
+        self._known.begin_step(event, effects)
         if event is not None:
             self._begin_step(event)
         on_effect = self._on_effect

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bft.codec import Query, QueryAnswer
 from bft.core import effects as fx
-from bft.protocol.messages import ReplicaId, Seq
+from bft.core.events import ClientGone
+from bft.protocol.messages import Refusal, ReplicaId, Seq
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge, committed_in
 
@@ -15,12 +16,21 @@ class ReadRules(Rules):
     def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
         super().__init__(known, facts)
         self._floors: dict[int, Seq] = {}  # by nonce: what the replica had prepared when it read the query
+        self._unanswered: dict[int, Seq | None] = {}  # by nonce: the most that it may wait for, once it is handled
         recorded = [place[0] for place in map(committed_in, known.host.disk.durable_records()) if place]
         self._revealed = max((known.stable, known.executed, *recorded))  # no answer may come from an earlier state
 
     @when(Moment.READ, Query)
     def _note_query(self, _: ReplicaId | None, query: Query) -> None:
         self._floors[query.nonce] = self._floor
+        if not self._objection() and not self.facts.has_small_accounts:
+            self._unanswered[query.nonce] = None
+
+    @when(Moment.EVENT, ClientGone)
+    @when(Moment.EFFECT, fx.Diverged, fx.Amnesia)
+    @when(Moment.ENCODED, Refusal)
+    def _forget_queries(self, _: object) -> None:
+        self._unanswered.clear()
 
     @when(Moment.EFFECT, fx.Diverged)
     def _note_divergence(self, _: fx.Diverged) -> None:
@@ -45,6 +55,7 @@ class ReadRules(Rules):
     @when(Moment.ENCODED, QueryAnswer)
     def check_read(self, answer: QueryAnswer) -> None:
         """An answer comes from a sound state that includes every batch that was prepared when the query arrived."""
+        self._unanswered.pop(answer.nonce, None)
         floor = self._floors.get(answer.nonce, 0)
         if not floor <= answer.seq == self.known.executed:
             self.fail(f"answered a read from seq {answer.seq}, although it had prepared or executed batch {floor}")
@@ -62,3 +73,16 @@ class ReadRules(Rules):
             self.fail(f"would answer a read, although {objection}" if objection else "would ignore a read")
         if not objection and core.last_prepared != self._floor:
             self.fail(f"would answer a read from seq {core.last_prepared} instead of seq {self._floor}")
+
+    @when(Moment.ROUND)
+    def check_query_is_answered(self) -> None:
+        """A waiting query is answered as soon as its batches have been executed."""
+        known = self.known
+        if self._unanswered and self._objection():
+            self._unanswered.clear()
+        if not self._unanswered or known.host.rounds.accounts.ready_tenants:
+            return
+        for nonce, floor in self._unanswered.items():
+            self._unanswered[nonce] = until = self._floor if floor is None else floor
+            if until <= known.executed:
+                self.fail(f"has executed batch {until}, but does not answer the query that waits for it")

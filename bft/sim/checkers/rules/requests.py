@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from bft.core import effects as fx
-from bft.core.events import ClientRequest, Start
-from bft.protocol.messages import ReplicaId, Reply, Request, RequestId
+from bft.core.events import ClientGone, ClientRequest, DiskMeasured, Start, Throttled, Tick
+from bft.protocol.messages import DiskRoom, ReplicaId, Reply, Request, RequestId, RequestKind
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
+from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
+from bft.sim.scheduler import MS
 
 
 class RequestRules(Rules):
@@ -19,6 +21,12 @@ class RequestRules(Rules):
         # The shortest timeouts that have been in force, because a running timer keeps its deadline.
         self.request_timeout_ns = known.parameters.request_timeout_ns
         self.view_change_timeout_ns = known.parameters.view_change_timeout_ns
+        self._longest_timeout_ns = max(self.request_timeout_ns, self.view_change_timeout_ns)
+        self._doublings_max = 0  # an upper bound on how often the timeouts are doubled
+        self._calm_since_ns = known.now_ns  # no request has been waiting since then
+        self._deadlines_ns: dict[RequestId, int] = {}  # the latest possible deadline of each relayed request
+        self._is_excused = False  # it has had a reason to restart its timers in this view
+        self._has_relays = False  # it has accepted a relay as the primary of this view
         self.may_be_slow = False  # a proposal in this view was late enough to justify a complaint
 
     @property
@@ -28,12 +36,20 @@ class RequestRules(Rules):
         in_flight = [each.since_ns for seq, each in known.accepted.items() if seq > known.executed]
         return known.now_ns - min((known.now_ns, *self._relayed_ns.values(), *in_flight))
 
+    @property
+    def timeout_max_ns(self) -> int:
+        """The longest time that a timer for a small request or for a NEW-VIEW may have if it starts now."""
+        return self._longest_timeout_ns << self._doublings_max
+
     @when(Moment.EVENT, Start)
     @when(Moment.EFFECT, fx.Executed, fx.CatchingUp)
     def _note_timeouts(self, _: object) -> None:
         agreed = self.known.host.executor.parameters
         self.request_timeout_ns = min(self.request_timeout_ns, agreed.request_timeout_ns)
         self.view_change_timeout_ns = min(self.view_change_timeout_ns, agreed.view_change_timeout_ns)
+        self._longest_timeout_ns = max(
+            self._longest_timeout_ns, agreed.request_timeout_ns, agreed.view_change_timeout_ns
+        )
 
     @when(Moment.EVENT, ClientRequest)
     def check_request_is_answered(self, event: ClientRequest) -> None:
@@ -55,14 +71,44 @@ class RequestRules(Rules):
             self.fail("relayed a request that only a peer had sent to it")
         self._relayed_ns.setdefault(request.id, known.now_ns)
 
+    @when(Moment.SENT, Request)
+    def check_request_deadline(self, _: ReplicaId | None, request: Request) -> None:
+        """A backup stops waiting one timeout after relaying a request, unless it was delayed or behind itself."""
+        known = self.known
+        if known.delayed_ns >= known.view_since_ns or self._is_excused or not self.facts.has_only_small_requests:
+            return
+        deadline_ns = self._deadlines_ns.setdefault(request.id, known.now_ns + self.timeout_max_ns)
+        if known.now_ns > deadline_ns and known.is_tick and not known.has_effect(fx.ViewChangeStarted):
+            self.fail(f"still waits for a request {(known.now_ns - deadline_ns) // MS} ms after its deadline")
+
+    @when(Moment.EVENT, Tick)
+    def _note_tick(self, _: Tick) -> None:
+        known = self.known
+        if self._relayed_ns or self._has_relays or not known.is_active or known.executed + 1 in known.accepted:
+            self._calm_since_ns = known.now_ns
+            is_behind = not known.has_state or known.executed < known.executed_by_correct_peer
+            self._is_excused |= is_behind or known.is_recovering
+        elif known.now_ns - self._calm_since_ns >= self.timeout_max_ns:
+            self._calm_since_ns = known.now_ns
+            self._doublings_max = max(0, self._doublings_max - 1)
+
+    @when(Moment.EFFECT, fx.CatchingUp, fx.Rejoined)
+    def _note_restart_of_timers(self, _: object) -> None:
+        self._is_excused |= bool(self._relayed_ns)
+
+    @when(Moment.EFFECT, fx.LeftView)
+    def _note_departure(self, _: fx.LeftView) -> None:
+        known = self.known
+        if not known.is_active or self._has_relays or 2 * self.longest_wait_ns >= self.request_timeout_ns:
+            self._doublings_max = min(self._doublings_max + 1, known.parameters.timeout_doublings_max)
+
     @when(Moment.RECEIVED, Request)
     def check_relay_is_accepted(self, sender: ReplicaId, _: Request) -> None:
         """Only the active primary accepts a relay."""
         known = self.known
+        self._has_relays |= known.has_effect(fx.Useful)
         if known.has_effect(fx.Useful) and not (known.is_primary and known.is_active):
             self.fail(f"accepted a relay from replica {sender}, although it is not the active primary")
-        if not known.effects:
-            self.fail(f"neither accepted nor rejected a relay from replica {sender}")
 
     @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
     def _note_turn_around(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
@@ -78,9 +124,113 @@ class RequestRules(Rules):
     def _note_answer(self, effect: fx.SendReply) -> None:
         if type(effect.reply) is Reply:
             outcome = effect.reply.outcome
-            self._relayed_ns.pop((outcome.client, outcome.session, outcome.number), None)
+            request_id = outcome.client, outcome.session, outcome.number
+            self._relayed_ns.pop(request_id, None)
+            self._deadlines_ns.pop(request_id, None)
 
     @when(Moment.EFFECT, fx.EnteredView)
     def _note_view(self, _: fx.EnteredView) -> None:
         self._relayed_ns.clear()
-        self.may_be_slow = False
+        self._deadlines_ns.clear()
+        self._calm_since_ns = self.known.now_ns
+        self.may_be_slow = self._has_relays = self._is_excused = False
+
+    @when(Moment.EFFECT, fx.Executed)
+    def check_results_are_sent(self, executed: fx.Executed) -> None:
+        """A replica that may sign sends the results of the operations that it executes."""
+        known = self.known
+        kinds = {request.message.kind for request in executed.batch.requests}
+        if not executed.operations or known.is_recovering or RequestKind.QUERY in kinds:
+            return
+        replies = [effect.reply for effect in known.effects if type(effect) is fx.SendReply]
+        if not any(type(reply) is Reply and reply.outcome.seq == executed.seq for reply in replies):
+            self.fail(f"executed batch {executed.seq} without sending its results")
+
+
+class ProposalRules(Rules):
+    """Checks what a primary proposes, and when."""
+
+    def __init__(self, known: Knowledge, facts: ClusterFacts, clock: ClockRules) -> None:
+        super().__init__(known, facts)
+        self._clock = clock
+        self._relays: set[RequestId] = set()  # accepted in this view, and not proposed yet
+        self._executed: set[RequestId] = set()  # in any executed batch, which may have left them for a later one
+        self._proposed: set[RequestId] = set()  # in any batch of this view, or possibly dropped
+        self._has_new_request = False  # from a client, in this round
+        self._may_hold_back = False  # a tenant has been throttled, or a disk has been short of space
+
+    @when(Moment.RECEIVED, Request)
+    def check_correct_relay_is_accepted(self, sender: ReplicaId, request: Request) -> None:
+        """The primary accepts a correct backup's relay, regardless of its own queues and disk."""
+        known = self.known
+        if not (known.is_primary and known.is_active and self.facts.has_only_small_requests):
+            return
+        if known.has_effect(fx.Useful) and request.id not in self._proposed:
+            self._relays.add(request.id)
+        reasons = {effect.reason for effect in known.effects if type(effect) is fx.Rejected}
+        is_owed = sender not in self.facts.faulty and known.may_execute and not known.is_repairing
+        if is_owed and fx.Rejection.NOT_WANTED in reasons:
+            self.fail(f"refused a relay from correct replica {sender}")
+
+    @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
+    def check_batch_content(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
+        """A fresh batch has the relayed requests first, and none that is already in flight."""
+        known = self.known
+        header = record.header.message
+        batch = record.proposal.batch if type(record) is fx.Accepted else known.bodies.get(header.digest)
+        if not known.is_primary or batch is None:
+            return
+        ids = {request.message.id for request in batch.requests}
+        if header.seq not in known.reproposed and header.seq not in known.accepted:
+            in_flight = [each.batch for seq, each in known.accepted.items() if seq > known.executed]
+            repeated = {request.message.id for each in in_flight for request in each.requests} & ids
+            if repeated - self._executed:
+                self.fail(f"proposed a request in batch {header.seq} that is already in flight")
+            if not in_flight and ids - self._relays - self._proposed and self._relays - ids:
+                self.fail(f"left a relayed request out of batch {header.seq} in favour of another")
+        self._proposed |= ids
+        self._relays -= ids
+
+    @when(Moment.ROUND)
+    def check_due_proposal(self) -> None:
+        """A primary with nothing in flight proposes a request, or a new proof, immediately."""
+        known = self.known
+        has_request = self._has_new_request and not self._may_hold_back
+        self._has_new_request = False
+        if not (known.is_primary and known.is_active):
+            return
+        has_proof = bool(known.proven - known.host.executor.convictions.keys())
+        if not (has_request or has_proof or self._relays) or max((known.stable, *known.voted)) != known.executed:
+            return
+        is_able = known.has_state and known.may_execute and known.executed < known.high_watermark
+        is_pausing = known.is_recovering or known.stopping_since_ns or known.is_epoch_over or self._clock.may_be_unsure
+        if is_able and not (is_pausing or known.in_doubt):
+            self.fail(f"has nothing in flight, but does not propose batch {known.executed + 1}")
+
+    @when(Moment.EVENT, ClientRequest)
+    def _note_request(self, _: ClientRequest) -> None:
+        known = self.known
+        is_short = any(status.disk is not DiskRoom.AMPLE for status in known.statuses.values())
+        self._has_new_request = not (known.effects or is_short) and self.facts.has_only_small_requests
+
+    @when(Moment.EVENT, Throttled, DiskMeasured)
+    def _note_obstacle(self, _: object) -> None:
+        self._may_hold_back = True
+
+    @when(Moment.EVENT, ClientGone)
+    def _note_departed_client(self, _: ClientGone) -> None:
+        self._has_new_request = False
+
+    @when(Moment.EFFECT, fx.Executed)
+    def _note_executed(self, executed: fx.Executed) -> None:
+        self._executed.update([request.message.id for request in executed.batch.requests])
+        self._has_new_request = False
+        # Relays may be dropped now: their tenant may have turned out to be expensive.
+        self._proposed |= self._relays
+        self._relays.clear()
+
+    @when(Moment.EFFECT, fx.LeftView, fx.EnteredView, fx.CatchingUp)
+    def _begin_anew(self, cause: object) -> None:
+        self._has_new_request = False
+        self._proposed = self._proposed | self._relays if type(cause) is fx.CatchingUp else set()
+        self._relays.clear()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from bft.core import effects as fx
 from bft.core.effects import ViewChangeCause as Cause
-from bft.core.events import Connected, Received, TransferLeadership
+from bft.core.events import Connected, Received
 from bft.protocol.messages import (
     NULL_DIGEST,
     Complaint,
@@ -39,7 +39,9 @@ class DepartureRules(Rules):
         self._quorum_left_ns: int | None = None  # since when a quorum has been in this view change or a later one
         self._views_failed = 0  # consecutive views that this process left before they began
         self._executed_ns = known.now_ns
-        self._is_stopping = False
+        self._new_view_due_ns: int | None = None  # the latest possible deadline
+        self._heard_ns: dict[ReplicaId, int] = {}  # each peer's latest STATUS
+        self._needs_help_ns: dict[ReplicaId, int] = {}  # since when a peer has certainly been alone, in this view
         self._alone_since_ns: dict[ReplicaId, int] = {}  # by peer: its first of consecutive STATUS from a view change
         self._amnesiacs: list[tuple[ReplicaId, QueryStable]] = []  # the queries since the last round
         self._amnesiac_since_ns: int | None = None  # the first such query in this view
@@ -53,7 +55,7 @@ class DepartureRules(Rules):
             Cause.EMPTY_BATCH_TIMEOUT: self._is_empty_batch_overdue,
             Cause.ALONE: self._is_peer_alone,
             Cause.LOST_DISK: self._does_amnesiac_need_view,
-            Cause.LEADERSHIP_TRANSFER: lambda: known.is_primary and (self._is_stopping or not known.may_execute),
+            Cause.LEADERSHIP_TRANSFER: self._may_hand_over,
             Cause.JOINED: lambda: len(self._higher_views()) > known.f,
             Cause.PRIMARY_LEFT: lambda: known.is_active and self._left_for.get(known.primary, 0) > known.view,
         }
@@ -73,7 +75,7 @@ class DepartureRules(Rules):
         if view < first or len(skipped) > (cause in _MAY_SKIP_A_VIEW) or view % known.n in known.guilty:
             self.fail(f"went from view {known.view} to view {view}, which is not the next one: {cause}")
         self._views_failed = 0 if known.is_active else self._views_failed + 1
-        self._quorum_left_ns = None
+        self._quorum_left_ns = self._new_view_due_ns = None
         self._note_quorum(view)
 
     @when(Moment.ROUND)
@@ -83,7 +85,7 @@ class DepartureRules(Rules):
         before = self._position
         self._position = known.view, known.is_active
         self._amnesiacs.clear()
-        is_calm = not (known.guilty or known.in_doubt or self._left_for or self._complained)
+        is_calm = not (known.guilty or known.in_doubt or self._left_for or self._complained or self._clock.is_held_back)
         if is_calm or known.is_recovering or self._position != before:
             return
         for cause in (Cause.EQUIVOCATION, Cause.SLOW_PRIMARY, Cause.JOINED, Cause.PRIMARY_LEFT):
@@ -92,8 +94,45 @@ class DepartureRules(Rules):
         if known.is_primary and any(seq > known.stable for seq in known.in_doubt):
             self.fail(f"stays in view {known.view}, although {Cause.PRIMARY_CRASHED}")
         complainers = self._complainers()
-        if known.is_active and len(complainers) > known.f and known.id not in complainers:
-            self.fail(f"does not join f + 1 complaints about view {known.view}")
+        if known.is_active and (len(complainers) > known.f or self._clock.is_held_back) and known.id not in complainers:
+            self.fail(f"does not complain about view {known.view}, although f + 1 have or the clock is held back")
+
+    @when(Moment.SENT, Status)
+    def check_overdue_departure(self, _: ReplicaId | None, __: Status) -> None:
+        """A replica waits no longer than the manual says for a NEW-VIEW, for a handover, or to help a straggler."""
+        known = self.known
+        limits = known.parameters
+        if not known.is_tick or known.is_recovering or known.has_effect(fx.ViewChangeStarted):
+            return
+        if not known.is_active and self._quorum_left_ns is not None and known.delayed_ns < self._quorum_left_ns:
+            self._new_view_due_ns = self._new_view_due_ns or known.now_ns + self._requests.timeout_max_ns
+            if known.now_ns > self._new_view_due_ns:
+                self.fail(f"still waits for the NEW-VIEW of view {known.view} after its deadline")
+        if not (known.is_primary and known.is_active):
+            return
+        if known.now_ns > (known.stopping_since_ns or known.now_ns) + limits.thresholds.handover_ns * 6 // 5:
+            self.fail(f"is about to stop, but does not hand over view {known.view}")
+        for peer, since_ns in self._needs_help_ns.items():
+            waited_ns = self._heard_ns[peer] - since_ns
+            is_present = known.now_ns - self._heard_ns[peer] <= limits.silence_max_ns and self._is_straggler(peer)
+            if is_present and waited_ns > limits.straggler_wait_ns << limits.straggler_doublings_max:
+                self.fail(f"does not help replica {peer}, which is alone in a view change")
+
+    def _may_hand_over(self) -> bool:
+        """Return whether the primary's release is no longer approved, or it is about to stop and has finished."""
+        known = self.known
+        if not (known.is_primary and known.is_active):
+            return False
+        if not known.may_execute:
+            return True
+        if known.stopping_since_ns is None:
+            return False
+        is_late = known.now_ns - known.stopping_since_ns >= known.parameters.thresholds.handover_ns * 6 // 5
+        return is_late or max(known.voted, default=0) <= known.executed
+
+    def _is_straggler(self, peer: ReplicaId) -> bool:
+        known = self.known
+        return known.view < self._left_for.get(peer, 0) <= known.view + known.f + 2 and peer not in known.guilty
 
     def _higher_views(self) -> list[View]:
         return [view for view in self._left_for.values() if view > self.known.view]
@@ -120,9 +159,7 @@ class DepartureRules(Rules):
     def _is_peer_alone(self) -> bool:
         known = self.known
         for peer, since_ns in self._alone_since_ns.items():
-            is_plausible = known.view < self._left_for.get(peer, 0) <= known.view + known.f + 2
-            has_waited = known.now_ns - since_ns >= known.parameters.straggler_wait_ns
-            if is_plausible and has_waited and peer not in known.guilty:
+            if self._is_straggler(peer) and known.now_ns - since_ns >= known.parameters.straggler_wait_ns:
                 return known.is_primary and known.is_active
         return False
 
@@ -199,13 +236,19 @@ class DepartureRules(Rules):
         self._left_for = {peer: later for peer, later in self._left_for.items() if later > view}
         self._amnesiacs.clear()
         self._amnesiac_since_ns = None
+        self._needs_help_ns.clear()
 
     @when(Moment.RECEIVED, Status)
     def _note_straggler(self, sender: ReplicaId, status: Status) -> None:
-        if status.active:
+        now_ns = self.known.now_ns
+        if status.active or now_ns - self._heard_ns.get(sender, now_ns) > self.known.parameters.silence_max_ns:
             self._alone_since_ns.pop(sender, None)
-        else:
-            self._alone_since_ns.setdefault(sender, self.known.now_ns)
+            self._needs_help_ns.pop(sender, None)
+        self._heard_ns[sender] = now_ns
+        if not status.active:
+            self._alone_since_ns.setdefault(sender, now_ns)
+            if self._is_straggler(sender):
+                self._needs_help_ns.setdefault(sender, now_ns)
 
     @when(Moment.RECEIVED, QueryStable)
     def _note_amnesiac(self, sender: ReplicaId, query: QueryStable) -> None:
@@ -213,10 +256,6 @@ class DepartureRules(Rules):
         if 0 < query.until <= known.stable + 2 * known.parameters.window:
             self._amnesiacs.append((sender, query))
             self._amnesiac_since_ns = self._amnesiac_since_ns or known.now_ns
-
-    @when(Moment.EVENT, TransferLeadership)
-    def _note_stop(self, _: TransferLeadership) -> None:
-        self._is_stopping = True
 
     @when(Moment.EFFECT, fx.Executed)
     def _note_executed(self, _: fx.Executed) -> None:

@@ -22,21 +22,10 @@ from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
 
-Subject = tuple[type, View, Seq, Digest]
+_EARLY_OPERATIONS = 16
+_EARLY_BYTES = 300  # such a batch is small even if the run has scaled the limit down
 
-_SENDERS_FAULT = frozenset(
-    {
-        fx.Rejection.OUTSIDE_WATERMARKS,
-        fx.Rejection.NOT_PRIMARY,
-        fx.Rejection.PRIMARY_PREPARE,
-        fx.Rejection.WRONG_DIGEST,
-        fx.Rejection.BAD_BATCH,
-        fx.Rejection.BAD_CERTIFICATE,
-        fx.Rejection.BAD_NEW_VIEW,
-        fx.Rejection.WRONG_SIGNER,
-        fx.Rejection.NOT_EVIDENCE,
-    }
-)
+Subject = tuple[type, View, Seq, Digest]
 
 
 class VoteRules(Rules):
@@ -52,6 +41,7 @@ class VoteRules(Rules):
         # The places at which a vote was allowed at some point.  A vote after a recovery is as safe as a delayed one.
         self._justified = {(known.view, seq) for seq in known.commit_sent}
         self._durable_commits = {(view, seq) for seq, (view, _) in known.prepared.items()}
+        self._foretold: tuple[View, Seq] | None = None  # the last batch for which early replies were sent
         self._late: set[tuple[View, Seq]] = set()
 
     @when(Moment.RECEIVED, Prepare, Commit)
@@ -144,13 +134,6 @@ class VoteRules(Rules):
         if seq > known.executed + known.parameters.pipeline_depth:
             return "the batch is beyond the pipeline"
         return self._clock.objection(seq, batch.clock_ns)
-
-    @when(Moment.EFFECT, fx.Rejected)
-    def check_rejection(self, rejected: fx.Rejected) -> None:
-        """A correct peer's message is never rejected as malformed or unproven."""
-        sender = rejected.sender
-        if rejected.reason in _SENDERS_FAULT and isinstance(sender, int) and sender not in self.facts.faulty:
-            self.fail(f"rejected a {rejected.message_type} of correct replica {sender}: {rejected.reason}")
 
     @when(Moment.RECEIVED, Proposal)
     def check_timely_proposal_is_accepted(self, sender: ReplicaId, proposal: Proposal) -> None:
@@ -272,6 +255,21 @@ class VoteRules(Rules):
             self.fail(f"sent an early reply, although it has not prepared batch {seq} in view {reply.view}")
         if known.is_recovering or known.is_repairing or known.is_epoch_over:
             self.fail(f"sent an early reply for batch {seq} while it could not vouch for the result")
+        self._foretold = known.view, seq
+
+    @when(Moment.ROUND)
+    def check_due_early_replies(self) -> None:
+        """A replica that has prepared a small next batch makes a dry run, and sends the outcomes that it yields."""
+        known = self.known
+        seq = known.executed + 1
+        if seq not in known.commit_sent or not known.has_state or known.is_recovering or known.is_epoch_over:
+            return
+        batch = known.accepted[seq].batch
+        operations = sum([len(request.message.operations) for request in batch.requests])
+        if self._foretold == (known.view, seq) or not 0 < operations <= _EARLY_OPERATIONS or batch.size > _EARLY_BYTES:
+            return
+        if known.host.executor.fruitless_dry_run != batch.digest:
+            self.fail(f"has prepared the small batch {seq}, but sent no early reply")
 
     @when(Moment.FLUSHED, EarlyReply)
     def check_early_reply_is_on_disk(self, reply: EarlyReply) -> None:

@@ -1,0 +1,46 @@
+"""The rules for signing the journal at a stable checkpoint.  `JournalChecker` compares the journals themselves."""
+
+from __future__ import annotations
+
+from bft.codec import JournalSignature
+from bft.protocol.messages import ReplicaId
+from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
+from bft.sim.checkers.rules.knowledge import Knowledge
+from bft.sim.machine.journal import signers_of
+
+
+class JournalRules(Rules):
+    """Checks the journal checkpoint that a replica stores and serves."""
+
+    def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
+        super().__init__(known, facts)
+        self._note = known.host.disk.journal.note
+        self._size = 0  # of the journal in that note, if this process wrote it
+        self._own_size = 0  # in the replica's latest signature
+        self._signed: dict[ReplicaId, int] = {}  # by correct peer: the highest size
+
+    @when(Moment.READ, JournalSignature)
+    def _note_signature(self, sender: ReplicaId, signed: JournalSignature) -> None:
+        if sender not in self.facts.faulty and not self.known.host.slowness_ns:  # otherwise it may never be handled
+            self._signed[sender] = max(signed.size, self._signed.get(sender, 0))
+
+    @when(Moment.ENCODED, JournalSignature)
+    def _note_own_signature(self, signed: JournalSignature) -> None:
+        self._own_size = signed.size
+
+    @when(Moment.ROUND)
+    def check_journal_checkpoint(self) -> None:
+        """A replica signs each state that it saves, and publishes the latest journal with f + 1 signatures."""
+        known = self.known
+        disk = known.host.disk
+        if disk.journal.note is not self._note:
+            self._note = disk.journal.note
+            size, signers = signers_of(self._note, known.n)
+            if size < self._size or None in signers or len(set(signers)) <= known.f:
+                self.fail(f"published a journal checkpoint at size {size} that is old or lacks f + 1 valid signatures")
+            self._size = size
+        is_pending = self._size < self._own_size and not known.host.rounds.accounts.ready_peers
+        if is_pending and 1 + list(self._signed.values()).count(self._own_size) > known.f:
+            self.fail(f"has f + 1 signatures for the journal at size {self._own_size}, but did not publish them")
+        if self._own_size < disk.saved_seq > known.parameters.begins.seq and not known.host.state.damaged:
+            self.fail(f"saved checkpoint {disk.saved_seq} without sending its signature of the journal")

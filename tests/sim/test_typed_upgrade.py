@@ -102,7 +102,7 @@ def test_a_successor_that_writes_other_rows_before_the_switch_is_noticed(monkeyp
         return new_row(self, ctx, value[::-1] if ctx.version == 1 else value)
 
     monkeypatch.setattr(NextRegisters, "new_row", reversed_before_the_switch)
-    assert "different" in first_violation()
+    assert "differ" in first_violation()
 
 
 def test_a_successor_that_only_charges_more_before_the_switch_is_noticed(monkeypatch):

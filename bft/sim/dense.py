@@ -26,7 +26,7 @@ _BARE: Final = 0.4  # the fraction of runs without machine faults, which are the
 _CLIENT_FAULTS: Final = 0.3  # the fraction of runs in which calls time out, and sessions and results are lost
 _BLANK: Final = 0.15  # the fraction of runs with machine faults in which founders wait for a BEGIN
 _TYPED: Final = 0.05  # the fraction of runs that upgrade a typed service
-_KEYED_EVERY: Final = 100  # one seed in this many uses real signatures, frames and WAL records
+_KEYED_EVERY: Final = 7  # one seed in this many uses real signatures, frames and WAL records
 
 
 def dense_size(seed: int) -> int:
@@ -87,7 +87,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         view_change_timeout_ns=timeout_ns,
         limits=tuple(limits.items()),
         ballast=has_ballast,
-        changes=sometimes(0.7, 1 + (intervals > 12)) if n >= 4 and not is_keyed else 0,
+        changes=sometimes(0.7, 1 + (intervals > 12)) if n >= 4 else 0,
         access_control=chance.random() < 0.03,
         prologue=chance.random() < 0.8,
         fault_phase_ns=intervals * interval_ns,
@@ -121,7 +121,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         damages=sometimes(0.3, 2),
         low_disks=sometimes(0.05),
         crash_stop=tuple(sorted(stopped)),
-        unapproved=(releases.choice(correct),) if releases.random() < 0.08 and not is_keyed else (),
+        unapproved=(releases.choice(correct),) if releases.random() < 0.08 else (),
         latecomers=tuple(sorted(latecomers)),
         transfer_delay_ns=chance.choice((0, interval_ns, interval_ns * 3 // 2)),
         liars=liars,
@@ -138,7 +138,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         options = with_client_faults(options)
     if random.Random(f"blank volumes {seed}").random() < _BLANK and not is_bare:
         options = with_blank_volumes(options)
-    if random.Random(f"typed service {seed}").random() < _TYPED and not is_keyed:
+    if random.Random(f"typed service {seed}").random() < _TYPED:
         return with_typed_service(options)
     return options
 

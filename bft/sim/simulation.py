@@ -472,9 +472,10 @@ class Simulation:
         self.members.begun = begins.seq
         if epoch.options.changes == 1:  # the last change also removes the hostile member, whose clients keep trying
             self.members.present.discard(HOSTILE)
+        options = following(epoch.options, begins, chance)
         later = self._add_epoch(
-            following(epoch.options, begins, chance),
-            epoch.registry.for_epoch(len(previous)),
+            options,
+            epoch.registry.for_epoch(options.parameters),
             [epoch.next_address if old is None else epoch.hosts[old].address for old in previous],
         )
         later.checker.begin_epoch(epoch.checker, begins)

@@ -1,10 +1,16 @@
 """Real Ed25519 and the real codec under the same faults and the same invariants."""
 
 import pytest
+from msgspec.structs import replace
 
+from bft.codec.auth import Authenticator
+from bft.protocol.messages import Status
 from bft.sim.byzantine import NAMES
+from bft.sim.dense import draw_dense
 from bft.sim.options import SimOptions
+from bft.sim.signatures import keyed
 from bft.sim.simulation import scenario, simulate
+from bft.sim.violation import Violation
 
 
 def test_one_seed_in_a_hundred_has_real_signatures():
@@ -34,3 +40,32 @@ def test_forged_certificates_are_refused_at_the_gate():
 def test_the_kind_of_signature_changes_nothing_that_clients_see():
     """Both worlds accept all requests of the same run without faults."""
     assert scenario(seed=7, keyed=True).accepted == scenario(seed=7).accepted
+
+
+def test_at_least_one_dense_run_in_eight_has_real_signatures():
+    assert sum(draw_dense(seed, 4).keyed for seed in range(80)) >= 10
+
+
+@pytest.mark.sim
+@pytest.mark.parametrize("feature", ["changes", "typed", "unapproved"])
+def test_dense_runs_that_need_ready_statements_pass_with_real_signatures(feature):
+    drawn = (draw_dense(seed, 4) for seed in range(5000))
+    simulate(next(options for options in drawn if options.keyed and getattr(options, feature)))
+
+
+def test_a_field_that_is_decoded_wrongly_is_a_violation(monkeypatch):
+    open_peer = Authenticator.open_peer
+
+    def misread(*arguments):
+        message = open_peer(*arguments)
+        return replace(message, view=message.view + 1) if isinstance(message, Status) else message
+
+    monkeypatch.setattr(Authenticator, "open_peer", misread)
+    with pytest.raises(Violation, match="a message was changed"):
+        scenario(keyed=True)
+
+
+def test_a_wal_record_that_is_decoded_wrongly_is_a_violation_even_without_a_restart(monkeypatch):
+    monkeypatch.setattr(keyed, "decode_record", lambda *_: None)
+    with pytest.raises(Violation, match="a WAL record was changed"):
+        scenario(keyed=True)

@@ -650,6 +650,7 @@ class Host:
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
         for record in records:
+            self._registry.check_record(record)
             self.disk.append(record)
         self._after_sync(partial(self.rounds.outgoing.on_synced, number))
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from bft.codec import FrameMessage, Limits, MessageType, encode_body, encode_payload
 from bft.codec.auth import Authenticator, KeySigner
+from bft.core.effects import Record
 from bft.errors import InvalidMessage
+from bft.invariants import invariant
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
     EarlyReply,
+    PeerMessage,
     Refusal,
     ReplicaId,
     Reply,
@@ -20,9 +23,8 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.rounds.ports import Opener
-from bft.sim.signatures.symbolic import Registry, Sealed, nested
-from bft_crypto.digests import tagged
-from bft_crypto.keys import PrivateKey
+from bft.sim.signatures.symbolic import Registry, Sealed, nested, private_key
+from bft.storage.records import decode_record, encode_record
 from bft_crypto.signatures import Domain
 
 S = TypeVar("S", bound=SignedMessage)
@@ -30,31 +32,64 @@ S = TypeVar("S", bound=SignedMessage)
 _DOMAIN = Domain("simulated", 1)
 _SIGNATURE_SIZE = 64
 
+_Signature = tuple[int, bytes, bytes]  # the kind of statement, its payload (which names the signer) and the signature
+
+
+class _CheckingAuthenticator(Authenticator):
+    """Checks that a frame decodes to what was sent.  To save time, all receivers share the valid signatures."""
+
+    def __init__(self, replica_keys: Sequence[bytes], limits: Limits, valid: set[_Signature]) -> None:
+        super().__init__(_DOMAIN, replica_keys, limits)
+        self._valid = valid
+
+    def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage:
+        message = super().open_peer(sender, frame_type, body)
+        invariant(message == cast("Sealed", body).message, "a message was changed by encoding and decoding it")
+        return message
+
+    def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
+        signature = kind, statement.payload, statement.signature
+        if signature not in self._valid and super()._is_signed(kind, statement):
+            self._valid.add(signature)
+        return signature in self._valid
+
 
 class KeyedRegistry(Registry):
     """A registry that signs with real keys.  Each receiver decodes and verifies every message, as a node does."""
 
     def __init__(self, parameters: Parameters) -> None:
         super().__init__(parameters.n)
-        keys = [PrivateKey(_seed(b"replica", replica)) for replica in range(parameters.n)]
+        self._request_signers: dict[ClientKey, KeySigner] = {}
+        self._made: set[tuple[bytes, bytes]] = set()  # the payload and signature of everything signed here
+        self._valid: set[_Signature] = set()
+        self._use_keys_for(parameters)
+
+    def for_epoch(self, parameters: Parameters) -> Self:
+        later = super().for_epoch(parameters)
+        later._use_keys_for(parameters)  # noqa: SLF001 (of this class)
+        return later
+
+    def _use_keys_for(self, parameters: Parameters) -> None:
+        keys = [private_key(b"replica", replica) for replica in range(parameters.n)]
+        public = [key.public.raw for key in keys]
         limits = Limits.of(parameters)
         self._signers = [KeySigner(key, _DOMAIN) for key in keys]
-        self._client_signers: dict[ClientKey, KeySigner] = {}
-        public = [key.public.raw for key in keys]
-        self._authenticators = [Authenticator(_DOMAIN, public, limits) for _ in range(parameters.n)]
-        self._client_authenticator = Authenticator(_DOMAIN, public, limits)
-        self._made: set[tuple[bytes, bytes]] = set()  # the payload and signature of everything signed here
+        self._request_signers.update(zip(public, self._signers, strict=True))  # a READY is a replica's request
+        self._authenticators = [_CheckingAuthenticator(public, limits, self._valid) for _ in keys]
+        self._client_authenticator = _CheckingAuthenticator(public, limits, self._valid)
 
     def client_key(self, index: int) -> ClientKey:
-        key = PrivateKey(_seed(b"client", index))
-        self._client_signers[key.public.raw] = KeySigner(key, _DOMAIN)
+        key = private_key(b"client", index)
+        self._request_signers[key.public.raw] = KeySigner(key, _DOMAIN)
         return key.public.raw
 
     def mint(self, message: S) -> Authenticated[S]:
         known = self._minted.get(message)
         if known is None:
             owner = (
-                self._client_signers[message.client] if isinstance(message, Request) else self._signers[message.replica]
+                self._request_signers[message.client]
+                if isinstance(message, Request)
+                else self._signers[message.replica]
             )
             known = self._minted[message] = owner.sign(message)
             self._made.add((known.payload, known.signature))
@@ -74,6 +109,10 @@ class KeyedRegistry(Registry):
         _, body = encode_body(message)
         return Sealed(message, len(body), body)
 
+    def check_record(self, record: Record) -> None:
+        decoded = decode_record(encode_record(record), self._client_authenticator.limits)
+        invariant(decoded == record, "a WAL record was changed by encoding and decoding it")
+
     def opener(self, receiver: ReplicaId) -> Opener:
         return self._authenticators[receiver]
 
@@ -87,7 +126,3 @@ class KeyedRegistry(Registry):
             return [reply for reply in authenticator.open_replies(sender, frame) if authenticator.verify_reply(reply)]
         except InvalidMessage:
             return ()
-
-
-def _seed(whose: bytes, number: int) -> bytes:
-    return tagged(b"bft-testing-key", whose, number.to_bytes(8, "big"))

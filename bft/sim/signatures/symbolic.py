@@ -9,6 +9,7 @@ from typing import Any, Self, TypeVar, cast
 
 from bft.codec import FrameMessage, Replies
 from bft.codec.frames import frame_type
+from bft.core.effects import Record
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
@@ -43,11 +44,13 @@ from bft.protocol.messages import (
     StateChunk,
     ViewChange,
 )
+from bft.protocol.parameters import Parameters
 from bft.rounds.ports import Opener, Remote
 from bft.rules.limits import VALID_NS_MAX
 from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import tagged
+from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, prefix_of
 
 S = TypeVar("S", bound=SignedMessage)
@@ -112,10 +115,10 @@ class Registry:
         self._genuine: set[int] = set()  # identities of the values of `_minted`
         self._verified: set[int] = set()  # genuine statements whose nested statements are genuine too
 
-    def for_epoch(self, n: int) -> Self:
-        """Return the registry for a later epoch with `n` replicas.  Existing client requests remain genuine."""
+    def for_epoch(self, parameters: Parameters) -> Self:
+        """Return the registry for a later epoch.  Existing client requests remain genuine."""
         later = copy(self)
-        later.n = n
+        later.n = parameters.n
         later._verified = set()  # noqa: SLF001 (of this class)
         return later
 
@@ -165,6 +168,9 @@ class Registry:
     def seal(self, message: FrameMessage) -> Sealed:
         """Wrap the message in a frame that the simulated network can carry."""
         return Sealed(message, _STATEMENT_BYTES + (wire_bytes(message) if self._counts_bytes else 0))
+
+    def check_record(self, record: Record) -> None:
+        """Check that a WAL record survives encoding and decoding.  A symbolic signature cannot be encoded."""
 
     def opener(self, receiver: ReplicaId) -> Opener:
         """Return the object that stands in for the replica's `Authenticator`."""
@@ -259,9 +265,16 @@ def symbolic_name(client: ClientKey, member: str = OWNER) -> str:
 
 
 @cache
+def private_key(role: bytes, number: int) -> PrivateKey:
+    """Return the real key of a simulated replica or client.  Only `KeyedRegistry` signs with it."""
+    return PrivateKey(tagged(b"bft-testing-key", role, number.to_bytes(8, "big")))
+
+
+@cache
 def symbolic_replica(replica: ReplicaId) -> Remote:
     """Return a replica's identity, as stated in its certificate."""
-    return Remote(Subject(Role.REPLICA, str(replica)), b"replica %d" % replica, symbolic_authority(), 0, replica)
+    key = private_key(b"replica", replica).public.raw
+    return Remote(Subject(Role.REPLICA, str(replica)), key, symbolic_authority(), 0, replica)
 
 
 def symbolic_client(client: ClientKey, member: str = OWNER) -> Remote:

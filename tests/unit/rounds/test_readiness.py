@@ -37,7 +37,7 @@ def told(machine: Machine, peer: int) -> list[Authenticated[Request]]:
 
 
 def test_a_replica_tells_the_primary_and_all_backups_that_it_is_ready(backup):
-    assert [[each.message.client for each in told(backup, peer)] for peer in (0, 2, 3)] == [[b"replica 1"]] * 3
+    assert [[each.message.client for each in told(backup, peer)] for peer in (0, 2, 3)] == [[backup.key]] * 3
 
 
 def test_a_replica_that_is_on_the_roll_says_no_more(backup):

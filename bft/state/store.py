@@ -5,6 +5,8 @@ from copy import copy
 from hashlib import sha256
 from typing import Final, Self
 
+from msgspec import Struct
+
 from bft.invariants import invariant
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.state.blocks import Blocks
@@ -38,6 +40,14 @@ def event_key(key: bytes) -> bytes:
 def system_key(key: bytes) -> bytes:
     """Return the tree key under which the system record `key` is stored."""
     return _SYSTEM_PREFIX + key
+
+
+class Tally(Struct, frozen=True):
+    """Counters of bytes, whose change during a request gives its disk cost."""
+
+    grown: int  # see `WorkingTree.grown`
+    replaced: int  # see `WorkingTree.replaced`
+    credit: int  # see `KeySpace.key_credit`
 
 
 class Store:
@@ -100,14 +110,16 @@ class Store:
     # --- space
 
     @property
-    def tally(self) -> tuple[int, int, int]:
-        """The values of `WorkingTree.grown`, `WorkingTree.replaced` and `KeySpace.key_credit`.
+    def tally(self) -> Tally:
+        """The current counters of disk space.
 
         For a scratch copy these are estimates.  Deferred writes are counted as if they had been made.
         """
         grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
         grown += self.application.deferred_bytes
-        return self._tree.grown + grown, self._tree.replaced + replaced, self.application.key_credit
+        return Tally(
+            grown=self._tree.grown + grown, replaced=self._tree.replaced + replaced, credit=self.application.key_credit
+        )
 
     @property
     def unstored_bytes(self) -> int:

@@ -69,12 +69,6 @@ class _StatementCache:
             seen.popitem(last=False)
         return known
 
-    def correct(self, where: tuple[int, int], statement: Authenticated[Any]) -> None:
-        """Replace the statement that is remembered at the position."""
-        for seen in (self._heard, self._shown):
-            if where in seen:
-                seen[where] = statement
-
 
 class EquivocationDetector:
     """Remembers each replica's first statement at each position (view and sequence number), for a few windows.
@@ -144,6 +138,9 @@ class EquivocationDetector:
     def _compare(self, statement: Authenticated[Any], sender: ReplicaId | None) -> Evidence | None:
         message = statement.message
         kind = type(message)
+        # An invalid VIEW-CHANGE convicts nobody.  If it were remembered, it could stand in for a valid one that does.
+        if kind is ViewChange and not valid_view_change(message, self._context.quorums, self._context.parameters):
+            return None
         replica: ReplicaId = message.replica
         seen = self._seen[kind][replica]
         where = (0 if kind is Checkpoint else message.view, 0 if kind is ViewChange else message.seq)
@@ -151,29 +148,10 @@ class EquivocationDetector:
         if known is statement:
             return None
         if known is not None:
-            if conflict(known.message, message) and (
-                kind is not ViewChange or self._both_valid(seen, known, statement)
-            ):
-                return Evidence(known, statement)
-            return None
+            return Evidence(known, statement) if conflict(known.message, message) else None
         if kind is Commit:
             return self._hidden_by_view_change(statement)
         return self._hides_commit(statement) if kind is ViewChange else None
-
-    def _both_valid(
-        self, seen: _StatementCache, known: Authenticated[ViewChange], second: Authenticated[ViewChange]
-    ) -> bool:
-        """Return whether both VIEW-CHANGEs are valid.  If the known one is invalid, the second replaces it.
-
-        An invalid VIEW-CHANGE cannot convict a replica.
-        """
-        if not self._is_valid(known):
-            seen.correct((known.message.view, 0), second)
-            return False
-        return self._is_valid(second)
-
-    def _is_valid(self, vote: Authenticated[ViewChange]) -> bool:
-        return valid_view_change(vote.message, self._context.quorums, self._context.parameters)
 
     def _hidden_by_view_change(self, commit: Authenticated[Commit]) -> Evidence | None:
         replica = commit.message.replica
@@ -183,7 +161,7 @@ class EquivocationDetector:
         votes += self._seen[ViewChange][replica]
         for vote in votes:
             if vote.message.view > commit.message.view and conflict(commit.message, vote.message):
-                return Evidence(commit, vote) if self._is_valid(vote) else None
+                return Evidence(commit, vote)
         return None
 
     def _hides_commit(self, vote: Authenticated[ViewChange]) -> Evidence | None:
@@ -191,5 +169,5 @@ class EquivocationDetector:
         self._note_view(message)
         for commit in self._seen[Commit][message.replica]:
             if conflict(commit.message, message):
-                return Evidence(commit, vote) if self._is_valid(vote) else None
+                return Evidence(commit, vote)
         return None

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.core import effects as fx
-from bft.protocol.messages import QueryStable, ReplyStable
+from bft.protocol.messages import GENESIS, PreparedCertificate, QueryStable, ReplyStable, ViewChange
 from tests.paper.stage import Stage
 
 
@@ -21,3 +21,16 @@ def test_a_liar_cannot_push_out_the_statements_of_another_replica(shown_first: b
     new = stage.receive(2, QueryStable(9, 0, 0))
     (reply,) = [e.message for e in new if isinstance(e, fx.Send) and isinstance(e.message, ReplyStable)]
     assert last in reply.votes
+
+
+@pytest.mark.parametrize(("decoy_view", "is_commit_first"), [(2, True), (1, False)])
+def test_an_invalid_view_change_does_not_shield_one_that_hides_a_commit(decoy_view: int, is_commit_first: bool) -> None:
+    stage = Stage(n=4, me=1)
+    unproven = PreparedCertificate(stage.prepared(view=0, seq=2, digest=b"y" * 32).header, ())
+    decoy = stage.signers[3].sign(ViewChange(decoy_view, GENESIS, (unproven,), 3))
+    hiding = stage.signers[3].sign(ViewChange(2, GENESIS, (), 3))
+    commit = stage.commit(3, view=0, seq=1, digest=b"x" * 32)
+    order = (commit, decoy, hiding) if is_commit_first else (decoy, hiding, commit)
+    for statement in order:
+        stage.receive(3, statement)
+    assert [evidence.accused for evidence in stage.replica.evidence] == [3]

@@ -62,6 +62,13 @@ def test_a_straggler_gets_a_view_change_after_half_a_minute(primary: Replica0) -
     assert primary.ask(10) == [31]
 
 
+def test_a_recovering_primary_helps_a_straggler_as_soon_as_it_may_sign(primary: Replica0) -> None:
+    primary.context.recovering = True
+    assert primary.ask(40) == []
+    primary.context.recovering = False
+    assert primary.ask(10) == [41]
+
+
 def test_a_replica_that_asks_for_ever_waits_twice_as_long_each_time_up_to_an_hour(primary: Replica0) -> None:
     granted = primary.ask(24 * HOUR)
     waits = [later - earlier for earlier, later in pairwise(granted)]

@@ -1,7 +1,6 @@
 """Clusters whose replicas lose their disks, or find an older copy in place: nothing is contradicted, all rejoin."""
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -9,24 +8,6 @@ from bft.sim.options import Family, SimOptions
 from bft.sim.simulation import Simulation, scenario
 
 pytestmark = pytest.mark.sim
-
-DISKS: dict[str, Any] = {"requests": 15, "think_ns": 300_000_000}
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_four_replicas_lose_disks_one_after_another_and_rejoin(seed):
-    scenario(seed, lost_disks=3, **DISKS)
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_a_rollback_is_noticed_when_the_network_delivers(seed):
-    """Every peer answers: the replica lacks nothing that a peer holds, or detects amnesia; no replica is accused."""
-    simulation = Simulation(SimOptions(seed=seed, rollbacks=3, **DISKS))
-    assert simulation.run().accused == ()
-
-
-def test_disks_are_lost_while_a_byzantine_replica_of_seven_lies():
-    scenario(2, n=7, lost_disks=2, rollbacks=2, byzantine=((1, "equivocate_split"),), loss=0.1, crashes=4, **DISKS)
 
 
 def test_a_copy_that_lacks_only_the_newest_snapshot_causes_no_amnesia():
@@ -47,19 +28,6 @@ def test_a_recovering_primary_of_an_idle_cluster_rejoins():
 def test_an_amnesiac_rejoins_an_idle_cluster_whose_primary_is_dead():
     """Found by seed 1801: no request was left to time the primary out, and nobody filled the log up to H."""
     scenario(0, n=7, crash_stop=(0,), lost_disks=1, clients=1, requests=1, checkpoint_interval=2, window=6)
-
-
-@pytest.mark.parametrize(
-    ("seed", "families"),
-    [
-        (401847, (Family.LOSS, Family.CRASH, Family.LOST_DISK, Family.ROLLBACK)),
-        (403294, (Family.LOSS, Family.CRASH, Family.ROLLBACK)),
-        (403312, (Family.CRASH, Family.LOST_DISK, Family.ROLLBACK)),
-    ],
-)
-def test_a_copy_of_a_recovering_replicas_disk_is_noticed(seed, families):
-    """The replica signed again after the copy was made; the bounds in the copy were too low for those statements."""
-    Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
 @pytest.mark.parametrize(

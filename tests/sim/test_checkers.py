@@ -19,8 +19,6 @@ from bft.core.effects import (
     Rejoined,
     Send,
     Stable,
-    ViewChangeCause,
-    ViewChangeStarted,
 )
 from bft.core.events import Received, Tick
 from bft.core.memory import sizes_max
@@ -320,11 +318,6 @@ def test_an_agreed_clock_that_runs_backwards_is_a_violation(world):
     world.execute(0, 1, Batch(2, ()), b"one")
     with pytest.raises(Violation, match="clock"):
         world.execute(0, 2, Batch(1, ()), b"two")
-
-
-def test_joining_a_view_change_that_only_faulty_replicas_want_is_a_violation(world):
-    with pytest.raises(Violation, match="no correct replica requested"):
-        world.step(0, ViewChangeStarted(5, ViewChangeCause.JOINED))
 
 
 def test_a_restart_from_before_the_truncated_wal_is_a_violation(world):

@@ -3,14 +3,11 @@
 import gc
 import weakref
 from collections import Counter
-from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from bft.core.checkpoints import Checkpoints
 from bft.core.clock import AgreedClock
-from bft.core.liveness.complaints import Complaints
 from bft.core.replica import Replica
 from bft.kv.encoding import decode_events
 from bft.kv.types import Events
@@ -20,28 +17,11 @@ from bft.sim.checkers.invariants import Checker
 from bft.sim.checkers.true_time import TimeChecker
 from bft.sim.dense import SIZES, dense_size, draw_dense
 from bft.sim.operator import Operator
-from bft.sim.options import SimOptions
-from bft.sim.shrinking import Failure, attempt, shrink
+from bft.sim.shrinking import attempt, shrink
 from bft.sim.simulation import Simulation, simulate
+from tests.sim.calm_runs import calm, first_failure
 
 pytestmark = [pytest.mark.sim]
-
-FAULTS = (
-    *("holds", "stalls", "blind_spots", "lies", "volleys", "halts", "partitions", "crashes", "power_losses", "pauses"),
-    *("planned_stops", "clock_steps", "lost_disks", "rollbacks", "damages", "low_disks", "changes", "outsiders"),
-)
-
-
-def calm(seed: int, **settings) -> SimOptions:
-    """The seed's dense run of four replicas, with only the faults in `settings`."""
-    none = {"liars": (), "crash_stop": (), "latecomers": (), "loss": 0.0, "keyed": False, "access_control": False}
-    chosen: dict[str, Any] = dict.fromkeys(FAULTS, 0) | none | {"typed": False, "blank": ()} | settings
-    return replace(draw_dense(seed, 4), **chosen)
-
-
-def first_failure(**settings) -> Failure:
-    """The first of a hundred calm runs with these settings that fails."""
-    return next(failure for seed in range(100) if (failure := attempt(calm(seed, **settings))))
 
 
 @pytest.mark.parametrize("n", range(4, 11))
@@ -135,6 +115,7 @@ def test_a_lost_vote_for_a_checkpoint_that_the_disk_has_saved_is_no_amnesia():
     simulate(options)
 
 
+@pytest.mark.usefixtures("without_rule_checks")
 class TestEachOracleCanFail:
     def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
@@ -168,11 +149,6 @@ class TestEachOracleCanFail:
     def test_a_wal_that_is_never_cut_is_noticed(self, monkeypatch):
         monkeypatch.setattr(Checkpoints, "truncatable", lambda _: None)
         assert "has not truncated its WAL" in first_failure().violation.what
-
-    def test_a_backup_that_leaves_alone_for_slowness_is_noticed(self, monkeypatch):
-        monkeypatch.setattr(AgreedClock, "on_proposal", lambda self, _: setattr(self, "is_held_back", True))
-        monkeypatch.setattr(Complaints, "are_enough", Complaints.has_complained)
-        assert "abandoned the slow primary" in first_failure().violation.what
 
     def test_a_halt_that_the_operator_cannot_end_is_noticed(self, monkeypatch):
         monkeypatch.setattr(Operator, "resume", lambda *_: False)

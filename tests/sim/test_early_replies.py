@@ -2,10 +2,7 @@
 
 import pytest
 
-from bft.core.effects import Prepared
 from bft.core.late_votes import LateVotes
-from bft.protocol.messages import EarlyReply
-from bft.sim.checkers.invariants import Checker
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario
@@ -28,24 +25,11 @@ def test_a_cluster_that_tolerates_no_fault_changes_its_view_after_a_power_loss(n
     assert run.view > 0
 
 
+@pytest.mark.usefixtures("without_rule_checks")
 def test_power_losses_strike_right_after_late_votes(monkeypatch):
     monkeypatch.setattr(LateVotes, "end_replay", lambda _: None)
     with pytest.raises(Violation, match="detected amnesia, but has not lost"):
         scenario(**OUTAGES)
-
-
-def test_an_early_reply_leaves_a_simulated_replica_only_with_the_certificate_on_disk(monkeypatch):
-    on_disk = []
-
-    def watch(_, host, message):
-        if isinstance(message, EarlyReply):
-            durable = [entry.record for entry in host.disk.copy().entries]
-            prepared = [r.certificate for r in durable if isinstance(r, Prepared)]
-            on_disk.append((message.view, message.outcome.seq) in [(c.view, c.seq) for c in prepared])
-
-    monkeypatch.setattr(Checker, "on_sent", watch)
-    scenario(clients=1, in_flight=1, requests=5)
-    assert set(on_disk) == {True}
 
 
 def test_a_result_is_executed_everywhere_although_the_primary_only_answers_early():

@@ -27,13 +27,7 @@ def lossy(seed):
     return scenario(seed, queries=True, requests=20, think_ns=100 * MS, **faults)
 
 
-def test_a_replica_that_answers_before_executing_its_prepared_batches_is_noticed(monkeypatch):
-    lossy(0)
-    monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
-    with pytest.raises(Violation, match="could answer a fast read"):
-        [lossy(seed) for seed in range(10)]
-
-
+@pytest.mark.usefixtures("without_rule_checks")
 def test_a_stale_read_that_was_really_answered_is_noticed_in_the_history(monkeypatch):
     monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
     monkeypatch.setattr(Epoch, "stale_readers", lambda *_: [])

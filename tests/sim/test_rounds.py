@@ -32,7 +32,7 @@ def test_a_checkpoint_that_is_reported_before_it_is_durable_is_noticed(monkeypat
         on_committed(self)
 
     monkeypatch.setattr(Saves, "on_committed", report_the_newest)
-    with pytest.raises(Violation, match="truncated its WAL at"):
+    with pytest.raises(Violation, match="as saved before it is on disk"):
         scenario(snapshot_ns=SECOND)
 
 

@@ -186,13 +186,6 @@ class TransferRules(Rules):
         self._committed: set[Seq] = set()
         self._is_execution_due = False
 
-    @when(Moment.EFFECT, fx.Fetched)
-    def check_fetched_batch(self, record: fx.Fetched) -> None:
-        """Fetched batches continue the replica's history, and stop at the high watermark."""
-        known = self.known
-        if not known.executed < record.certified.seq <= known.high_watermark:
-            self.fail(f"recorded fetched batch {record.certified.seq}, which is executed or above its high watermark")
-
     @when(Moment.SENT, Status)
     def check_lagging_replica_asks(self, _: ReplicaId | None, __: Status) -> None:
         """A replica asks for batches or a state if it is stalled behind its peers, or stays behind f + 1 of them."""

@@ -103,12 +103,8 @@ class RequestRules(Rules):
             self._doublings_max = min(self._doublings_max + 1, known.parameters.timeout_doublings_max)
 
     @when(Moment.RECEIVED, Request)
-    def check_relay_is_accepted(self, sender: ReplicaId, _: Request) -> None:
-        """Only the active primary accepts a relay."""
-        known = self.known
-        self._has_relays |= known.has_effect(fx.Useful)
-        if known.has_effect(fx.Useful) and not (known.is_primary and known.is_active):
-            self.fail(f"accepted a relay from replica {sender}, although it is not the active primary")
+    def _note_relay(self, _: ReplicaId, __: Request) -> None:
+        self._has_relays |= self.known.has_effect(fx.Useful)
 
     @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
     def _note_turn_around(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
@@ -160,16 +156,19 @@ class ProposalRules(Rules):
         self._may_hold_back = False  # a tenant has been throttled, or a disk has been short of space
 
     @when(Moment.RECEIVED, Request)
-    def check_correct_relay_is_accepted(self, sender: ReplicaId, request: Request) -> None:
-        """The primary accepts a correct backup's relay, regardless of its own queues and disk."""
+    def check_relay_is_accepted(self, sender: ReplicaId, request: Request) -> None:
+        """Only the active primary accepts relays, and it does so regardless of its own queues and disk."""
         known = self.known
-        if not (known.is_primary and known.is_active and self.facts.has_only_small_requests):
+        is_accepted = known.has_effect(fx.Useful)
+        if not (known.is_primary and known.is_active):
+            if is_accepted:
+                self.fail(f"accepted a relay from replica {sender}, although it is not the active primary")
             return
-        if known.has_effect(fx.Useful) and request.id not in self._proposed:
+        if is_accepted and request.id not in self._proposed and self.facts.has_only_small_requests:
             self._relays.add(request.id)
         reasons = {effect.reason for effect in known.effects if type(effect) is fx.Rejected}
         is_owed = sender not in self.facts.faulty and known.may_execute and not known.is_repairing
-        if is_owed and fx.Rejection.NOT_WANTED in reasons:
+        if is_owed and reasons & {fx.Rejection.NOT_WANTED, fx.Rejection.DISK_FULL}:
             self.fail(f"refused a relay from correct replica {sender}")
 
     @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)

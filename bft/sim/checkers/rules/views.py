@@ -9,9 +9,11 @@ from bft.core.effects import ViewChangeCause as Cause
 from bft.core.events import Connected, Received
 from bft.protocol.messages import (
     NULL_DIGEST,
+    Commit,
     Complaint,
     Digest,
     NewView,
+    Prepare,
     QueryStable,
     ReplicaId,
     Status,
@@ -46,6 +48,7 @@ class DepartureRules(Rules):
         self._amnesiacs: list[tuple[ReplicaId, QueryStable]] = []  # the queries since the last round
         self._amnesiac_since_ns: int | None = None  # the first such query in this view
         self._position = known.view, known.is_active  # at the end of the last round
+        self._checked_ns = 0
         self._reasons: dict[Cause, Callable[[], bool]] = {
             Cause.EQUIVOCATION: lambda: known.primary in known.guilty,
             Cause.PRIMARY_CRASHED: lambda: known.is_primary and bool(known.in_doubt),
@@ -85,6 +88,9 @@ class DepartureRules(Rules):
         before = self._position
         self._position = known.view, known.is_active
         self._amnesiacs.clear()
+        if known.now_ns == self._checked_ns or known.received(Prepare) or known.received(Commit):
+            return  # a round without events, or with only votes, does not reconsider the view
+        self._checked_ns = known.now_ns
         is_calm = not (known.guilty or known.in_doubt or self._left_for or self._complained or self._clock.is_held_back)
         if is_calm or known.is_recovering or self._position != before:
             return

@@ -1,0 +1,28 @@
+"""Dense runs that have only the faults that a test asks for."""
+
+from dataclasses import replace
+from typing import Any
+
+from bft.sim.dense import draw_dense
+from bft.sim.options import SimOptions
+from bft.sim.shrinking import Failure, attempt
+
+FAULTS = (
+    *("holds", "stalls", "blind_spots", "lies", "volleys", "halts", "partitions", "crashes", "power_losses", "pauses"),
+    *("planned_stops", "clock_steps", "lost_disks", "rollbacks", "damages", "low_disks", "changes", "outsiders"),
+    *("slowdowns", "interruptions"),
+)
+
+
+def calm(seed: int, **settings) -> SimOptions:
+    """The seed's dense run of four replicas, with only the faults in `settings`."""
+    none = {"liars": (), "crash_stop": (), "latecomers": (), "loss": 0.0, "keyed": False, "access_control": False}
+    chosen: dict[str, Any] = (
+        dict.fromkeys(FAULTS, 0) | none | {"typed": False, "blank": (), "standing_lie": ""} | settings
+    )
+    return replace(draw_dense(seed, 4), **chosen)
+
+
+def first_failure(**settings) -> Failure:
+    """The first of a hundred calm runs with these settings that fails."""
+    return next(failure for seed in range(100) if (failure := attempt(calm(seed, **settings))))

@@ -1,0 +1,82 @@
+"""The dense search reaches the situations that its checks are for."""
+
+from dataclasses import replace
+from typing import get_args, get_type_hints
+
+import pytest
+
+from bft.codec import Limits, MessageType
+from bft.codec.frames import frame_type
+from bft.core.effects import Stopped
+from bft.core.late_votes import LateVotes
+from bft.governance.releases import subject_of
+from bft.protocol.messages import Complaint, Request, RequestKind
+from bft.protocol.parameters import Parameters
+from bft.rounds.rounds import Rounds
+from bft.sim.checkers.rules.knowledge import unwrapped
+from bft.sim.liar import Liar
+from bft.sim.shrinking import attempt
+from bft.sim.simulation import simulate
+from tests.sim.calm_runs import calm, first_failure
+
+pytestmark = pytest.mark.sim
+
+# These belong to the set-up and the upkeep of a connection, and never reach the rounds.
+OF_THE_TRANSPORT = {MessageType.HELLO, MessageType.HEARTBEAT, MessageType.EPOCH_PROOFS}
+
+
+def trace_of(options) -> str:
+    lines: list[str] = []
+    simulate(options, lines.append)
+    return "\n".join(lines)
+
+
+def test_the_liar_has_a_move_for_every_kind_of_frame_and_of_ready(monkeypatch):
+    """Replays do not count, because the correct replicas may never send a kind in the situation that matters."""
+    subjects = get_args(get_type_hints(subject_of)["return"])  # None stands for a change of members
+    missing = {*Limits.of(Parameters(n=4)).peer, *subjects} - OF_THE_TRANSPORT
+    send = Liar._send
+
+    def note(self, message, *arguments, **named):
+        statement = unwrapped(message)
+        missing.discard(frame_type(message))
+        if type(statement) is Request and statement.kind is RequestKind.READY:
+            missing.discard(type(subject_of(statement)))
+        send(self, message, *arguments, **named)
+
+    monkeypatch.setattr(Liar, "_send", note)
+    monkeypatch.setattr(Liar, "_replay", lambda *_: [Complaint(0)])
+    for seed in range(40):
+        if missing:
+            faults = {"volleys": 8, "lies": 8, "stalls": 2, "changes": 1, "prologue": False}
+            simulate(calm(seed, liars=(seed % 2,), standing_lie="say_ready", **faults))
+    assert missing == set()
+
+
+def test_two_liars_repeat_one_lie_together_until_the_run_ends():
+    options = replace(calm(1), n=7, liars=(5, 6), standing_lie="complain")
+    after_healing = trace_of(replace(options, crashes=4)).partition("* heal")[2]
+    assert after_healing.count("from 5: Complaint") == after_healing.count("from 6: Complaint") > 0
+
+
+def test_messages_arrive_after_their_sender_has_recovered_from_a_lost_disk():
+    assert any("the delayed messages of" in trace_of(calm(seed, lost_disks=1)) for seed in range(20))
+
+
+def test_a_clean_stop_during_a_recovery_must_not_end_a_doubt(monkeypatch):
+    monkeypatch.setattr(LateVotes, "last_record", lambda self: Stopped(self._current.view, self._without_vote()))
+    failure = first_failure(crashes=3, interruptions=3, checkpoint_interval=4, window=8)
+    assert "may have" in failure.violation.what
+
+
+def test_a_frame_that_is_dated_before_a_pause_inside_the_round_is_noticed(monkeypatch):
+    on_frame = Rounds.on_frame
+
+    def with_old_date(self, *arguments):
+        with monkeypatch.context() as patch:
+            patch.setattr(self, "_read_clock", lambda: self._now)
+            return on_frame(self, *arguments)
+
+    monkeypatch.setattr(Rounds, "on_frame", with_old_date)
+    failures = filter(None, (attempt(calm(seed, pauses=2)) for seed in range(100)))
+    assert any("that have not passed on the agreed clock" in failure.violation.what for failure in failures)

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Records
 from bft.core.effects import Broadcast, Effect, Send
+from bft.core.events import Event, Received
 from bft.core.new_view import headers
 from bft.core.quorum import Quorums
 from bft.core.replica import Replica
@@ -543,6 +544,15 @@ class LiarsReplica(Behaviour):
         self._wrong_readings = wrong_readings  # this and the next two are fractions
         self._altered = chance.choice((0, 0, 0, 0.02, 0.2))
         self._withheld = chance.choice((0, 0, 0, 0, 0.1, 0.4))
+        self._ignored = chance.choice((None, None, None, None, QueryStable, Request, ViewChange))
+
+    def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
+        """Ignore one kind of message, and so refuse to help an amnesiac or a straggler, or to order relays."""
+        if self._liar.is_active and isinstance(event, Received):
+            message = event.message.message if isinstance(event.message, Authenticated) else event.message
+            if type(message) is self._ignored:
+                return ()
+        return (event,)
 
     def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
         if self._liar.is_active and context.random.random() < self._wrong_readings:

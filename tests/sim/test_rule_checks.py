@@ -17,6 +17,7 @@ from bft.core.context import ReplicaContext
 from bft.core.early_replies import EarlyReplies
 from bft.core.late_votes import LateVotes
 from bft.core.liveness.complaints import Complaints
+from bft.core.liveness.empty_batches import EmptyBatches
 from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.slow_primary import SlowPrimaryDetector
 from bft.core.liveness.suspicion import Suspicion
@@ -25,7 +26,7 @@ from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import AmnesiaGuard
 from bft.core.recovery.restart import Recovery
 from bft.core.recovery.retransmission import Retransmission
-from bft.core.recovery.state_transfer import CatchUp
+from bft.core.recovery.state_transfer import CatchUp, StateServer
 from bft.core.replica import Replica
 from bft.core.view_change import ViewChanges
 from bft.core.view_change_acks import ViewChangeAcks
@@ -112,7 +113,14 @@ def liar(move: str, replica: int = 3, **more: Any) -> dict[str, Any]:
 
 
 QUICK = {"checkpoint_interval": 1, "window": 2, "requests": 6}
-BUSY = {"requests": 6, "think_ns": 10**7, "in_flight": 4, "batch_requests_max": 1, "checkpoint_interval": 4, "window": 8}
+BUSY = {
+    "requests": 6,
+    "think_ns": 10**7,
+    "in_flight": 4,
+    "batch_requests_max": 1,
+    "checkpoint_interval": 4,
+    "window": 8,
+}
 LATE = {"latecomers": (3,), **QUICK}
 STALLS = {"stalls": 2}
 LOST = {"lost_disks": 1, **QUICK}
@@ -178,7 +186,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_answer": (alters("send", m.ReplyStable, lambda sent: replace(sent, votes=())), {"crashes": 3}),
     "check_succession": (
         returns(EpochEnd, "advance", Succession(keeps_state=True, is_first=True, is_amnesiac=False)),
-        {"changes": 1, **BUSY},
+        {"changes": 1, "checkpoint_interval": 4, "window": 40},
     ),
     "check_status": (alters("broadcast", m.Status, lambda sent: replace(sent, last_executed=0)), {}),
     "check_status_is_regular": (alters("broadcast", m.Status), {}),
@@ -210,6 +218,9 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     ),
     "check_ready": (returns(ReleaseStatements, "_approves", value=True), {"unapproved": (2,)}),
     "check_journal_checkpoint": (returns(JournalSignatures, "on_signature"), QUICK),
+    "check_empty_batch": (returns(EmptyBatches, "primary_needs_one", value=True), {}),
+    "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),
+    "check_old_states": (returns(StateServer, "release"), QUICK),
     "check_accounts": ((AccountedConnection, "pop_frame", lambda self: self.frames.popleft()), {}),
 }
 

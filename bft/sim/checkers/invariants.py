@@ -431,7 +431,7 @@ class Checker(HostObserver):
         self.on_occasion(Occasion.CATCH_UP, host)
 
     def _on_not_deterministic(self, host: Host, effect: DryRunDiffered) -> None:
-        if not host.state.damaged:
+        if not (host.state.damaged or host.state.stray_value):
             self._fail(f"replica {host.id} computed a different result for batch {effect.seq} than in the dry run")
 
     def _on_committed(self, host: Host, commits: tuple[Authenticated[Commit], ...], body: Digest | None) -> None:

@@ -229,8 +229,6 @@ class Host:
             self.state.in_force.use_release(OwnRelease(self.release.code, approved_at=approved_at))
         if self._options.unapproved:
             self.state.bind_release(is_approved=not self.is_unapproved)
-        if self.has_wrong_code:
-            self.install_wrong_code()
         self.is_serving = self.paused = self.is_outdated = False
         self._transports: dict[tuple[bytes, ReplicaId | None], SimulatedTransport] = {}  # by key, and who was dialled
         self._busy_until_ns = self._cpu_ns = 0  # the first in virtual time
@@ -246,6 +244,8 @@ class Host:
                 ByzantineReplica, behaviour=self.behaviour, chance=self._behaviour_random, conspiracy=self._conspiracy
             )
         self.executor = ObservedExecutor(self.parameters, self._member_keys, self.state)
+        if self.has_wrong_code:
+            self.install_wrong_code()
         opener = self._registry.opener(self.id)
         signer: Signer = self._signer
         self.processor: Processor | None = None
@@ -370,7 +370,7 @@ class Host:
     def install_wrong_code(self) -> None:
         """Install nondeterministic code, so that every later batch leads to a state that no other replica has."""
         self.has_wrong_code = self.had_wrong_code = True
-        self.state.stray_value = b"%d" % self.address
+        self.state.stray_value = self.executor.stray_result = b"%d" % self.address
 
     def pause(self, *, inside_round: bool = False) -> None:
         """Stop the process until `resume`, either between two rounds or just after a round has begun.

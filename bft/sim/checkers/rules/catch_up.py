@@ -131,6 +131,17 @@ class RetransmissionRules(Rules):
         if receiver is not None:
             self._shown_view[receiver] = new_view.view
 
+
+class ServingRules(Rules):
+    """Checks the answers to a lagging peer's queries, and what a replica keeps for them."""
+
+    def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
+        super().__init__(known, facts)
+        self._read: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer: the state that it was last served, and when
+        self._stable_ns: dict[Seq, int] = {}  # when each checkpoint became stable
+        self._behind_ns: int | None = None  # when a peer last reported that it lacks its stable state
+        self._is_backed_up = False  # an administrator has read a state
+
     @when(Moment.RECEIVED, FetchBatches)
     def check_batches_are_served(self, sender: ReplicaId, query: FetchBatches) -> None:
         """A replica serves every executed batch above its stable checkpoint, in order and in bounded answers."""
@@ -162,7 +173,41 @@ class RetransmissionRules(Rules):
         if not answers or (is_owed and not answers[0].nodes):
             self.fail(f"did not serve the state of checkpoint {query.seq}")
         sizes = [len(block) for _, block in answers[0].nodes]
+        if sizes:
+            self._read[sender] = query.seq, known.now_ns
         self._require_bounded(sizes, count_max=known.parameters.transfer_nodes_max)
+
+    @when(Moment.SENT, Status)
+    def check_old_states(self, _: ReplicaId | None, __: Status) -> None:
+        """An earlier stable state is kept while a peer reads it, and otherwise only as a milestone."""
+        known = self.known
+        limits = known.parameters.thresholds
+        is_sound = known.has_state and not (known.host.had_wrong_code or known.host.state.damaged)
+        if not (known.is_tick and is_sound) or self._is_backed_up:
+            return
+        since_ns = known.now_ns - limits.transfer_lease_ns
+        read = {seq for seq, read_ns in self._read.values() if read_ns > since_ns}
+        milestone = known.stable - known.stable % (limits.milestone_intervals * known.parameters.checkpoint_interval)
+        for seq, stable_ns in self._stable_ns.items():
+            is_kept = known.host.state.checkpoints.snapshot_at(seq) is not None
+            is_wanted = seq in read or (seq >= milestone and self._behind_ns is not None and self._behind_ns > since_ns)
+            if seq < known.stable and is_kept and not is_wanted:
+                self.fail(f"still keeps the state of checkpoint {seq}, which no peer needs")
+            if seq in read and not is_kept and known.now_ns < stable_ns + limits.transfer_age_max_ns:
+                self.fail(f"dropped the state of checkpoint {seq} while a peer was fetching it")
+
+    @when(Moment.EFFECT, fx.Stable)
+    def _note_stable(self, record: fx.Stable) -> None:
+        self._stable_ns[record.certificate.seq] = self.known.now_ns
+
+    @when(Moment.RECEIVED, Status)
+    def _note_lagging_peer(self, _: ReplicaId, status: Status) -> None:
+        if status.last_executed < status.stable:
+            self._behind_ns = self.known.now_ns
+
+    @when(Moment.READ, FetchState)
+    def _note_backup(self, sender: ReplicaId | None, _: FetchState) -> None:
+        self._is_backed_up |= sender is None
 
     def _require_bounded(self, sizes: list[int], *, count_max: int) -> None:
         if len(sizes) > count_max or (len(sizes) > 1 and sum(sizes) > self.known.parameters.transfer_bytes_max):

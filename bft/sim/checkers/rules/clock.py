@@ -54,6 +54,10 @@ class ClockRules(Rules):
         """Whether the replica may still be waiting for its peers' readings."""
         return self.known.now_ns < self._unsure_until_ns
 
+    def may_have_reached(self, reading_ns: int) -> bool:
+        """Return whether the replica's own reading may be at least `reading_ns`."""
+        return reading_ns <= self.known.now_ns + self._most_ns + _ROUNDING_NS
+
     def has_counted(self, reading_ns: int) -> bool:
         """Return whether the replica has certainly counted enough time to vote for this reading."""
         return self._has_time and reading_ns <= self.known.now_ns + self._least_ns + _AHEAD_NS - _ROUNDING_NS

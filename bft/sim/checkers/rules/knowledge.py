@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 from bft.core import effects as fx
 from bft.core.events import Event, Received, Start, Tick, TransferLeadership
-from bft.protocol.messages import Authenticated, Batch, Digest, ReplicaId, Seq, Status, View
+from bft.protocol.messages import Authenticated, Batch, Digest, QueryStable, ReplicaId, Seq, Status, View
 from bft.sim.machine.hosts import Host
 
 M = TypeVar("M")
@@ -61,6 +61,7 @@ class Knowledge:
         self.is_repairing = False
         self.stopping_since_ns: int | None = None  # since when it has been transferring its leadership
         self.statuses: dict[ReplicaId, Status] = {}  # the latest from each peer
+        self.grants: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer that claims amnesia: its H, and since when
         self.delayed_ns = 0  # when it last found itself paused, or behind with its input
         self.guilty: set[ReplicaId] = set(host.executor.convictions)
         self.proven: set[ReplicaId] = set()  # the replica holds the proof itself
@@ -160,10 +161,19 @@ class Knowledge:
         if type(event) is Received:
             if type(event.message) is Status:
                 self.statuses[event.sender] = event.message
+            elif type(event.message) is QueryStable:
+                self._on_query_stable(event.sender, event.message)
         elif type(event) is Tick and event.backlog_ns:
             self.delayed_ns = self.now_ns
         elif type(event) is TransferLeadership and self.stopping_since_ns is None and self.quorum < self.n:
             self.stopping_since_ns = self.now_ns
+
+    def _on_query_stable(self, sender: ReplicaId, query: QueryStable) -> None:
+        """Grant a plausible request for help, at most once per peer and interval."""
+        if self.is_recovering or not 0 < query.until <= self.stable + 2 * self.parameters.window:
+            return
+        if sender not in self.grants or self.now_ns >= self.grants[sender][1] + self.parameters.rejoin_interval_ns:
+            self.grants[sender] = query.until, self.now_ns
 
     def _set_view(self, view: View, *, is_active: bool) -> None:
         self.view = view

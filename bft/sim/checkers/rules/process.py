@@ -10,7 +10,7 @@ from bft.core.effects import USEFUL, Broadcast, Effect, Persist, Record, Send
 from bft.core.events import Event, Received
 from bft.protocol.messages import ReplicaId
 from bft.sim.checkers.rules.base import TRIGGERS, ClusterFacts, Moment, Rules
-from bft.sim.checkers.rules.catch_up import RetransmissionRules, TransferRules
+from bft.sim.checkers.rules.catch_up import RetransmissionRules, ServingRules, TransferRules
 from bft.sim.checkers.rules.checkpoints import CheckpointRules
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.evidence import EvidenceRules
@@ -47,6 +47,7 @@ class ProcessChecks:
             DepartureRules(known, facts, clock, requests),
             NewViewRules(known, facts),
             RetransmissionRules(known, facts),
+            ServingRules(known, facts),
             TransferRules(known, facts),
             EvidenceRules(known, facts),
             ReadRules(known, facts),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bft.core import effects as fx
 from bft.core.events import ClientGone, ClientRequest, DiskMeasured, Start, Throttled, Tick
-from bft.protocol.messages import DiskRoom, ReplicaId, Reply, Request, RequestId, RequestKind
+from bft.protocol.messages import DiskRoom, ReplicaId, Reply, Request, RequestId, RequestKind, Seq, Status
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
@@ -190,16 +190,39 @@ class ProposalRules(Rules):
         self._proposed |= ids
         self._relays -= ids
 
+    @when(Moment.EFFECT, fx.Accepted)
+    def check_empty_batch(self, record: fx.Accepted) -> None:
+        """A primary proposes an empty batch only for one of the reasons that the manual lists."""
+        known = self.known
+        executor = known.host.executor
+        seq = record.header.message.seq
+        batch = record.proposal.batch
+        if not known.is_primary or batch.requests or batch.evidence or seq in known.reproposed:
+            return
+        if self._is_batch_awaited(seq) or known.stopping_since_ns or self._may_hold_back:
+            return
+        work_ns = executor.due_ns_at(batch.time_ns - batch.clock_ns)
+        is_work_due = work_ns is not None and max(work_ns, executor.time_ns + 25 * MS) <= batch.clock_ns
+        is_journal_due = executor.journal_due_ns is not None and self._clock.may_have_reached(executor.journal_due_ns)
+        if seq != known.executed + 1 or not (is_work_due or is_journal_due):
+            self.fail(f"proposed the empty batch {seq} without a reason")
+
+    def _is_batch_awaited(self, seq: Seq) -> bool:
+        """Return whether the end of the epoch or an amnesiac needs a batch at `seq`."""
+        known = self.known
+        return seq <= (known.host.executor.epoch_end or 0) or any(seq <= until for until, _ in known.grants.values())
+
     @when(Moment.ROUND)
     def check_due_proposal(self) -> None:
-        """A primary with nothing in flight proposes a request, or a new proof, immediately."""
+        """A primary with nothing in flight immediately proposes a request, a proof, or a batch that is awaited."""
         known = self.known
         has_request = self._has_new_request and not self._may_hold_back
         self._has_new_request = False
         if not (known.is_primary and known.is_active):
             return
         has_proof = bool(known.proven - known.host.executor.convictions.keys())
-        if not (has_request or has_proof or self._relays) or max((known.stable, *known.voted)) != known.executed:
+        has_work = has_request or has_proof or self._relays or self._is_batch_awaited(known.executed + 1)
+        if not has_work or max((known.stable, *known.voted)) != known.executed:
             return
         is_able = known.has_state and known.may_execute and known.executed < known.high_watermark
         is_pausing = known.is_recovering or known.stopping_since_ns or known.is_epoch_over or self._clock.may_be_unsure
@@ -208,9 +231,11 @@ class ProposalRules(Rules):
 
     @when(Moment.EVENT, ClientRequest)
     def _note_request(self, _: ClientRequest) -> None:
-        known = self.known
-        is_short = any(status.disk is not DiskRoom.AMPLE for status in known.statuses.values())
-        self._has_new_request = not (known.effects or is_short) and self.facts.has_only_small_requests
+        self._has_new_request = not self.known.effects and self.facts.has_only_small_requests
+
+    @when(Moment.RECEIVED, Status)
+    def _note_disk(self, _: ReplicaId, status: Status) -> None:
+        self._may_hold_back |= status.disk is not DiskRoom.AMPLE
 
     @when(Moment.EVENT, Throttled, DiskMeasured)
     def _note_obstacle(self, _: object) -> None:

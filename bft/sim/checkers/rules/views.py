@@ -259,7 +259,7 @@ class DepartureRules(Rules):
     @when(Moment.RECEIVED, QueryStable)
     def _note_amnesiac(self, sender: ReplicaId, query: QueryStable) -> None:
         known = self.known
-        if 0 < query.until <= known.stable + 2 * known.parameters.window:
+        if sender in known.grants and query.until == known.grants[sender][0]:
             self._amnesiacs.append((sender, query))
             self._amnesiac_since_ns = self._amnesiac_since_ns or known.now_ns
 

@@ -271,6 +271,17 @@ class VoteRules(Rules):
         if known.host.executor.fruitless_dry_run != batch.digest:
             self.fail(f"has prepared the small batch {seq}, but sent no early reply")
 
+    @when(Moment.EFFECT, fx.Executed)
+    def check_dry_run_is_compared(self, executed: fx.Executed) -> None:
+        """A replica reports a service whose results differ from those of the dry run."""
+        known = self.known
+        was_wrong = (
+            self._foretold == (known.view, executed.seq) and known.host.executor.wrong_dry_run == executed.batch.digest
+        )
+        if was_wrong and not known.has_effect(fx.DryRunDiffered):
+            self.fail(f"did not report that batch {executed.seq} had other results in its dry run")
+        self._foretold = None
+
     @when(Moment.FLUSHED, EarlyReply)
     def check_early_reply_is_on_disk(self, reply: EarlyReply) -> None:
         """An early reply leaves only after the prepared certificate is on disk."""

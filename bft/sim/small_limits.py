@@ -21,7 +21,7 @@ from bft.sim.options import SimOptions
 SIMULATED_PACKAGES: Final = ("core", "execution", "journal", "rounds", "scheduling", "state")
 _KIB: Final = 1 << 10
 _SCALED: Final = 0.4  # the fraction of dense runs with small capacities
-_SMALL_NODES: Final = 0.25  # the fraction of those that also have small nodes, and churn
+_SMALL_NODES: Final = 0.3  # the fraction of those that also have small nodes, and churn
 
 #: A key is a constant's path below `bft`.  These limits multiply the blocks of a state, so few runs use them.
 TREE_SHAPE: Final[dict[str, tuple[int, ...]]] = {

@@ -26,9 +26,9 @@ _DELETION_CHANCE: Final = 0.2
 _VALUES: Final = (b"", b"short", b"long" * 150, b"longer" * 150)  # few, so that a dropped block may come back
 # With small nodes, every fourth of these keys counts as long.
 _CHURN_KEYS: Final = [PREFIX + b"%02d" % number + b"-" * (number % 4 * 33) for number in range(16)]
-_CHURN_OPERATIONS: Final = 4  # in each batch
+_CHURN_OPERATIONS: Final = 6  # in each batch
 _USUAL_LENGTH: Final = 4  # a value that keeps its length makes its key hot
-_CHURN_LENGTHS: Final = (*[_USUAL_LENGTH] * 6, 0, 40, 201, 201, None, None)  # None deletes the keys
+_CHURN_LENGTHS: Final = (*[_USUAL_LENGTH] * 12, 0, 40, 201, 201, None, None)  # None deletes the keys
 
 
 def change(store: KeySpace, seq: int) -> None:
@@ -56,16 +56,21 @@ def churn(store: KeySpace, seed: int, seq: int) -> None:
         store.commit()
     chance = random.Random(f"churn {seed} {seq}")
     first = chance.randrange(len(_CHURN_KEYS))
+    extra_size = seq % 2  # a write may also change only the accounted size
     for _ in range(_CHURN_OPERATIONS):
+        if chance.random() < 0.2:
+            extra_size = 1 - extra_size
         keys = _CHURN_KEYS[first : first + chance.randint(1, 6)]
         length = chance.choice(_CHURN_LENGTHS)
+        if length is None and chance.random() < 0.3:  # enough to remove whole subtrees
+            keys = _CHURN_KEYS[first // 2 :]
         store.begin()
         for key in keys:
             store.get(key)
             if length is None:
                 store.delete(key)
             else:
-                store.put(key, chance.choice((b"x", b"y", b"z")) * length)
+                store.put(key, chance.choice((b"x", b"y")) * length, counts_as=length + extra_size)
         store.commit()
     store.begin()
     low, high = sorted(chance.sample(_CHURN_KEYS, 2))

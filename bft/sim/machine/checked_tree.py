@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 
 from bft.invariants import InvariantViolated
+from bft.rules.limits import LONG_KEY_BYTES
 from bft.state import blocks as block_cache
 from bft.state import working_tree
 from bft.state.blocks import Blocks
@@ -96,6 +97,8 @@ class CheckedTree(working_tree.WorkingTree):
 
     def snapshot(self) -> Snapshot:
         self._check_memory()
+        long_keys = [key for key in self._written if len(key) > LONG_KEY_BYTES]
+        self._require(self.long_keys == len(long_keys), "the long keys are miscounted")
         snapshot = super().snapshot()
         self._require(self._stored_below(snapshot.name) == self._written, "a checkpoint differs from the writes")
         return snapshot

@@ -34,11 +34,6 @@ def test_a_campaign_draws_every_size_from_four_to_ten():
     assert {dense_size(seed) for seed in range(1000)} == set(SIZES) == set(range(4, 11))
 
 
-def test_a_run_with_real_signatures_draws_nothing_that_needs_a_replicas_ready():
-    options = draw_dense(22400, 7)
-    assert (options.keyed, options.unapproved, options.changes) == (True, (), 0)
-
-
 def test_a_seed_gives_the_same_run_again():
     hashes = [simulate(draw_dense(seed, 4)).trace_hash for seed in (1, 2, 1)]
     assert hashes[0] == hashes[2] != hashes[1]

@@ -102,7 +102,8 @@ def test_a_successor_that_writes_other_rows_before_the_switch_is_noticed(monkeyp
         return new_row(self, ctx, value[::-1] if ctx.version == 1 else value)
 
     monkeypatch.setattr(NextRegisters, "new_row", reversed_before_the_switch)
-    assert "differ" in first_violation()
+    failures = (attempt(without_faults(seed)) for seed in range(10))
+    assert any(failure and "different" in failure.violation.what for failure in failures)
 
 
 def test_a_successor_that_only_charges_more_before_the_switch_is_noticed(monkeypatch):

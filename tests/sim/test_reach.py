@@ -15,8 +15,9 @@ from bft.protocol.parameters import Parameters
 from bft.rounds.rounds import Rounds
 from bft.sim.checkers.rules.knowledge import unwrapped
 from bft.sim.liar import Liar
+from bft.sim.scheduler import MS
 from bft.sim.shrinking import attempt
-from bft.sim.simulation import simulate
+from bft.sim.simulation import scenario, simulate
 from tests.sim.calm_runs import calm, first_failure
 
 pytestmark = pytest.mark.sim
@@ -80,3 +81,10 @@ def test_a_frame_that_is_dated_before_a_pause_inside_the_round_is_noticed(monkey
     monkeypatch.setattr(Rounds, "on_frame", with_old_date)
     failures = filter(None, (attempt(calm(seed, pauses=2)) for seed in range(100)))
     assert any("that have not passed on the agreed clock" in failure.violation.what for failure in failures)
+
+
+def test_no_table_grows_at_a_replica_that_votes_but_executes_nothing():
+    """The detector of a slow primary used to keep an entry for each proposal until a batch was executed."""
+    scenario(
+        unapproved=(3,), beat_ns=10 * MS, checkpoint_interval=1, window=2, clients=1, requests=40, think_ns=150 * MS
+    )

@@ -221,6 +221,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_empty_batch": (returns(EmptyBatches, "primary_needs_one", value=True), {}),
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),
     "check_old_states": (returns(StateServer, "release"), QUICK),
+    "check_tables": (returns(SlowPrimaryDetector, "forget_until"), {**BUSY, **QUICK}),
     "check_accounts": ((AccountedConnection, "pop_frame", lambda self: self.frames.popleft()), {}),
 }
 

@@ -144,7 +144,10 @@ class SlowPrimaryDetector:
         if accepted_ns is not None:
             self._commits.append(self._context.now_ns - accepted_ns)
         self._executed = seq
-        # Earlier entries are dropped too, because a state transfer skips batches.
+        self.forget_until(seq)
+
+    def forget_until(self, seq: Seq) -> None:
+        """Stop timing the batches up to ``seq``, because they are executed or a stable checkpoint has passed them."""
         self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
 
     def leave_view(self, *, as_slow: bool) -> None:

@@ -149,7 +149,7 @@ class Checker(HostObserver):
             certificates=proven,
             fail=self._fail,
         )
-        self._processes: dict[Host, ProcessChecks] = {}  # of each correct replica's latest process
+        self._processes: dict[ReplicaId, ProcessChecks] = {}  # of each correct replica's latest process
         self._parameters = parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = sizes_max(parameters)
@@ -199,12 +199,12 @@ class Checker(HostObserver):
 
     def checks_for(self, host: Host) -> ProcessChecks | None:
         if host.correct and self._options.within_f:
-            self._processes[host] = ProcessChecks(host, self._facts)
-        return self._processes.get(host)
+            self._processes[host.id] = ProcessChecks(host, self._facts)
+        return self._processes.get(host.id)
 
     def on_left_epoch(self, host: Host, succession: Succession, end: Seq) -> None:
         """Check how a replica leaves the epoch, whose last checkpoint is `end`."""
-        if process := self._processes.get(host):
+        if process := self._processes.get(host.id):
             process.recovery.check_succession(succession, end)
 
     def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None:
@@ -214,7 +214,7 @@ class Checker(HostObserver):
         if not host.correct or core is None:
             host.state.operations.applied.clear()
             return
-        if process := self._processes.get(host):
+        if process := self._processes.get(host.id):
             process.on_step(event, effects)
         self.time.on_step(self._scheduler.now_ns)
         self.coverage.add(core, event, self.active_faults.now)
@@ -272,7 +272,7 @@ class Checker(HostObserver):
             check = self._records.get(type(record))
             if check is not None:
                 check(host, record)
-            if process := self._processes.get(host):
+            if process := self._processes.get(host.id):
                 process.on_durable(record)
 
     def on_crash(self, host: Host) -> None:
@@ -306,7 +306,7 @@ class Checker(HostObserver):
             return
         if isinstance(message, Replies):  # perhaps before the WAL says that the batch committed
             self._answered = max(self._answered, *[reply.outcome.seq for reply in message.replies])
-        if process := self._processes.get(host):
+        if process := self._processes.get(host.id):
             process.on_flushed(message)
         statement = message.header if isinstance(message, Proposal) else message
         if type(message) is ShortNewView and message.replica == host.id:
@@ -326,7 +326,7 @@ class Checker(HostObserver):
 
         This is called once all earlier records are durable, not when the core requests the truncation.
         """
-        if process := self._processes.get(host):
+        if process := self._processes.get(host.id):
             process.checkpoints.check_truncation(seq)
         saved = host.disk.saved_seq
         self._recoverable[host.id] = saved if seq > saved else max(seq, self._recoverable[host.id])

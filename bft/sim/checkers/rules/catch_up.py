@@ -56,7 +56,7 @@ class RetransmissionRules(Rules):
         if self._busy_since_ns is not None:
             due_ns = min(due_ns, self._busy_since_ns + known.parameters.status_interval_ns)
         elif known.is_recovering or not known.is_active or known.executed + 1 in known.accepted:
-            self._busy_since_ns = known.now_ns
+            self._busy_since_ns = known.host.dated_ns
         if known.host.dated_ns > due_ns:
             self.fail("did not broadcast its STATUS in time")
 

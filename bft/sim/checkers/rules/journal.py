@@ -40,7 +40,7 @@ class JournalRules(Rules):
                 self.fail(f"published a journal checkpoint at size {size} that is old or lacks f + 1 valid signatures")
             self._size = size
         is_pending = self._size < self._own_size and not known.host.rounds.accounts.ready_peers
-        if is_pending and 1 + list(self._signed.values()).count(self._own_size) > known.f:
+        if is_pending and 1 + list(self._signed.values()).count(self._own_size) > known.f > 0:
             self.fail(f"has f + 1 signatures for the journal at size {self._own_size}, but did not publish them")
         if self._own_size < disk.saved_seq > known.parameters.begins.seq and not known.host.state.damaged:
             self.fail(f"saved checkpoint {disk.saved_seq} without sending its signature of the journal")

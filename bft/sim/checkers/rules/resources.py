@@ -1,15 +1,51 @@
-"""The rules for what connections may hold in a replica's memory.  See docs/internals/rounds.md."""
+"""The rules for what a replica may hold in memory.  See docs/internals/rounds.md for the accounts."""
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Iterator
+from typing import Any
+
+from bft.core import effects as fx
 from bft.rounds.accounts import CONNECTIONS, INCOMING, OUTGOING, WAITING, Account, AccountedConnection
 from bft.sim.checkers.rules.base import Moment, Rules, when
 
 _EVERY = 8  # rounds; a wrong account stays wrong
+_TABLES = (dict, set, list, deque)
+#: The tables that may be larger.
+_OWN_LIMIT = frozenset(
+    {
+        # `Replica.sizes` or the accounts bound these.
+        *("EarlyMessages._votes", "EarlyMessages._proposals", "ExecutedBatches._batches", "RequestTimers.running"),
+        *("AccountedConnection.frames", "Connections._open", "Connections._clients", "Accounts.tenants"),
+        *("Answers.waiting", "Accounts.ready_tenants", "FairShare._took_ns", "RequestTimers._paced_until_ns"),
+        # These have an entry for each kind of message, or a constant limit.
+        *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._stretches"),
+        # These are emptied by each round, by a sync, or by a save.
+        *("Rounds._local", "Outgoing._records", "Outgoing._waiting", "Outgoing._unflushed"),
+        *("Checkpoints._certified", "Recovery.passed_in_replay"),
+    }
+)
 
 
 class ResourceRules(Rules):
-    """Checks the accounts, on which the bound on the memory of connections rests."""
+    """Checks that no table grows with the history, and that the accounts are true."""
+
+    @when(Moment.EFFECT, fx.Stable)
+    def check_tables(self, record: fx.Stable) -> None:
+        """A table of the core or the rounds has at most about an entry per replica, or two windows of entries.
+
+        The tables are found by inspection, so that a new one is checked too.
+        """
+        known = self.known
+        limit = max(known.n, 2 * known.parameters.window) + 1
+        batches = record.certificate.seq - known.parameters.begins.seq
+        is_its_turn = batches // known.parameters.checkpoint_interval % known.n == known.id
+        if not (batches > limit and is_its_turn and self.facts.has_only_small_requests):
+            return
+        for name, size in _tables_in(known.host.rounds, "", set()):
+            if size > limit:
+                self.fail(f"holds {size} entries in {name}, although its window is {known.parameters.window}")
 
     @when(Moment.ROUND)
     def check_accounts(self) -> None:
@@ -51,6 +87,21 @@ class ResourceRules(Rules):
         has_input = connection.frames or transport.is_readable
         if has_input and connection not in account.ready and connection not in account.blocked:
             self.fail(f"gives no turn to a connection of {account.name} that has input")
+
+
+def _tables_in(value: Any, name: str, seen: set[int]) -> Iterator[tuple[str, int]]:
+    """Yield the name and size of each table that the objects of the core and the rounds reach from `value`."""
+    if id(value) in seen or name in _OWN_LIMIT:
+        return
+    seen.add(id(value))
+    if isinstance(value, _TABLES):
+        yield name, len(value)
+        items = value.values() if isinstance(value, dict) else value
+        for item in items:
+            yield from _tables_in(item, name, seen)
+    elif type(value).__module__.startswith(("bft.core.", "bft.rounds.")):
+        for attribute, held in getattr(value, "__dict__", {}).items():
+            yield from _tables_in(held, f"{type(value).__name__}.{attribute}", seen)
 
 
 def _sum_of(usages: list[list[int]]) -> list[int]:

@@ -42,6 +42,7 @@ class VoteRules(Rules):
         self._justified = {(known.view, seq) for seq in known.commit_sent}
         self._durable_commits = {(view, seq) for seq, (view, _) in known.prepared.items()}
         self._foretold: tuple[View, Seq] | None = None  # the last batch for which early replies were sent
+        self._is_compared = False  # a batch has been executed since then
         self._late: set[tuple[View, Seq]] = set()
 
     @when(Moment.RECEIVED, Prepare, Commit)
@@ -256,6 +257,7 @@ class VoteRules(Rules):
         if known.is_recovering or known.is_repairing or known.is_epoch_over:
             self.fail(f"sent an early reply for batch {seq} while it could not vouch for the result")
         self._foretold = known.view, seq
+        self._is_compared = False
 
     @when(Moment.ROUND)
     def check_due_early_replies(self) -> None:
@@ -278,9 +280,9 @@ class VoteRules(Rules):
         was_wrong = (
             self._foretold == (known.view, executed.seq) and known.host.executor.wrong_dry_run == executed.batch.digest
         )
-        if was_wrong and not known.has_effect(fx.DryRunDiffered):
+        if was_wrong and not (self._is_compared or known.has_effect(fx.DryRunDiffered)):
             self.fail(f"did not report that batch {executed.seq} had other results in its dry run")
-        self._foretold = None
+        self._is_compared = True
 
     @when(Moment.FLUSHED, EarlyReply)
     def check_early_reply_is_on_disk(self, reply: EarlyReply) -> None:

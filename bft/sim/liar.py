@@ -81,6 +81,7 @@ MOVES: Final = (
 )
 #: A claim that nothing proves can mislead a replica only while it stands, so those moves are drawn more often.
 STANDING_LIES: Final = (*MOVES, *2 * ("claim", "complain", "ask", "answer", "say_ready"))
+_ANSWERS: Final = {FetchBatches: "serve", FetchBodies: "serve", FetchState: "serve_state", QueryStable: "answer"}
 _CLAIMS: Final = frozenset({Status, ReplyStable, ViewChangeAck, StateChunk, Batches})
 _SLOPPY: Final = 0.2  # the fraction of incomplete certificates that are sent anyway
 _ALTERED: Final = 0.05  # the fraction of each move's messages that are altered
@@ -317,7 +318,8 @@ class Liar:
             place = header.view, header.seq, header.digest
             with suppress(_Impossible):
                 commits = self._quorum((Commit, *place), lambda voter: Commit(*place, voter))  # noqa: B023 (used at once)
-                return CertifiedBatch(self._bodies[header.digest], commits)
+                digest = self._any(list(self._bodies)) if self._random.random() < _SLOPPY / 2 else header.digest
+                return CertifiedBatch(self._bodies[digest], commits)
         raise _Impossible
 
     def _stable(self) -> CheckpointCertificate:
@@ -452,6 +454,8 @@ class Liar:
         """Present two arbitrary statements of a replica as evidence against it."""
         statements = self._statements_of(self._random.randrange(self._quorums.n))
         first = self._any(statements)
+        if self._random.random() < _SLOPPY:
+            statements = self._statements_of(self._random.randrange(self._quorums.n))
         kinds = {type(first.message), ViewChange} if isinstance(first.message, Commit) else {type(first.message)}
         return [Evidence(first, self._any([each for each in statements if type(each.message) in kinds]))]
 
@@ -541,18 +545,22 @@ class LiarsReplica(Behaviour):
 
     def __init__(self, liar: Liar, chance: random.Random, *, wrong_readings: float) -> None:
         self._liar = liar
-        self._wrong_readings = wrong_readings  # this and the next two are fractions
+        self._wrong_readings = wrong_readings  # this and the next three are fractions
         self._altered = chance.choice((0, 0, 0, 0.02, 0.2))
         self._withheld = chance.choice((0, 0, 0, 0, 0.1, 0.4))
+        self._answered = chance.choice((0, 0.3, 0.7))
         self._ignored = chance.choice((None, None, None, None, QueryStable, Request, ViewChange))
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
-        """Ignore one kind of message, and so refuse to help an amnesiac or a straggler, or to order relays."""
-        if self._liar.is_active and isinstance(event, Received):
-            message = event.message.message if isinstance(event.message, Authenticated) else event.message
-            if type(message) is self._ignored:
-                return ()
-        return (event,)
+        """Ignore one kind of message, such as a request for help, and let the liar answer some of the queries."""
+        if not (self._liar.is_active and isinstance(event, Received)):
+            return (event,)
+        kind = type(event.message.message if isinstance(event.message, Authenticated) else event.message)
+        asker = self._liar.hosts[event.sender]
+        if kind in _ANSWERS and asker.correct and context.random.random() < self._answered:
+            self._liar.strike(context.random, [_ANSWERS[kind]], [asker], is_direct=False)
+            return ()
+        return () if kind is self._ignored else (event,)
 
     def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
         if self._liar.is_active and context.random.random() < self._wrong_readings:

@@ -222,6 +222,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),
     "check_old_states": (returns(StateServer, "release"), QUICK),
     "check_tables": (returns(SlowPrimaryDetector, "forget_until"), {**BUSY, **QUICK}),
+    "check_kept_proposal_is_accepted": (returns(Replica, "_release_early"), {**BUSY, **QUICK, "reorder": 0.3}),
     "check_accounts": ((AccountedConnection, "pop_frame", lambda self: self.frames.popleft()), {}),
 }
 

@@ -159,7 +159,7 @@ class ServingRules(Rules):
         """A replica keeps and serves the batch of each of its prepared certificates."""
         known = self.known
         batches = [batch for answer in known.sent_to(sender, Bodies) for batch in answer.batches]
-        owed = {digest for seq, (_, digest) in known.prepared.items() if seq > known.stable}
+        owed = {digest for _, digest in known.prepared.values()}
         if query.digests and query.digests[0] in owed and query.digests[0] not in [batch.digest for batch in batches]:
             self.fail("did not serve the body of a batch that it has prepared")
         self._require_bounded([batch.size for batch in batches], count_max=known.parameters.thresholds.fetched_bodies)
@@ -280,7 +280,8 @@ class TransferRules(Rules):
                 self.fail(f"abandoned the state at seq {self._target} while a correct peer might still serve it")
             self._set_target(query.seq)
         asked_ns = self._queries.get(receiver)
-        if asked_ns is not None and query.names != _TOP:
+        is_probe = query.names == _TOP and known.now_ns >= (asked_ns or 0) + known.parameters.transfer_timeout_ns
+        if asked_ns is not None and not is_probe:
             self.fail(f"sent replica {receiver} a second query for blocks before the first was answered")
         if receiver in self._refusing:
             if known.now_ns < self._target_ns + known.parameters.transfer_timeout_ns:

@@ -60,7 +60,11 @@ class ClockRules(Rules):
 
     def has_counted(self, reading_ns: int) -> bool:
         """Return whether the replica has certainly counted enough time to vote for this reading."""
-        return self._has_time and reading_ns <= self.known.now_ns + self._least_ns + _AHEAD_NS - _ROUNDING_NS
+        return self.has_reached(reading_ns - _AHEAD_NS)
+
+    def has_reached(self, reading_ns: int) -> bool:
+        """Return whether the replica's own reading is certainly at least `reading_ns`."""
+        return self._has_time and reading_ns <= self.known.now_ns + self._least_ns - _ROUNDING_NS
 
     @when(Moment.SENT, Status)
     def check_report(self, _: ReplicaId | None, status: Status) -> None:

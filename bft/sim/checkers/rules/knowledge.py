@@ -54,7 +54,7 @@ class Knowledge:
         self.now_ns = self.started_ns = host.monotonic_ns()  # the first is the date of the latest step
         self.event: Event | None = None  # of the current step
         self.effects: list[fx.Effect] = []
-        self.stable = max(host.parameters.begins.seq, host.disk.saved_seq)
+        self.stable = host.parameters.begins.seq
         self.executed = host.executor.last_executed
         self.is_recovering = False
         self.amnesia: fx.Amnesia | None = None
@@ -93,6 +93,7 @@ class Knowledge:
                 if update := self.updates.get(type(record)):
                     update(record)
             self._on_process_ended()
+        self._advance(host.disk.saved_seq)  # the state may have reached the disk before its certificate's record
 
     # --- questions
 
@@ -207,7 +208,10 @@ class Knowledge:
         self.checkpoint_votes[record.checkpoint.message.seq] = record.checkpoint.message.root
 
     def _on_stable(self, record: fx.Stable) -> None:
-        self.stable = max(self.stable, record.certificate.seq)
+        self._advance(record.certificate.seq)
+
+    def _advance(self, stable: Seq) -> None:
+        self.stable = max(self.stable, stable)
         self.prepared = {seq: vote for seq, vote in self.prepared.items() if seq > self.stable}
         self.accepted = {seq: accepted for seq, accepted in self.accepted.items() if seq > self.stable}
 

@@ -153,6 +153,8 @@ class ProposalRules(Rules):
         self._executed: set[RequestId] = set()  # in any executed batch, which may have left them for a later one
         self._proposed: set[RequestId] = set()  # in any batch of this view, or possibly dropped
         self._has_new_request = False  # from a client, in this round
+        self._executed_at_status: Seq = -1
+        self._is_idle = False  # this round has found that nothing was executed for a whole status interval
         self._may_hold_back = False  # a tenant has been throttled, or a disk has been short of space
 
     @when(Moment.RECEIVED, Request)
@@ -222,6 +224,10 @@ class ProposalRules(Rules):
             return
         has_proof = bool(known.proven - known.host.executor.convictions.keys())
         has_work = has_request or has_proof or self._relays or self._is_batch_awaited(known.executed + 1)
+        journal_ns = known.host.executor.journal_due_ns
+        if self._is_idle and journal_ns is not None and self._clock.has_reached(journal_ns):
+            has_work = True
+        self._is_idle = False
         if not has_work or max((known.stable, *known.voted)) != known.executed:
             return
         is_able = known.has_state and known.may_execute and known.executed < known.high_watermark
@@ -237,6 +243,12 @@ class ProposalRules(Rules):
     def _note_disk(self, _: ReplicaId, status: Status) -> None:
         self._may_hold_back |= status.disk is not DiskRoom.AMPLE
 
+    @when(Moment.SENT, Status)
+    def _note_idleness(self, _: ReplicaId | None, __: Status) -> None:
+        if self.known.is_tick:
+            self._is_idle = self.known.executed == self._executed_at_status
+            self._executed_at_status = self.known.executed
+
     @when(Moment.EVENT, Throttled, DiskMeasured)
     def _note_obstacle(self, _: object) -> None:
         self._may_hold_back = True
@@ -248,13 +260,13 @@ class ProposalRules(Rules):
     @when(Moment.EFFECT, fx.Executed)
     def _note_executed(self, executed: fx.Executed) -> None:
         self._executed.update([request.message.id for request in executed.batch.requests])
-        self._has_new_request = False
+        self._has_new_request = self._is_idle = False
         # Relays may be dropped now: their tenant may have turned out to be expensive.
         self._proposed |= self._relays
         self._relays.clear()
 
     @when(Moment.EFFECT, fx.LeftView, fx.EnteredView, fx.CatchingUp)
     def _begin_anew(self, cause: object) -> None:
-        self._has_new_request = False
+        self._has_new_request = self._is_idle = False
         self._proposed = self._proposed | self._relays if type(cause) is fx.CatchingUp else set()
         self._relays.clear()

@@ -26,7 +26,7 @@ from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
 from bft.sim.checkers.rules.requests import RequestRules
 
-_MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER, Cause.PRIMARY_LEFT)
+_MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER)
 
 
 class DepartureRules(Rules):
@@ -75,7 +75,8 @@ class DepartureRules(Rules):
             self.fail(f"left view {known.view} for a reason that does not hold: {cause}")
         first = min(self._higher_views()) if cause is Cause.JOINED else known.view + 1
         skipped = [each for each in range(first, min(view, first + 2 * known.n)) if each % known.n not in known.guilty]
-        if view < first or len(skipped) > (cause in _MAY_SKIP_A_VIEW) or view % known.n in known.guilty:
+        may_skip = cause in _MAY_SKIP_A_VIEW or (cause is Cause.PRIMARY_LEFT and view == self._left_for[known.primary])
+        if view < first or len(skipped) > may_skip or view % known.n in known.guilty:
             self.fail(f"went from view {known.view} to view {view}, which is not the next one: {cause}")
         self._views_failed = 0 if known.is_active else self._views_failed + 1
         self._quorum_left_ns = self._new_view_due_ns = None
@@ -284,8 +285,7 @@ class NewViewRules(Rules):
         known = self.known
         vote = record.view_change.message
         shown = {certificate.seq: (certificate.view, certificate.digest) for certificate in vote.prepared}
-        prepared = {seq: place for seq, place in known.prepared.items() if seq > known.stable}
-        if vote.stable.seq != known.stable or shown != prepared:
+        if vote.stable.seq != known.stable or shown != known.prepared:
             self.fail(f"sent a VIEW-CHANGE for view {vote.view} that does not show exactly what it has prepared")
         if not self.facts.certificates.is_valid_view_change(vote):
             self.fail(f"sent a VIEW-CHANGE for view {vote.view} that does not prove its claims")

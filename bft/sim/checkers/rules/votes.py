@@ -16,6 +16,7 @@ from bft.protocol.messages import (
     Proposal,
     ReplicaId,
     Seq,
+    Status,
     View,
 )
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
@@ -43,6 +44,8 @@ class VoteRules(Rules):
         self._durable_commits = {(view, seq) for seq, (view, _) in known.prepared.items()}
         self._foretold: tuple[View, Seq] | None = None  # the last batch for which early replies were sent
         self._is_compared = False  # a batch has been executed since then
+        self._waiting: Proposal | None = None  # a correct primary's latest proposal, if it was kept for later
+        self._is_reconsidered = False  # in this round, and after its time had come
         self._late: set[tuple[View, Seq]] = set()
 
     @when(Moment.RECEIVED, Prepare, Commit)
@@ -140,15 +143,43 @@ class VoteRules(Rules):
     def check_timely_proposal_is_accepted(self, sender: ReplicaId, proposal: Proposal) -> None:
         """A backup refuses a correct primary's batch only for its time or its version of execution."""
         known = self.known
+        if sender in self.facts.faulty:
+            return
+        self._waiting = None if known.effects or known.parameters.held_proposals_max == 1 else proposal
+        self._is_reconsidered = False
+        if self._is_acceptable(proposal) and not known.has_effect(fx.Persist):
+            self.fail(f"did not accept batch {proposal.header.message.seq} from a correct primary")
+
+    @when(Moment.ROUND)
+    def check_kept_proposal_is_accepted(self) -> None:
+        """A proposal that was kept for later is accepted once its view, its watermarks and its time have come."""
+        proposal = self._waiting
+        if proposal is not None and self._is_reconsidered and self._is_acceptable(proposal):
+            self.fail(f"kept batch {proposal.header.message.seq} for later, but never accepted it")
+        self._is_reconsidered = False
+
+    def _is_acceptable(self, proposal: Proposal) -> bool:
+        """Return whether a correct primary's proposal is for now, and certainly has an acceptable time and version."""
+        known = self.known
         header = proposal.header.message
         is_current = known.is_active and header.view == known.view and known.stable < header.seq <= known.high_watermark
-        if not is_current or sender in self.facts.faulty or header.seq in known.accepted:
-            return
+        if not is_current or header.seq in known.accepted or known.primary in known.guilty or known.host.old_code:
+            return False
         is_near = abs(proposal.batch.time_ns - known.host.clock.wall_at(known.now_ns)) < known.parameters.clock_bound_ns
-        if not (is_near and self._clock.has_counted(proposal.batch.clock_ns)) or known.host.old_code:
-            return
-        if not (known.has_effect(fx.Persist) or sender in known.guilty):
-            self.fail(f"did not accept batch {header.seq} from a correct primary")
+        return is_near and self._clock.has_counted(proposal.batch.clock_ns)
+
+    @when(Moment.EFFECT, fx.EnteredView, fx.Stable)
+    @when(Moment.SENT, Status)
+    def _note_occasion(self, *cause: object) -> None:
+        if self._waiting is not None and (self.known.is_tick or type(cause[-1]) is not Status):
+            self._is_reconsidered = self._clock.has_counted(self._waiting.batch.clock_ns)
+
+    @when(Moment.EFFECT, fx.Rejected, fx.Executed)
+    def _forget_waiting(self, effect: fx.Rejected | fx.Executed) -> None:
+        if isinstance(effect, fx.Executed):  # the clock may have been set back
+            self._is_reconsidered = False
+        elif effect.message_type == Proposal.__name__:
+            self._waiting = None
 
     # --- late votes
 

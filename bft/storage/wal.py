@@ -126,9 +126,8 @@ class FileWal:
         self._identity = identity
         self._retention = retention
         self._sync = sync
-        self.truncated = (
-            found.base.truncated
-        )  # as of `open`: the WAL relies on a saved state at or after this checkpoint
+        # As of `open`: the WAL relies on a saved state at or after this checkpoint.
+        self.truncated = found.base.truncated
         self.syncs = 0
         self.sync_ns = 0
         self.bytes_written = 0
@@ -352,6 +351,10 @@ class FileWal:
         A start skips leftover entries only if the saved state covers them.  Above that state, a vote whose batch was
         in a dropped segment would look like damage, so no entry up to `seq` may be left over.
         """
+        # This requires the next segment.  Without space for it, the replica can still fill the active one.
+        error = self._next.exception()
+        if error is not None and is_disk_full(error):
+            return
         parts: list[Base | WalSegment] = [self._base, *self._closed, self._active]
         stored = [StoredEntry(at.type, at.seq, part.path, at) for part in parts for at in part.positions]
         kept = [stored[index] for index in self._retention([(each.type, each.seq) for each in stored], seq)]

@@ -86,6 +86,7 @@ class Faults:
         self._interruptions_left = options.interruptions
         self._interruption_random = random.Random(f"interruptions {options.seed}")
         self._outliving: dict[Address, Hold] = {}  # frames from before a machine lost its disk, until it signs again
+        self._weakest = epochs[0].hosts[self._scapegoat]
         self._volleys_left = options.volleys
         self._volley_random = random.Random(f"volleys {options.seed}")
         self._waiting: defaultdict[Occasion, list[Callable[[], None]]] = defaultdict(list)
@@ -211,6 +212,8 @@ class Faults:
         """Start or end, within the next few beats, the faults that are waiting for `occasion`."""
         if occasion in self._provoking and host.address == self._scapegoat:
             self._volley(host.address)
+        if occasion in _RARE:
+            self._weakest = host
         if occasion is Occasion.RESTART:
             self._plan_interruption(host)
         elif occasion is Occasion.REJOINED and host.address in self._outliving:
@@ -294,8 +297,13 @@ class Faults:
             self._scheduler.after(delay_ns, unless_healed)
 
     def _victim(self) -> Host:
-        """Choose a replica: half of the time at random, and otherwise the primary of the highest current view."""
+        """Choose a replica at random, or the primary of the highest current view.
+
+        A dense run often chooses the replica that has last restarted or caught up instead, so that faults pile up.
+        """
         replicas = self._replicas
+        if self._options.beat_ns and self._weakest in replicas and self._random.random() < 0.35:
+            return self._weakest
         if self._random.random() < 0.5:
             return self._random.choice(replicas)
         views = [(host.parameters.begins.epoch, host.core.view) for host in self.machines if host.core is not None]

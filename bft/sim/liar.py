@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -52,6 +53,7 @@ from bft.protocol.messages import (
     ReplicaId,
     ReplyStable,
     Request,
+    RequestKind,
     Seq,
     ShortNewView,
     StableCheckpoint,
@@ -147,6 +149,9 @@ class Liar:
                 self._clock_offset_ns = clock_ns - self._scheduler.now_ns
             case QueryStable(nonce) if nonce and sender is not None:
                 self._nonces[sender] = nonce
+            case Request(kind=RequestKind.READY) if self.is_active and sender is not None and sender not in self._own:
+                answer = partial(self.strike, self._random, ["say_ready"], [self.hosts[sender]], is_direct=False)
+                self._scheduler.after(0, answer)
 
     def _see_whole(self, sender: ReplicaId | None, short: ShortNewView) -> None:
         """Rebuild and record a genuine NEW-VIEW.  This is always possible, as the liar has seen every VIEW-CHANGE."""

@@ -23,13 +23,13 @@ class Scheduler:
     def __init__(self, seed: int) -> None:
         self.now_ns = 0
         self.random = random.Random(seed)
-        self._calls: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []  # a heap
+        self._calls: list[tuple[int, int, Callable[..., object], tuple[Any, ...]]] = []  # a heap
         self._numbers = count()
 
-    def at(self, at_ns: int, call: Callable[..., None], *args: Any) -> None:
+    def at(self, at_ns: int, call: Callable[..., object], *args: Any) -> None:
         heappush(self._calls, (max(self.now_ns, at_ns), next(self._numbers), call, args))
 
-    def after(self, delay_ns: int, call: Callable[..., None], *args: Any) -> None:
+    def after(self, delay_ns: int, call: Callable[..., object], *args: Any) -> None:
         self.at(self.now_ns + delay_ns, call, *args)
 
     def exponential(self) -> float:

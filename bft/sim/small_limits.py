@@ -109,9 +109,10 @@ def with_small_limits(options: SimOptions) -> SimOptions:
     if chance.random() >= _SCALED:
         return options
     has_small_nodes = chance.random() < _SMALL_NODES and not options.ballast
+    limits = {} if options.ballast else _draw_half(chance, _PARAMETERS)  # long values would never fit in the pool
     return replace(
         options,
-        limits=(*options.limits, *_draw_half(chance, _PARAMETERS).items()),
+        limits=(*options.limits, *limits.items()),
         constants=tuple(_draw_constants(chance, has_small_nodes=has_small_nodes).items()),
         churn_seed=chance.randint(1, 10**6) if has_small_nodes else 0,
     )

@@ -131,7 +131,7 @@ class RecentResults:
         self.close()
 
     def trim(self, truncated: Seq) -> None:
-        """Remove old traces now that no replay repeats the batches up to checkpoint `truncated`.
+        """Remove old traces now that the WAL may drop the batches up to stable checkpoint `truncated`.
 
         One earlier interval is kept, to show what was corrected when a wrong state was replaced.
         """

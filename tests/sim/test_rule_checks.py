@@ -223,6 +223,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_old_states": (returns(StateServer, "release"), QUICK),
     "check_tables": (returns(SlowPrimaryDetector, "forget_until"), {**BUSY, **QUICK}),
     "check_kept_proposal_is_accepted": (returns(Replica, "_release_early"), {**BUSY, **QUICK, "reorder": 0.3}),
+    "check_admission": (returns(Recovery, "knows_admitted", value=True), LOST),
     "check_accounts": ((AccountedConnection, "pop_frame", lambda self: self.frames.popleft()), {}),
 }
 

@@ -310,7 +310,7 @@ class TransferRules(Rules):
         known = self.known
         was_due = self._is_execution_due
         is_next = known.executed + 1 in self._committed and known.has_state and self._target is None
-        self._is_execution_due = is_next and known.may_execute and not known.is_epoch_over
+        self._is_execution_due = is_next and known.must_execute and not known.is_epoch_over
         if was_due and self._is_execution_due:
             self.fail(f"does not execute batch {known.executed + 1}, which has committed")
 

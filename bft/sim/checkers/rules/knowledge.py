@@ -68,6 +68,7 @@ class Knowledge:
         self.bodies: dict[Digest, Batch] = {}
         self.prepared: dict[Seq, tuple[View, Digest]] = {}  # its COMMIT of the highest view
         self.checkpoint_votes: dict[Seq, Digest] = {}
+        self._could_execute = self.may_execute
         self._has_stopped_cleanly = False  # and has not resumed signing since
         self._set_view(host.parameters.begins.view, is_active=True)
         self.updates: Final[dict[type, Callable[[Any], None]]] = {
@@ -109,6 +110,11 @@ class Knowledge:
     def may_execute(self) -> bool:
         """Whether the installed release may execute.  `ReleaseRules` checks the replica's own verdict on that."""
         return self.host.state.in_force.may_execute
+
+    @property
+    def must_execute(self) -> bool:
+        """Whether the release may execute, and already could at the last tick.  An approval by peers is no event."""
+        return self._could_execute and self.may_execute
 
     @property
     def has_state(self) -> bool:
@@ -164,8 +170,10 @@ class Knowledge:
                 self.statuses[event.sender] = event.message
             elif type(event.message) is QueryStable:
                 self._on_query_stable(event.sender, event.message)
-        elif type(event) is Tick and event.backlog_ns:
-            self.delayed_ns = self.now_ns
+        elif type(event) is Tick:
+            self._could_execute = self.may_execute
+            if event.backlog_ns:
+                self.delayed_ns = self.now_ns
         elif type(event) is TransferLeadership and self.stopping_since_ns is None and self.quorum < self.n:
             self.stopping_since_ns = self.now_ns
 

@@ -18,7 +18,8 @@ class ReadRules(Rules):
         self._floors: dict[int, Seq] = {}  # by nonce: what the replica had prepared when it read the query
         self._unanswered: dict[int, Seq | None] = {}  # by nonce: the most that it may wait for, once it is handled
         recorded = [place[0] for place in map(committed_in, known.host.disk.durable_records()) if place]
-        self._revealed = max((known.stable, known.executed, *recorded))  # no answer may come from an earlier state
+        # No answer may come from an earlier state.
+        self._revealed = max((known.stable, known.executed, *known.checkpoint_votes, *recorded))
 
     @when(Moment.READ, Query)
     def _note_query(self, _: ReplicaId | None, query: Query) -> None:
@@ -73,6 +74,15 @@ class ReadRules(Rules):
             self.fail(f"would answer a read, although {objection}" if objection else "would ignore a read")
         if not objection and core.last_prepared != self._floor:
             self.fail(f"would answer a read from seq {core.last_prepared} instead of seq {self._floor}")
+
+    @when(Moment.ROUND)
+    def check_admission(self) -> None:
+        """A replica serves no client while its state may be missing a revocation that it once knew or must know."""
+        known = self.known
+        is_amnesiac = known.amnesia is not None and not 0 < known.amnesia.until <= known.executed
+        is_unsure = is_amnesiac or known.is_repairing or known.executed < known.parameters.begins.seq
+        if is_unsure and known.host.rounds.connections.knows_admitted:
+            self.fail("serves clients, although it cannot know which are admitted")
 
     @when(Moment.ROUND)
     def check_query_is_answered(self) -> None:

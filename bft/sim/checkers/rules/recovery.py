@@ -32,6 +32,7 @@ class RecoveryRules(Rules):
         self._nonce: int | None = None
         self._answers: dict[ReplicaId, ReplyStable] = {}  # the first valid one from each peer
         self._latest: dict[tuple[ReplicaId, type], Statement] = {}  # of each kind, received from each correct peer
+        self._returned_view: View = 0  # the highest among the statements in those answers
         self._answered_ns: dict[ReplicaId, int] = {}
         self._is_bound_fresh = False  # this process has computed H and V, so they cover everything signed so far
         self.check_replay()
@@ -95,6 +96,7 @@ class RecoveryRules(Rules):
         if any(each.replica != known.id for each in statements) or not self.facts.certificates.is_stable(reply.stable):
             return
         self._answers[sender] = reply
+        self._returned_view = max((self._returned_view, *[_place(each)[0] for each in statements]))
         if any(map(self._is_unaccounted, statements)) and fx.AmnesiaDetected(0, 0) not in known.effects:
             self.fail(f"ignored a lost statement that replica {sender} returned")
 
@@ -112,7 +114,7 @@ class RecoveryRules(Rules):
 
     @when(Moment.EFFECT, fx.Amnesia)
     def check_amnesia_bounds(self, record: fx.Amnesia) -> None:
-        """H and V come from a quorum of answers, with H = M + 2L and V at least B + f + 2."""
+        """H and V come from a quorum of answers, with H = M + 2L and V = B + f + 2, unless it has been further."""
         known = self.known
         if not record.until:
             return
@@ -127,7 +129,8 @@ class RecoveryRules(Rules):
             until = max(known.stable, *[reply.stable.seq for reply in self._answers.values()])
             until += 2 * known.parameters.window
             self._is_bound_fresh = True
-        if record.until != until or record.above < least_view:
+        most_view = max(least_view, known.view, self._returned_view)
+        if record.until != until or not least_view <= record.above <= most_view:
             self.fail(
                 f"set H = {record.until} and V = {record.above}, but the answers require {until} and {least_view}"
             )

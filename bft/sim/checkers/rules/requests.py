@@ -25,6 +25,7 @@ class RequestRules(Rules):
         self._doublings_max = 0  # an upper bound on how often the timeouts are doubled
         self._calm_since_ns = known.now_ns  # no request has been waiting since then
         self._deadlines_ns: dict[RequestId, int] = {}  # the latest possible deadline of each relayed request
+        self._relayed_at: dict[RequestId, Seq] = {}  # the state in which it last wanted each request ordered
         self._is_excused = False  # it has had a reason to restart its timers in this view
         self._has_relays = False  # it has accepted a relay as the primary of this view
         self.may_be_slow = False  # a proposal in this view was late enough to justify a complaint
@@ -71,15 +72,26 @@ class RequestRules(Rules):
             self.fail("relayed a request that only a peer had sent to it")
         self._relayed_ns.setdefault(request.id, known.now_ns)
 
-    @when(Moment.SENT, Request)
-    def check_request_deadline(self, _: ReplicaId | None, request: Request) -> None:
-        """A backup stops waiting one timeout after relaying a request, unless it was delayed or behind itself."""
+    @when(Moment.SENT, Request, Status)
+    def check_request_deadline(self, _: ReplicaId | None, sent: Request | Status) -> None:
+        """A backup stops waiting one timeout after relaying a request, unless it was delayed or behind itself.
+
+        It is still waiting if it relays the request again, or if the request is in the batch that it must execute next.
+        """
         known = self.known
         if known.delayed_ns >= known.view_since_ns or self._is_excused or not self.facts.has_only_small_requests:
             return
-        deadline_ns = self._deadlines_ns.setdefault(request.id, known.now_ns + self.timeout_max_ns)
-        if known.now_ns > deadline_ns and known.is_tick and not known.has_effect(fx.ViewChangeStarted):
-            self.fail(f"still waits for a request {(known.now_ns - deadline_ns) // MS} ms after its deadline")
+        awaited = []
+        if isinstance(sent, Request):
+            self._deadlines_ns.setdefault(sent.id, known.now_ns + self.timeout_max_ns)
+            self._relayed_at[sent.id] = known.executed
+            awaited = [sent.id]
+        elif following := known.accepted.get(known.executed + 1):
+            proposed = [request.message.id for request in following.batch.requests]
+            awaited = [each for each in proposed if self._relayed_at.get(each) == known.executed]
+        late_ns = max([known.now_ns - self._deadlines_ns.get(each, known.now_ns) for each in awaited], default=0)
+        if late_ns > 0 and known.is_tick and not known.has_effect(fx.ViewChangeStarted):
+            self.fail(f"still waits for a request {late_ns // MS} ms after its deadline")
 
     @when(Moment.EVENT, Tick)
     def _note_tick(self, _: Tick) -> None:
@@ -230,7 +242,7 @@ class ProposalRules(Rules):
         self._is_idle = False
         if not has_work or max((known.stable, *known.voted)) != known.executed:
             return
-        is_able = known.has_state and known.may_execute and known.executed < known.high_watermark
+        is_able = known.has_state and known.must_execute and known.executed < known.high_watermark
         is_pausing = known.is_recovering or known.stopping_since_ns or known.is_epoch_over or self._clock.may_be_unsure
         if is_able and not (is_pausing or known.in_doubt):
             self.fail(f"has nothing in flight, but does not propose batch {known.executed + 1}")

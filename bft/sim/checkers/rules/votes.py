@@ -271,7 +271,7 @@ class VoteRules(Rules):
             return True
         if not (known.has_state and known.may_execute):
             return prepares > known.f
-        return seq == known.executed + 1 and self._clock.has_counted(batch.clock_ns)
+        return known.must_execute and seq == known.executed + 1 and self._clock.has_counted(batch.clock_ns)
 
     # --- early replies
 

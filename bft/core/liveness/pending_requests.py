@@ -267,9 +267,14 @@ class PendingRequests:
         self.timers.set_pace()
 
     def on_state(self) -> None:
-        """Recheck the pool after a state transfer, since the skipped batches may have contained any pending request."""
+        """Recheck the pool after a state transfer, since the skipped batches may have contained any pending request.
+
+        Only a session shows that a request was executed, so requests without one are dropped, and their senders repeat
+        them if necessary.  Otherwise this replica would relay them after every transfer, and the primary would order
+        them again and again, which can keep an idle cluster ahead of this replica for ever.
+        """
         for pending in self.pool:
-            if self.refusal(pending.request):
+            if self.refusal(pending.request) or self._executor.tenant_of(pending.request.message) is None:
                 self.pool.remove(pending.id)
         self._begin_anew()
 

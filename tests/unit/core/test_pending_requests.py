@@ -39,6 +39,15 @@ def test_a_primary_cannot_make_a_backup_send_a_result_again() -> None:
     assert outcomes(backup.order(3, request)) == []
 
 
+def test_a_request_without_a_session_is_not_relayed_again_after_a_state_transfer() -> None:
+    """The skipped batches may have contained it, and the primary would order it after each relay."""
+    backup, of_session = with_tenants(1), request_of(0, 1)
+    ask(backup, request_of(STRANGER, 1))
+    ask(backup, of_session)
+    backup.replica._pending.on_state()
+    assert set(sent(backup.wait(TIMEOUT_NS // 2), Request)) == {of_session.message}
+
+
 # --- from clients
 
 

@@ -224,6 +224,8 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_tables": (returns(SlowPrimaryDetector, "forget_until"), {**BUSY, **QUICK}),
     "check_kept_proposal_is_accepted": (returns(Replica, "_release_early"), {**BUSY, **QUICK, "reorder": 0.3}),
     "check_admission": (returns(Recovery, "knows_admitted", value=True), LOST),
+    "check_restored_votes": (returns(LateVotes, "end_replay"), {"crashes": 3}),
+    "check_last_record": (returns(LateVotes, "_has_voted", value=False), {"planned_stops": 4}),
     "check_accounts": ((AccountedConnection, "pop_frame", lambda self: self.frames.popleft()), {}),
 }
 

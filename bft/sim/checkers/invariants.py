@@ -329,7 +329,10 @@ class Checker(HostObserver):
         if process := self._processes.get(host.id):
             process.checkpoints.check_truncation(seq)
         saved = host.disk.saved_seq
-        self._recoverable[host.id] = saved if seq > saved else max(seq, self._recoverable[host.id])
+        if seq > saved:  # the replica has been overtaken
+            self._recoverable[host.id] = min(saved, self._recoverable[host.id])
+        else:
+            self._recoverable[host.id] = max(seq, self._recoverable[host.id])
         self._truncated[host.id] = seq
 
     def has_freed_disk(self, host: Host, seq: Seq) -> bool:

@@ -684,6 +684,8 @@ class Host:
             self._begin_sync()
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
+        root = self.state.checkpoints.root_at(certificate.seq)
+        invariant(root == certificate.root, "a state was saved with the certificate of another")
         self._head = certificate, name
 
     def commit(self) -> None:

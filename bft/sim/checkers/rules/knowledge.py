@@ -132,6 +132,11 @@ class Knowledge:
         return claims[self.f] if len(claims) > self.f else 0
 
     @property
+    def late_without_vote(self) -> set[Seq]:
+        """The sequence numbers at which a first-phase vote would be late, and none is recorded."""
+        return {seq + 1 for seq in self.commit_sent if seq > self.stable and not self.is_checkpoint(seq)} - self.voted
+
+    @property
     def is_tick(self) -> bool:
         """Whether the current step checks the timers.  A STATUS in such a step means that its timer has expired."""
         return type(self.event) is Tick or type(self.event) is Start
@@ -253,8 +258,7 @@ class Knowledge:
     def _on_process_ended(self) -> None:
         """Add the doubts that a crash causes.  A clean shutdown adds none, but does not remove earlier ones either."""
         if not self._has_stopped_cleanly:
-            after_commits = {seq + 1 for seq in self.commit_sent if seq > self.stable and not self.is_checkpoint(seq)}
-            self.in_doubt |= after_commits - self.voted
+            self.in_doubt |= self.late_without_vote
 
     def _on_executed(self, executed: fx.Executed) -> None:
         self.executed = executed.seq

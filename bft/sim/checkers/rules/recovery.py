@@ -49,6 +49,32 @@ class RecoveryRules(Rules):
         if restored != recorded:
             self.fail(f"restored (view, active, stable, accused, amnesiac) as {restored}, but recorded {recorded}")
 
+    @when(Moment.EFFECT, fx.Asked)
+    def check_restored_votes(self, record: fx.Asked) -> None:
+        """A replay restores exactly the votes of the current view, and the doubts that crashes have caused."""
+        known = self.known
+        first_phase = record.proposed if known.is_primary else record.prepared
+        recorded = [
+            {seq for seq in seqs if seq > known.stable} for seqs in (known.voted | known.in_doubt, known.commit_sent)
+        ]
+        if [first_phase, record.committed] != recorded:
+            self.fail(
+                f"may have voted at {sorted(recorded[0])} and committed {sorted(recorded[1])}, but restored {record}"
+            )
+        if (record.view, record.low, record.checkpoint) != (
+            known.view,
+            known.stable,
+            max((known.stable, *known.checkpoint_votes)),
+        ):
+            self.fail(f"did not restore its view and checkpoints in {record}")
+
+    @when(Moment.DURABLE, fx.Stopped)
+    def check_last_record(self, record: fx.Stopped) -> None:
+        """A clean shutdown rules out a vote exactly where one would be late, none was cast and none is in doubt."""
+        known = self.known
+        if (record.view, set(record.not_voted)) != (known.view, known.late_without_vote - known.in_doubt):
+            self.fail(f"may have voted at {sorted(known.voted | known.in_doubt)}, but wrote {record}")
+
     @when(Moment.EVENT, Start)
     def check_start(self, start: Start) -> None:
         """A replica skips the recovery only if it has signed nothing in this epoch, and records a lost disk."""

@@ -248,8 +248,9 @@ class ProposalRules(Rules):
             self.fail(f"has nothing in flight, but does not propose batch {known.executed + 1}")
 
     @when(Moment.EVENT, ClientRequest)
-    def _note_request(self, _: ClientRequest) -> None:
-        self._has_new_request = not self.known.effects and self.facts.has_only_small_requests
+    def _note_request(self, event: ClientRequest) -> None:
+        is_new = not self.known.effects and event.request.message.id not in self._proposed
+        self._has_new_request = is_new and self.facts.has_only_small_requests
 
     @when(Moment.RECEIVED, Status)
     def _note_disk(self, _: ReplicaId, status: Status) -> None:

@@ -262,7 +262,8 @@ class TransferRules(Rules):
             return
         self._asked_ns = known.now_ns
         able = self._able_peers()
-        if query.after != known.executed or self._target is not None or receiver not in able:
+        is_fetching_state = self._target is not None and not known.has_effect(fx.Diverged)
+        if query.after != known.executed or is_fetching_state or receiver not in able:
             self.fail(f"asked replica {receiver} for batches that it does not need or that the peer does not claim")
         if known.executed < known.stable and len(able) <= known.f:
             self.fail("fetches batches instead of the stable state, although only faulty peers may claim to have them")

@@ -226,6 +226,9 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_admission": (returns(Recovery, "knows_admitted", value=True), LOST),
     "check_restored_votes": (returns(LateVotes, "end_replay"), {"crashes": 3}),
     "check_last_record": (returns(LateVotes, "_has_voted", value=False), {"planned_stops": 4}),
+    "check_idle_replica_is_quiet": (returns(CatchUp, "behind", value=True), {}),
+    "check_late_records_are_written": (returns(Outgoing, "on_tick"), {}),
+    "check_vote_is_not_skipped": (returns(Replica, "is_redundant", value=True), {}),
     "check_accounts": ((AccountedConnection, "pop_frame", lambda self: self.frames.popleft()), {}),
 }
 

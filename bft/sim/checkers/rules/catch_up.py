@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bft.core import effects as fx
+from bft.core.events import ClientRequest
 from bft.protocol.messages import (
     Batches,
     Bodies,
@@ -36,6 +37,8 @@ class RetransmissionRules(Rules):
         self._status_ns = known.now_ns  # when the status timer last expired
         self._executed_at_status: Seq = -1
         self._busy_since_ns: int | None = None
+        self._is_idle = False  # at the last STATUS and ever since
+        self._had_work = True  # since the last STATUS
         self._answered_ns: dict[ReplicaId, int] = {}
         self._has_voted: set[tuple[ReplicaId, Seq]] = set()  # in any view
         self._shown_view: dict[ReplicaId, View] = {}  # by peer: the last NEW-VIEW that was sent to it
@@ -59,6 +62,31 @@ class RetransmissionRules(Rules):
             self._busy_since_ns = known.host.dated_ns
         if known.host.dated_ns > due_ns:
             self.fail("did not broadcast its STATUS in time")
+
+    @when(Moment.SENT, Status)
+    def check_idle_replica_is_quiet(self, _: ReplicaId | None, __: Status) -> None:
+        """A replica for which nothing is pending waits for the long interval before its next STATUS."""
+        known = self.known
+        core = known.host.core
+        if not known.is_tick or core is None:
+            return
+        if self._is_idle and known.now_ns < self._status_ns + known.parameters.idle_status_interval_ns:
+            self.fail("is idle, but broadcasts its STATUS at the short interval")
+        claims = [status.last_executed for status in known.statuses.values()]
+        is_done = max((0, *claims, *known.accepted, *known.reproposed)) <= known.executed
+        is_settled = known.is_active and known.has_state and not known.is_recovering
+        is_certified = max(known.checkpoint_votes, default=0) <= known.stable
+        self._is_idle = is_done and is_settled and is_certified and len(known.effects) == 1
+        if self._is_idle:
+            sizes = core.sizes
+            self._is_idle = not (sizes["pending"] or sizes["held"] or core.transferring or self._had_work)
+        self._had_work = False
+
+    @when(Moment.EVENT, ClientRequest)
+    @when(Moment.EFFECT, fx.Persist, fx.Diverged, fx.Executed)
+    def _note_work(self, _: object) -> None:
+        self._is_idle = False
+        self._had_work = True
 
     @when(Moment.SENT, Status)
     def check_votes_are_resent(self, _: ReplicaId | None, __: Status) -> None:

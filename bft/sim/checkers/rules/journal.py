@@ -17,12 +17,24 @@ class JournalRules(Rules):
         self._note = known.host.disk.journal.note
         self._size = 0  # of the journal in that note, if this process wrote it
         self._own_size = 0  # in the replica's latest signature
-        self._signed: dict[ReplicaId, int] = {}  # by correct peer: the highest size
+        # By correct peer, the highest size that it has signed:
+        self._just_read: dict[ReplicaId, int] = {}  # in this round
+        self._highest: dict[ReplicaId, int] = {}  # so far
+        self._signed: dict[ReplicaId, int] = {}  # so far, if the replica has certainly kept that signature
 
     @when(Moment.READ, JournalSignature)
     def _note_signature(self, sender: ReplicaId, signed: JournalSignature) -> None:
-        if sender not in self.facts.faulty and not self.known.host.slowness_ns:  # otherwise it may never be handled
-            self._signed[sender] = max(signed.size, self._signed.get(sender, 0))
+        if sender not in self.facts.faulty:
+            self._just_read[sender] = max(signed.size, self._just_read.get(sender, 0))
+
+    @when(Moment.ROUND)
+    def _note_handled(self) -> None:
+        are_handled = not self.known.host.rounds.accounts.ready_peers  # otherwise they may be lost with a connection
+        while self._just_read:
+            peer, size = self._just_read.popitem()
+            self._highest[peer] = max(size, self._highest.get(peer, 0))
+            if size == self._highest[peer]:
+                self._signed[peer] = size if are_handled else 0
 
     @when(Moment.ENCODED, JournalSignature)
     def _note_own_signature(self, signed: JournalSignature) -> None:
@@ -39,8 +51,7 @@ class JournalRules(Rules):
             if size < self._size or None in signers or len(set(signers)) <= known.f:
                 self.fail(f"published a journal checkpoint at size {size} that is old or lacks f + 1 valid signatures")
             self._size = size
-        is_pending = self._size < self._own_size and not known.host.rounds.accounts.ready_peers
-        if is_pending and 1 + list(self._signed.values()).count(self._own_size) > known.f > 0:
+        if self._size < self._own_size and 1 + list(self._signed.values()).count(self._own_size) > known.f > 0:
             self.fail(f"has f + 1 signatures for the journal at size {self._own_size}, but did not publish them")
         if self._own_size < disk.saved_seq > known.parameters.begins.seq and not known.host.state.damaged:
             self.fail(f"saved checkpoint {disk.saved_seq} without sending its signature of the journal")

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 
 from bft.core import effects as fx
+from bft.core.events import Tick
 from bft.protocol.messages import (
     NULL_DIGEST,
     Batch,
@@ -22,6 +23,7 @@ from bft.protocol.messages import (
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
+from bft.sim.scheduler import MS
 
 _EARLY_OPERATIONS = 16
 _EARLY_BYTES = 300  # such a batch is small even if the run has scaled the limit down
@@ -46,6 +48,8 @@ class VoteRules(Rules):
         self._is_compared = False  # a batch has been executed since then
         self._waiting: Proposal | None = None  # a correct primary's latest proposal, if it was kept for later
         self._is_reconsidered = False  # in this round, and after its time had come
+        self._recorded = known.host.disk.appended  # the WAL's length once all records so far are written
+        self._recorded_at_ticks = deque([0, 0], maxlen=3)
         self._late: set[tuple[View, Seq]] = set()
 
     @when(Moment.RECEIVED, Prepare, Commit)
@@ -63,6 +67,18 @@ class VoteRules(Rules):
             if self._early[sender] > known.parameters.held_messages_max:
                 for voters in self._kept.values():
                     voters.discard(sender)
+
+    @when(Moment.READ, Prepare, Commit)
+    def check_vote_is_not_skipped(self, _: ReplicaId | None, vote: Prepare | Commit) -> None:
+        """A vote is dropped unverified only if it is for the accepted batch, and its quorum is already complete."""
+        known = self.known
+        accepted = known.accepted.get(vote.seq)
+        digest = known.reproposed.get(vote.seq) if accepted is None else accepted.batch.digest
+        complete = known.commit_sent if type(vote) is Prepare else self._committed
+        if vote.seq in complete and (vote.view, vote.digest) == (known.view, digest):
+            return
+        if known.host.core is not None and known.host.core.is_redundant(vote):
+            self.fail(f"would drop a {type(vote).__name__} at seq {vote.seq} that it needs or that may be evidence")
 
     # --- the first phase
 
@@ -188,6 +204,7 @@ class VoteRules(Rules):
         """A first-phase vote is late exactly if it follows the replica's COMMIT and no checkpoint lies in between."""
         known = self.known
         record = persist.record
+        self._recorded += 1
         is_late = type(record) is fx.Committed
         if type(record) is fx.Accepted or type(record) is fx.AcceptedAgain:
             seq = record.header.message.seq
@@ -197,6 +214,13 @@ class VoteRules(Rules):
         if persist.is_late != is_late:
             conduct = "did not wait" if persist.is_late else "needlessly waited"
             self.fail(f"{conduct} for the disk after writing a record of type {type(record).__name__}")
+
+    @when(Moment.EVENT, Tick)
+    def check_late_records_are_written(self, _: Tick) -> None:
+        """A late record is written with the next urgent one, and by the second tick if none follows."""
+        self._recorded_at_ticks.append(self._recorded)
+        if self.known.host.disk.appended < self._recorded_at_ticks[0]:
+            self.fail("has not written a late record after two ticks")
 
     @when(Moment.DURABLE, fx.Prepared)
     def _note_durable_commit(self, record: fx.Prepared) -> None:
@@ -271,7 +295,8 @@ class VoteRules(Rules):
             return True
         if not (known.has_state and known.may_execute):
             return prepares > known.f
-        return known.must_execute and seq == known.executed + 1 and self._clock.has_counted(batch.clock_ns)
+        is_safe = not self._objection(seq, batch) and not self._clock.objection(seq, batch.clock_ns + MS)
+        return known.must_execute and is_safe and self._clock.has_counted(batch.clock_ns)
 
     # --- early replies
 

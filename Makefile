@@ -118,7 +118,7 @@ golden: $(READY) ## Record the missing golden files of this version; ARGS=--over
 sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='--kind dense --budget 600' passes options to bft sim
 	@$(BIN)/bft sim --seeds $(SEEDS) $(SIM_ARGS)
 
-coverage-sim: $(OTHER)-tests/.deps ## Run 20,000 dense seeds (50 minutes), and list the branches of the protocol that they never take; ARGS=--help (needs micromamba)
+coverage-sim: $(OTHER)-tests/.deps ## Run 20,000 dense seeds (about 80 minutes), and list the branches of the protocol that they never take; ARGS=--help (needs micromamba)
 	@COVERAGE_CORE=sysmon PYTHONPATH=.:crypto $(OTHER)-tests/bin/python -m tests.branches.run $(ARGS)
 
 crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times, and check that no acknowledged write is lost

@@ -56,10 +56,15 @@ def test_the_machines_fail_in_several_ways_in_most_runs():
     assert counts[True] > counts[False]
 
 
+def fails_alone(options) -> bool:
+    """Whether a run fails without other faults.  A fault that waits for a restart needs a crash, for example."""
+    return attempt(calm(options.seed, questions=1)) is not None
+
+
 def test_a_failing_run_names_its_command_and_shrinks_to_the_fault_that_it_needs(monkeypatch):
     monkeypatch.setattr(Operator, "ask", lambda *_: 1 // 0)
     drawn = (draw_dense(seed, 4) for seed in range(500))
-    options = next(each for each in drawn if each.questions and each.holds and each.crashes)
+    options = next(each for each in drawn if each.questions and each.holds and each.crashes and fails_alone(each))
     failure = attempt(options)
     assert failure is not None
     assert failure.violation.replay == f"bft sim --seed {options.seed} -n 4 --kind dense"

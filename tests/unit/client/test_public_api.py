@@ -94,10 +94,11 @@ def test_no_call_of_an_administrator_is_a_method_of_a_client():
     assert not calls & {*dir(bft.Client), *dir(bft.sync.SyncClient)}
 
 
-def test_no_other_package_imports_a_private_module_of_the_client():
+def test_only_the_simulator_imports_a_private_module_of_the_client():
+    """It runs the real dispatcher of the SDK."""
     sources = [path for top in ("bft", "bench", "deploy", "docs") for path in (ROOT / top).rglob("*.py")]
     users = {path for path in sources if re.search(r"bft\.client(\.| import (.*, )?)_[a-z]", path.read_text())}
-    assert {path.relative_to(ROOT).parts[:2] for path in users} == {("bft", "client")}
+    assert {path.relative_to(ROOT).parts[:2] for path in users} == {("bft", "client"), ("bft", "sim")}
 
 
 def test_every_public_name_can_be_had_and_others_cannot():

@@ -25,7 +25,8 @@ _NEIGHBOURS_MAX: Final = 10
 _DELETION_CHANCE: Final = 0.2
 _VALUES: Final = (b"", b"short", b"long" * 150, b"longer" * 150)  # few, so that a dropped block may come back
 # With small nodes, every fourth of these keys counts as long.
-_CHURN_KEYS: Final = [PREFIX + b"%02d" % number + b"-" * (number % 4 * 33) for number in range(16)]
+_CHURN_PADDINGS: Final = (0, 33, 66, 99) * 4  # bytes
+_CHURN_KEYS: Final = [PREFIX + b"%02d" % number + b"-" * padding for number, padding in enumerate(_CHURN_PADDINGS)]
 _CHURN_OPERATIONS: Final = 6  # in each batch
 _USUAL_LENGTH: Final = 4  # a value that keeps its length makes its key hot
 _CHURN_LENGTHS: Final = (*[_USUAL_LENGTH] * 12, 0, 40, 201, 201, None, None)  # None deletes the keys

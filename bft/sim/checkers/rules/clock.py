@@ -206,7 +206,9 @@ class ClockRules(Rules):
         if not (self._has_time and known.has_state and known.may_execute):
             return
         running_ns = known.now_ns - self._outages_ns
-        then_ns, least_ns, most_ns = self._expected or (running_ns, 0, 0)
+        if self._expected is None:
+            self._expected = running_ns, 0, 0
+        then_ns, least_ns, most_ns = self._expected
         least_ns = max(known.now_ns + self._least_ns, least_ns + (running_ns - then_ns) // 4)
         most_ns = max(known.now_ns + self._most_ns, most_ns + (running_ns - then_ns) // 4)
         self._expected = running_ns, least_ns, most_ns

@@ -13,3 +13,15 @@ def test_a_port_that_was_given_out_is_free_for_a_server_and_for_nobody_who_looks
         seeker.bind(("127.0.0.1", port))
     with socket.create_server(("127.0.0.1", port)) as server:
         assert server.getsockname()[1] == port
+
+
+def test_a_port_stays_reserved_until_the_process_has_reserved_256_newer_ones() -> None:
+    port = free_base_port(1, kinds=1)
+    with socket.create_server(("127.0.0.1", port)):
+        pass
+    with socket.socket() as seeker:
+        with pytest.raises(OSError, match="in use"):
+            seeker.bind(("127.0.0.1", port))
+        for _ in range(256):
+            free_base_port(1, kinds=1, host="127.0.0.2")
+        seeker.bind(("127.0.0.1", port))

@@ -69,7 +69,7 @@ def _is_since(line: "AuditLine | Gap", moment: "datetime") -> bool:
 
 
 def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
-    from bft.ops.descriptions import describe_command, moment
+    from bft.ops.descriptions.commands import describe_command, moment
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
@@ -79,7 +79,7 @@ def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
 
 
 def _document(line: "AuditLine | Gap") -> dict[str, Any]:
-    from bft.ops.descriptions import describe_command
+    from bft.ops.descriptions.commands import describe_command
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):

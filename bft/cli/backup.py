@@ -34,8 +34,8 @@ from bft.cli.output import (
 from bft.errors import ServiceError, VerificationFailed
 
 if TYPE_CHECKING:
-    from bft.ops.backup_replay import BackedUpState
     from bft.ops.journal.selection import Moment
+    from bft.ops.restore.backup_replay import BackedUpState
 
 _files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1)
 _until_option = moment_option(
@@ -97,7 +97,7 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     """
     from bft.config import short_id
     from bft.config.replica import FILE_NAME
-    from bft.ops.backup import back_up_replica, take_backup
+    from bft.ops.restore.backup import back_up_replica, take_backup
 
     began = time.monotonic()
     if not (directory / FILE_NAME).exists():
@@ -173,7 +173,7 @@ def _opened(
     trust_prepared: bool,
     near: Path | None = None,
 ) -> Iterator["BackedUpState"]:
-    from bft.ops.backup import open_backups
+    from bft.ops.restore.backup import open_backups
     from bft.proofs.epochs import load_epochs
 
     if not backups and archive is None:
@@ -200,7 +200,7 @@ def _describe(found: "BackedUpState") -> list[str]:
     from bft.config import short_id
     from bft.config.runtime import runtime_of
     from bft.core.quorum import Quorums
-    from bft.ops.descriptions import moment
+    from bft.ops.descriptions.commands import moment
     from bft.ops.releases import installed_release
 
     config = found.config
@@ -318,10 +318,10 @@ def restore(
     from bft.config import short_id
     from bft.config.cards import SUFFIX, Card
     from bft.journal.tree import edge_in
-    from bft.ops.backup import restore_alone, restore_together
-    from bft.ops.founding import Terms, next_step
+    from bft.ops.founding.new_cluster import Terms, next_step
+    from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft.ops.kubernetes.namespaces import note_restore
-    from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
+    from bft.ops.restore.backup import restore_alone, restore_together
     from bft_crypto.names import OWNER
 
     cards = [path for path in files if path.suffix == SUFFIX]

@@ -27,7 +27,7 @@ def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
     files, serial numbers and fingerprints.
     """
     from bft.cli.output import print_json, print_table, short
-    from bft.ops.certificates import listed
+    from bft.ops.founding.certificates import listed
     from bft.ops.status.observation import open_present
 
     if metrics:
@@ -66,8 +66,8 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     client's full name is north/NAME. No approval from other members is required. Existing files are replaced only if
     the old certificate has been revoked.
     """
-    from bft.ops.certificates import CertificateRegistry, add_identity
     from bft.ops.directory import CLIENTS
+    from bft.ops.founding.certificates import CertificateRegistry, add_identity
     from bft_crypto.certificates import Role
     from bft_crypto.names import prefix_of
 
@@ -106,7 +106,7 @@ def gateway(
     with --admit, so to revoke a client's certificate, restart the gateway without that file. You do not need to change
     --admit when a client gets a new certificate for the same name and key.
     """
-    from bft.ops.certificates import CertificateRegistry, read_public_key
+    from bft.ops.founding.certificates import CertificateRegistry, read_public_key
     from bft_crypto.files import replace
     from bft_crypto.gateway_certificates import read_gateway_key
     from bft_crypto.names import is_name
@@ -147,7 +147,7 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     The old certificate remains valid until it expires, so no client is interrupted. If the client's files were moved to
     another machine, the new certificate is written to DIR/NAME.crt. Copy it to that machine as client.crt.
     """
-    from bft.ops.certificates import CertificateRegistry
+    from bft.ops.founding.certificates import CertificateRegistry
 
     with CertificateRegistry.open(directory) as registry:
         for name in names:
@@ -187,7 +187,7 @@ def revoke(
     `bft cluster reconfigure --replace`.
     """
     from bft.cli.output import print_json
-    from bft.ops.revocation import revoke_certificates
+    from bft.ops.founding.revocation import revoke_certificates
 
     revoked, held = revoke_certificates(directory, names, serials, identity=identity, timeout_s=timeout)
     if as_json:

@@ -34,7 +34,7 @@ from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
     from bft.ops.governance.approvals import Administrator
-    from bft.ops.lifecycle import NotReady, ReplicaStopped
+    from bft.ops.running.lifecycle import NotReady, ReplicaStopped
 
 _SERVICE: Final = click.option(
     "--service", metavar="MODULE:CLASS", default=KEY_VALUE, show_default=True, help="The state machine to replicate."
@@ -107,8 +107,8 @@ def init(
     """
     from bft.config import short_id
     from bft.governance.policy import Policy, Rule
-    from bft.ops.founding import Terms, create_cluster, next_step
-    from bft.ops.provisioning import MemberPlan
+    from bft.ops.founding.new_cluster import Terms, create_cluster, next_step
+    from bft.ops.founding.provisioning import MemberPlan
 
     rules: list[Rule] = []
     if store_mib << 20 != STORE_BYTES_MAX:
@@ -158,22 +158,22 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
     from bft.config.cards import Card
     from bft.config.policy import load_policy
     from bft.governance.versions import Versions
-    from bft.ops import founding
+    from bft.ops.founding import new_cluster
 
     try:
         versions = Versions.parse(execution)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--execution") from None
     initial_policy = None if policy is None else load_policy(policy)
-    agreed = founding.Terms(policy=initial_policy, versions=versions, **terms)
-    show_members(founding.found(directory, [Card.load(path) for path in cards], agreed))
-    newest = founding.newest_versions(agreed.service)
+    agreed = new_cluster.Terms(policy=initial_policy, versions=versions, **terms)
+    show_members(new_cluster.found(directory, [Card.load(path) for path in cards], agreed))
+    newest = new_cluster.newest_versions(agreed.service)
     if not versions.includes(newest):
         click.echo(
             f"the cluster starts with execution version {versions}, but this machine supports {newest}: to start with "
             f"that version, all members must run the command again with --execution {newest}"
         )
-    click.echo(f"compare the fingerprint with all members; then {founding.next_step(directory)}")
+    click.echo(f"compare the fingerprint with all members; then {new_cluster.next_step(directory)}")
 
 
 @cluster.command(epilog=examples("bft cluster up mycluster", "bft cluster up mycluster --replica 2"))
@@ -196,7 +196,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     require_linux()
     from bft.config import short_id
     from bft.ops.directory import ClusterDirectory
-    from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
+    from bft.ops.running.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
     cluster = ClusterDirectory.open(directory)
     replicas = cluster.local if cluster.outsiders and replica is None else cluster.select(replica)
@@ -208,7 +208,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
         _show_log(error)
         raise
     if cluster.config.service != KEY_VALUE:
-        from bft.ops.release_upgrade import ReleaseUpgrade
+        from bft.ops.governance.release_upgrade import ReleaseUpgrade
 
         ReleaseUpgrade(cluster, identity="admin", timeout_s=timeout, report=click.echo).publish_once_working()
     if verdict is None:
@@ -286,8 +286,8 @@ def restart(
         raise click.UsageError("--override requires --together, because all replicas must switch code at the same time")
     require_linux()
     from bft.ops.directory import ClusterDirectory
-    from bft.ops.lifecycle import NotReady, ReplicaStopped
-    from bft.ops.rolling_restart import restart_rolling, restart_together
+    from bft.ops.running.lifecycle import NotReady, ReplicaStopped
+    from bft.ops.running.rolling_restart import restart_rolling, restart_together
 
     cluster = ClusterDirectory.open(directory)
     if cluster.is_in_pods:
@@ -337,8 +337,8 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
     """
     if accept_results:
         require_linux()
-    from bft.ops import halt
-    from bft.ops.lifecycle import ReplicaStopped
+    from bft.ops.running import halt
+    from bft.ops.running.lifecycle import ReplicaStopped
     from bft.ops.status.observation import open_present
 
     cluster = open_present(directory, identity)
@@ -368,7 +368,7 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
     """
     require_linux()
     from bft.ops.directory import ClusterDirectory
-    from bft.ops.lifecycle import shut_down
+    from bft.ops.running.lifecycle import shut_down
 
     stopped, left, outsiders = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace)
     for name in outsiders:
@@ -477,7 +477,7 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool, as_json
     On a terminal, the output is text with times in UTC. Otherwise, it is one JSON object per line.
     """
     from bft.ops.directory import ClusterDirectory
-    from bft.ops.lifecycle import read_logs
+    from bft.ops.running.lifecycle import read_logs
 
     for number, line in read_logs(ClusterDirectory.open(directory), replica, lines=lines, follow=follow):
         record = _log_record(line) | {"replica": number}
@@ -669,11 +669,12 @@ def upgrade(
     replicas. They continue to execute requests exactly like the old code until you run this command.
     """
     from bft.core.quorum import Quorums
-    from bft.ops.governance.upgrade import claimed_code, claimed_versions, upgrade_cluster
-    from bft.ops.lifecycle import NotReady, ReplicaStopped
-    from bft.ops.release_upgrade import ReleaseUpgrade
+    from bft.ops.governance.release_upgrade import ReleaseUpgrade
+    from bft.ops.governance.upgrade import upgrade_cluster
+    from bft.ops.running.lifecycle import NotReady, ReplicaStopped
     from bft.ops.status.observation import check_certificate, observe, open_present
     from bft.ops.status.releases import approved_releases
+    from bft.ops.status.versions import claimed_code, claimed_versions
 
     cluster = open_present(directory, identity)
     of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
@@ -723,7 +724,7 @@ def defragment(directory: Path, *, identity: str, replica: int | None, timeout: 
     state to a new file, so its disk must have room for the copy. The replica keeps voting in the meantime. An
     interruption or a crash does no harm.
     """
-    from bft.ops.defragmentation import defragment as defragment_replicas
+    from bft.ops.running.defragmentation import defragment as defragment_replicas
     from bft.ops.status.observation import open_present
 
     cluster = open_present(directory, identity)

@@ -330,7 +330,7 @@ def _document(verdict: "VerifiedArchive") -> dict[str, object]:
 
 
 def _extent(coverage: "ArchiveExtent") -> str:
-    from bft.ops.descriptions import moment
+    from bft.ops.descriptions.commands import moment
 
     size = coverage.checkpoint.size
     if not coverage.batches:

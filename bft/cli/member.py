@@ -74,7 +74,7 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
     DIR must be new or empty. Only DIR/NAME.card has to leave your machines. Afterwards, either found a cluster with
     `bft cluster found`, or ask a member of a running cluster to `admit` the card.
     """
-    from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan, create_member
+    from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan, create_member
     from bft_crypto.names import OWNER
 
     name = name or directory.resolve().name
@@ -102,7 +102,7 @@ def show_card(path: Path) -> None:
     from the one through which you received the card. The comment in the file proves nothing.
     """
     from bft.config.cards import Card
-    from bft.ops.descriptions import describe_card
+    from bft.ops.descriptions.commands import describe_card
 
     card = Card.load(path)
     click.echo("\n  ".join([f"the card of {card.member.name}", *describe_card(card)[1:]]))
@@ -118,9 +118,9 @@ def join(directory: Path, source: Path) -> None:
     Get cluster.toml, and cluster.epochs if it exists, from an existing member. Compare the fingerprint with several
     members, and then start your replica. It takes part as soon as the members have admitted your card.
     """
-    from bft.ops import founding
+    from bft.ops.founding import new_cluster
 
-    config = founding.join(directory, source)
+    config = new_cluster.join(directory, source)
     show_members(config)
     click.echo(f"compare the fingerprint with several members, then: bft cluster up {quote(str(directory))}")
 
@@ -229,7 +229,6 @@ def rotate(key: str, *, finish: bool, reason: str, target: Target) -> None:
 @click.option("--remove", "is_removed", is_flag=True, help="Store the keys without a passphrase.")
 def passphrase(directory: Path, *, is_removed: bool) -> None:
     """Set, change or remove the passphrase that protects the CA's and the administrator's keys in DIR."""
-    from bft.ops.certificates import unusable_is_misconfigured
     from bft.ops.directory import (
         ADMINISTRATOR_KEY,
         CA_DIRECTORY,
@@ -237,6 +236,7 @@ def passphrase(directory: Path, *, is_removed: bool) -> None:
         NEXT_CA_DIRECTORY,
         OLD_CA_DIRECTORY,
     )
+    from bft.ops.founding.certificates import unusable_is_misconfigured
     from bft_crypto.ca import KEY_FILE
     from bft_crypto.key_files import protect_key
 

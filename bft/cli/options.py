@@ -313,7 +313,7 @@ def key_options(command: F) -> F:
 
 def key_protection(passphrase: bool, token: str | None) -> "Protection":
     """Return the protection that was requested with `key_options`.  Raises ConfigurationError if it is unusable."""
-    from bft.ops.certificates import unusable_is_misconfigured
+    from bft.ops.founding.certificates import unusable_is_misconfigured
     from bft_crypto.key_files import Protection
 
     with unusable_is_misconfigured():

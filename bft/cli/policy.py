@@ -68,9 +68,9 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, reason: str, target: Targ
     """
     from bft.config.policy import load_policy
     from bft.governance.pending_commands import CommandKind
-    from bft.ops.descriptions import describe_policy_change
+    from bft.ops.descriptions.commands import describe_policy_change
+    from bft.ops.descriptions.policy_effects import policy_effects
     from bft.ops.governance.policy_file import change_from_file, check_suspended
-    from bft.ops.policy_effects import policy_effects
 
     load_policy(file)  # report mistakes in the file before contacting the cluster
 

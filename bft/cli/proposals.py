@@ -22,7 +22,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 def proposals(*, with_closed: bool, as_json: bool, target: Target) -> None:
     """Show the members' open proposals, including everything that you would sign by approving them."""
     from bft.governance.pending_commands import CommandKind
-    from bft.ops.descriptions import describe_command, effects_of, identifier, reason_of, state, summary
+    from bft.ops.descriptions.commands import describe_command, effects_of, identifier, reason_of, state, summary
 
     async def show(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
@@ -69,7 +69,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     """
     from bft.governance.pending_commands import CommandKind
     from bft.governance.releases import ReleaseCommand
-    from bft.ops.descriptions import identifier, summary
+    from bft.ops.descriptions.commands import identifier, summary
     from bft.ops.governance.membership import warn_of_journal
     from bft.ops.releases import review_proposal
     from bft.proofs.changes import MemberChange
@@ -153,7 +153,7 @@ def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCom
 
     The full id is required, because a hostile member could create a second proposal whose id has the same prefix.
     """
-    from bft.ops.descriptions import identifier
+    from bft.ops.descriptions.commands import identifier
 
     proposal = next((each for each in found if identifier(each) == text), None)
     if proposal is None:

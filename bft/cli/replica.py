@@ -75,7 +75,7 @@ def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
     as much of it as its peers still have.
     """
     require_linux()
-    from bft.ops.repair import repair_replica
+    from bft.ops.running.repair import repair_replica
 
     current_hints().replica = directory
     findings, aside, conclusion = repair_replica(directory, force=force, delete=delete)
@@ -100,7 +100,7 @@ def accept_results(directory: Path) -> None:
     hold. A replica that is the only one to differ fetches the state of the others.
     """
     require_linux()
-    from bft.ops.repair import accept_results as accept
+    from bft.ops.running.repair import accept_results as accept
 
     accept(directory)
     click.echo("the earlier results were discarded: you can now start the replica")

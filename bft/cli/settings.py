@@ -10,8 +10,8 @@ from bft.cli.output import Group, examples, print_json, print_table
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
+    from bft.ops.founding.settings import Setting
     from bft.ops.governance.approvals import Administrator
-    from bft.ops.settings import Setting
 
 
 @click.group(
@@ -31,7 +31,7 @@ def settings() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, target: Target) -> None:
     """Print the current settings and the allowed range of each."""
-    from bft.ops.settings import settings_in_force
+    from bft.ops.founding.settings import settings_in_force
 
     async def ask(own: "Administrator") -> "list[Setting]":
         return settings_in_force(own.cluster, await own.admin.settings())

@@ -182,7 +182,7 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
-    from bft.ops.lifecycle import parse_behaviours
+    from bft.ops.running.lifecycle import parse_behaviours
     from bft.sim.byzantine import parse
 
     if not texts:

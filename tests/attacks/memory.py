@@ -25,9 +25,9 @@ from bft.node import run
 from bft.node.identity import OwnIdentity
 from bft.node.memory import memory_bytes
 from bft.ops import launcher
-from bft.ops.founding import Terms, create_cluster
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from bft.ops.provisioning import MemberPlan
 from bft.ops.status.observation import fetch_json
 from bft.protocol.messages import (
     GENESIS,

@@ -17,9 +17,9 @@ from typing import Any, Final, cast
 import bft
 from bft.node.memory import memory_bytes
 from bft.ops import launcher
-from bft.ops.founding import Terms, create_cluster
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from bft.ops.provisioning import MemberPlan
 from bft.ops.status.observation import fetch_json
 from bft.protocol.parameters import SECOND
 from bft_crypto.certificates import Role

@@ -19,11 +19,12 @@ from bft.errors import ExitCode
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy, PolicyChange
 from bft.messagepack import pack
-from bft.ops import founding, launcher
-from bft.ops.certificates import add_identity
+from bft.ops import launcher
 from bft.ops.directory import ADMINISTRATOR_KEY, local_epochs
+from bft.ops.founding import new_cluster
+from bft.ops.founding.certificates import add_identity
+from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft.ops.governance.approvals import Administrator
-from bft.ops.provisioning import MemberPlan, create_member
 from bft.proofs.changes import MemberChange
 from bft.proofs.envelope import statement_in
 from bft.proofs.receipt import Receipt, Voucher
@@ -195,7 +196,7 @@ class HostileMember:
         shutil.rmtree(replica / "data")
         (replica / "first-start.done").unlink()
         begin(replica)
-        founding.settle(replica, 0, alone.dump().encode())
+        new_cluster.settle(replica, 0, alone.dump().encode())
         (directory / "cluster.toml").write_text(alone.dump())
         (directory / "cluster.epochs").unlink(missing_ok=True)
         self.bft("cluster", "up", directory)

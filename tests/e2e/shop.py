@@ -5,9 +5,9 @@ from pathlib import Path
 
 from bft.errors import ExitCode
 from bft.governance.versions import Versions
-from bft.ops.founding import Terms, create_cluster
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from bft.ops.provisioning import MemberPlan
 from tests.e2e.harness import Cluster
 
 SERVICE = "shop:Shop"

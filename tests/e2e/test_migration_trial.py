@@ -9,7 +9,7 @@ import pytest
 from bft.errors import ExitCode
 from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
-from bft.ops.migration_trial import try_migrations
+from bft.ops.governance.migration_trial import try_migrations
 from tests.e2e.harness import Cluster, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
 

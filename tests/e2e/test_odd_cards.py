@@ -8,7 +8,7 @@ import pytest
 
 from bft.config import Address
 from bft.config.cards import Card, CardReplica
-from bft.ops.provisioning import MemberPlan, create_member
+from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey
 from tests.e2e.harness import Cluster, wait_until

@@ -24,8 +24,8 @@ from bft.kv import Event, EventKind
 from bft.net.connection import SILENT_TICKS_MAX, TICK_S
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.founding.provisioning import PORTS_APART
 from bft.ops.free_addresses import free_base_port
-from bft.ops.provisioning import PORTS_APART
 from tests.e2e.harness import Cluster, kill, stop, wait_until
 from tests.integration.proxy import Proxy, proxy
 

@@ -8,8 +8,9 @@ from urllib.request import urlopen
 import pytest
 
 from bft.errors import ExitCode
-from bft.ops import launcher, rolling_restart
+from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.running import rolling_restart
 from bft.ops.status.observation import observe
 from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call

@@ -17,9 +17,9 @@ from unittest.mock import patch
 
 from bft import kv, sync
 from bft.config.release import Release
-from bft.ops import founding, provisioning
+from bft.ops.founding import new_cluster, provisioning
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from bft.ops.provisioning import MemberPlan
 from bft.service.loader import KEY_VALUE
 from bft_crypto.keys import PrivateKey
 from tests.e2e.harness import Cluster, kill, stop, wait_until
@@ -131,7 +131,7 @@ def _recorded(archive: Path, service: str, *, replicas: int) -> Iterator[Cluster
             patch.object(PrivateKey, "generate", side_effect=map(key_of, KEY_FILES)),
         ):
             plan = MemberPlan(replicas=replicas, base_port=free_base_port(replicas))
-            founding.create_cluster(cluster.directory, plan, founding.Terms(service=service))
+            new_cluster.create_cluster(cluster.directory, plan, new_cluster.Terms(service=service))
         try:
             yield cluster
         finally:

@@ -23,7 +23,7 @@ from bft.governance.pending_commands import CommandKind, PendingCommand, encode_
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
 from bft.node.member_keys import CertifiedMemberKeys
-from bft.ops import founding
+from bft.ops.founding import new_cluster
 from bft.proofs.changes import MemberChange
 from bft.protocol import messages as m
 from bft.protocol.messages import RequestKind
@@ -157,8 +157,8 @@ class History:
     def _found(self) -> ClusterConfig:
         """As from a backup, because otherwise cluster.toml has neither options nor parameters."""
         parameters = Parameters(n=4, checkpoint_interval=64, sessions_per_client_max=2, request_timeout_ns=3 * SECOND)
-        genesis = founding.Genesis(bytes(32), (), {"history_seconds": 3600}, parameters)
-        return founding.configuration(self.cards, founding.Terms(name="trade", genesis=genesis))
+        genesis = new_cluster.Genesis(bytes(32), (), {"history_seconds": 3600}, parameters)
+        return new_cluster.configuration(self.cards, new_cluster.Terms(name="trade", genesis=genesis))
 
     def _govern(self) -> None:
         self.commands[CommandKind.REVOKE] = (CERTIFICATES / "north.crl").read_bytes()

@@ -10,10 +10,10 @@ from unittest.mock import patch
 import pytest
 
 from bft import ApplicationError, kv, sync
-from bft.ops.backup import open_backups, restore_alone
-from bft.ops.founding import Terms
+from bft.ops.founding.new_cluster import Terms
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from bft.ops.provisioning import MemberPlan
+from bft.ops.restore.backup import open_backups, restore_alone
 from bft.proofs.epochs import load_epochs
 from bft.protocol.parameters import Parameters
 from bft.storage.recent_results import RecentResults

@@ -1,6 +1,6 @@
 """Sign revocation lists for a cluster in this process."""
 
-from bft.ops.certificates import CertificateRegistry
+from bft.ops.founding.certificates import CertificateRegistry
 
 
 def sign(directory, *names: str) -> bytes:

@@ -11,7 +11,7 @@ from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import PolicyChange
 from bft.node import Node
 from bft.ops.dashboard.figures import Figures
-from bft.ops.descriptions import identifier
+from bft.ops.descriptions.commands import identifier
 from bft.ops.status.replica_status import read_status
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until

@@ -8,8 +8,8 @@ import pytest
 
 from bft.client import NotAuthorised
 from bft.errors import ConfigurationError
-from bft.ops.backup import take_backup
-from bft.ops.revocation import revoke_certificates
+from bft.ops.founding.revocation import revoke_certificates
+from bft.ops.restore.backup import take_backup
 from bft.ops.status.health import cluster_status
 from bft.ops.status.observation import open_present
 from bft_crypto.ca import CertificateAuthority

@@ -17,8 +17,8 @@ from bft.client.identity import load_identity
 from bft.codec import Inspect
 from bft.node import Node
 from bft.node.identity import OwnIdentity
-from bft.ops.certificates import CertificateRegistry
 from bft.ops.directory import ClusterDirectory
+from bft.ops.founding.certificates import CertificateRegistry
 from bft.ops.status.observation import Observer
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate

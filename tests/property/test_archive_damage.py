@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from bft.errors import BftError
-from bft.ops.backup import open_backups
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.replay import replay_archive
 from bft.ops.journal.sync import sync_archive
 from bft.ops.journal.verification import verify_archive
+from bft.ops.restore.backup import open_backups
 from bft.proofs.epochs import Epochs
 from bft.storage import files
 from bft.storage.archive import Archive

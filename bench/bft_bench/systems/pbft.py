@@ -19,7 +19,7 @@ from bft.client import Client, ClientSettings, connect
 from bft.config import Address, load_cluster
 from bft.errors import ApplicationError, BftError
 from bft.ops import launcher
-from bft.ops.certificates import CertificateRegistry, add_identity
+from bft.ops.founding.certificates import CertificateRegistry, add_identity
 from bft.ops.free_addresses import free_base_port
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import proxied

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from bft.core.quorum import Quorums
-from bft.ops.descriptions import ID_BYTES
+from bft.ops.descriptions.commands import ID_BYTES
 from bft.ops.status.observation import Observation
 from bft.protocol.messages import ReplicaId, View
 from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample

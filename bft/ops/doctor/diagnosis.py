@@ -15,16 +15,17 @@ from bft import messagepack
 from bft.core.quorum import Quorums
 from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
-from bft.ops.doctor.divergence import explain_divergence, own_traces
 from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.index_space import lacking_index_space
 from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
-from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
+from bft.ops.governance.upgrade import next_versions
 from bft.ops.journal.reach import journal_notes, lagging_archives
+from bft.ops.status.divergence import explain_divergence, own_traces
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge_with_markers, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_notes
 from bft.ops.status.service import migration_notes, service_report
+from bft.ops.status.versions import NotYet, older_bft_advice
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256

@@ -8,9 +8,9 @@ from shlex import join
 from typing import NamedTuple
 
 from bft.errors import BftError
-from bft.ops.certificates import SOON_NS, held_certificates, unusable_is_misconfigured
-from bft.ops.descriptions import moment
+from bft.ops.descriptions.commands import moment
 from bft.ops.directory import CA_DIRECTORY
+from bft.ops.founding.certificates import SOON_NS, held_certificates, unusable_is_misconfigured
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
 from bft_crypto.ca import read_gateway_certificates, read_issued, read_public, read_revocations

@@ -14,7 +14,7 @@ from bft.node.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, la
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
-from bft.ops.lifecycle import last_message
+from bft.ops.running.lifecycle import last_message
 from bft.storage.snapshot import DAMAGE_REPORT
 
 HANGS: Final = "hangs in the service"

@@ -7,7 +7,7 @@ from typing import Final
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.errors import EnvironmentFailure
-from bft.ops.descriptions import moment
+from bft.ops.descriptions.commands import moment
 from bft.proofs.audit import AuditAnswer, AuditLine, Gap, follows, last_line, verified
 from bft.proofs.epochs import load_epochs
 from bft.proofs.receipt import Receipt

@@ -24,13 +24,13 @@ from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import LOST
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
 from bft.net.tcp import explain
-from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import local_epochs, replicas_by_key
 from bft.ops.escaping import plain
-from bft.ops.founding import joining_card
+from bft.ops.founding.certificates import unusable_is_misconfigured
+from bft.ops.founding.new_cluster import joining_card
 from bft.ops.governance.approvals import administrator_key
-from bft.ops.lifecycle import NotReady
 from bft.ops.progress import Report, ignore
+from bft.ops.running.lifecycle import NotReady
 from bft.ops.status.replica_status import read_identity, read_start
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs

@@ -14,8 +14,6 @@ from bft.config.cards import Card, CardReplica
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
-from bft.ops import gateway_certificates
-from bft.ops.certificates import CertificateRegistry, held_certificates
 from bft.ops.directory import (
     ADMINISTRATOR_KEY,
     CA_DIRECTORY,
@@ -25,7 +23,9 @@ from bft.ops.directory import (
     OLD_CA_DIRECTORY,
     ClusterDirectory,
 )
-from bft.ops.founding import SHARE_BYTES, default_rights, require_distinct_addresses, risks
+from bft.ops.founding import gateway_certificates
+from bft.ops.founding.certificates import CertificateRegistry, held_certificates
+from bft.ops.founding.new_cluster import SHARE_BYTES, default_rights, require_distinct_addresses, risks
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.policy_file import change_from_file
 from bft.ops.journal.reach import endangered

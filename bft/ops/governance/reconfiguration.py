@@ -27,23 +27,30 @@ from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
 from bft.net.tcp import explain
 from bft.ops import launcher
-from bft.ops.certificates import CertificateRegistry
-from bft.ops.descriptions import identifier
+from bft.ops.descriptions.commands import identifier
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, replica_directory, replicas_by_key
 from bft.ops.escaping import plain
-from bft.ops.founding import own_card, settle
+from bft.ops.founding.certificates import CertificateRegistry
+from bft.ops.founding.new_cluster import own_card, settle
+from bft.ops.founding.provisioning import (
+    MemberPlan,
+    addresses_from,
+    check,
+    create_atomically,
+    listen_settings,
+    write_replica,
+)
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.first_start import FirstStarts
 from bft.ops.governance.membership import enact_card, next_card, own_replicas, planned
-from bft.ops.governance.upgrade import versions_in_force
 from bft.ops.journal.reach import endangered, fetching
-from bft.ops.lifecycle import check_running
 from bft.ops.placement import Placement
 from bft.ops.progress import Report, TransferProgress, ignore
-from bft.ops.provisioning import MemberPlan, addresses_from, check, create_atomically, listen_settings, write_replica
+from bft.ops.running.lifecycle import check_running
 from bft.ops.status.health import describe
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.replica_status import read_known_versions
+from bft.ops.status.versions import versions_in_force
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import KNOWN_EPOCHS
 from bft.state.blocks import Blocks

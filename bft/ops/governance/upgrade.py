@@ -4,31 +4,31 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Collection, Sequence
-from pathlib import Path
 from shlex import quote
 from typing import Final
 
 from bft.core.quorum import Quorums
-from bft.errors import BftError, ExitCode, ServiceError
+from bft.errors import ServiceError
 from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import FIRST, UpgradeCommand, Versions, is_code_digest
+from bft.governance.versions import UpgradeCommand, Versions, is_code_digest
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
-from bft.ops.migration_trial import try_migrations
+from bft.ops.governance.migration_trial import try_migrations
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.status.health import approved_code
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import approved_releases
+from bft.ops.status.versions import (
+    NotYet,
+    claimed_code,
+    claimed_versions,
+    older_bft_advice,
+    versions_in_force,
+)
 from bft.rules.versions import NEWEST, RULES
 
 _POLL_S: Final = 0.2
-
-
-class NotYet(BftError):
-    """Too few replicas support the next version or have switched to it.  The message describes the remedy."""
-
-    exit_code = ExitCode.UNAVAILABLE
 
 
 def upgrade_cluster(
@@ -80,37 +80,6 @@ def upgrade_cluster(
             report(f"replica {o.id} does not answer; it needs the new version too")
 
 
-def older_bft_advice(
-    directory: Path, observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
-) -> str:
-    """Return advice about replicas that run an older bft than the one installed here, or "" if there are none.
-
-    Such replicas prevent the cluster from switching to the newest rules.  Usually the new bft has been installed, but
-    the replicas have not been restarted yet.
-    """
-    if advice := skipped_release_advice(observations, quorums):
-        return advice
-    excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
-    older = [o.id for o in observations if o.reachable and o.id not in excused and claimed_versions(o)[1].bft < NEWEST]
-    if not older or versions_in_force(observations, quorums).bft >= NEWEST:
-        return ""
-    return (
-        f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
-        f"install it on any other machines and restart with `bft cluster restart {quote(str(directory))}`"
-    )
-
-
-def skipped_release_advice(observations: Sequence[Observation], quorums: Quorums) -> str:
-    """Return advice if f + 1 replicas run a bft that has no wire version in common with this one, or "" otherwise."""
-    oldest = [o.id for o in observations if (o.get("version") or "").startswith("0.1.")]
-    if len(oldest) < quorums.weak:
-        return ""
-    return (
-        f"bft 0.1 is running at replica {', '.join(map(str, oldest))}, and cannot connect to the bft that is installed "
-        "here; upgrade all replicas to 0.2 first"
-    )
-
-
 def next_upgrade(
     observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
 ) -> UpgradeCommand | None:
@@ -140,12 +109,6 @@ def next_upgrade(
     if versions is None and code == approved_code(observations, quorums):
         return None
     return UpgradeCommand(target, code)
-
-
-def claimed_code(observation: Observation) -> str:
-    """Return the digest of the code that a replica claims to run, or "" for the built-in service."""
-    code: str = (observation.get("runtime") or {}).get("code", "")
-    return code if is_code_digest(code) else ""
 
 
 def next_versions(
@@ -181,17 +144,6 @@ def next_versions(
             "restart with `bft cluster restart`, or pass --without N to skip a faulty replica"
         )
     return wanted
-
-
-def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
-    """Return the highest versions that f + 1 replicas, and therefore at least one correct replica, have reached."""
-    return quorums.vouched([claimed_versions(o)[0] for o in observations])
-
-
-def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
-    """Return the versions that a replica reports as in force and as supported.  Both default to the first versions."""
-    claimed = observation.get("execution")
-    return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
 
 
 def _submit(

@@ -7,7 +7,7 @@ from typing import NamedTuple, TypeAlias
 from bft.config import load_cluster
 from bft.config.cluster import FILE_NAME
 from bft.errors import EnvironmentFailure
-from bft.ops.descriptions import moment
+from bft.ops.descriptions.commands import moment
 from bft.ops.progress import Report, ignore
 from bft.proofs.epochs import Epochs, load_epochs
 from bft.proofs.journal import ProvenCheckpoint

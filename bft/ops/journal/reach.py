@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, TypeAlias
 
 from bft.core.quorum import Quorums
-from bft.ops.descriptions import moment
+from bft.ops.descriptions.commands import moment
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
 

@@ -22,15 +22,15 @@ from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
 from bft.governance.versions import Versions
 from bft.journal.entries import JournalEntry
 from bft.journal.tree import edge_in
-from bft.ops.descriptions import moment
+from bft.ops.descriptions.commands import moment
 from bft.ops.escaping import plain
+from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
+from bft.ops.journal.restored_state import first_difference
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.journal.stretches import ReleaseChoice, Stretch
 from bft.ops.journal.words import describe, event_line, operation_lines
 from bft.ops.progress import ignore
-from bft.ops.reexecution import Reexecution
-from bft.ops.restored_state import first_difference
 from bft.proofs.evidence import open_evidence
 from bft.proofs.journal import JournalBatch, read_batch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 from bft.config.release import Release, find_release
 from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError
+from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.releases import Correction, ReleaseHistory
-from bft.ops.reexecution import Reexecution
 from bft.ops.releases import installed_release
 from bft.protocol.messages import Seq
 

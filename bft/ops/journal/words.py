@@ -21,7 +21,7 @@ from bft.journal.records import JournalEvent
 from bft.kv.summaries import KeyChange, Keys, name_of, summary_of
 from bft.messagepack import bytes_of, pack_strict
 from bft.node.member_keys import CertifiedMemberKeys
-from bft.ops.descriptions import describe_command, identifier
+from bft.ops.descriptions.commands import describe_command, identifier
 from bft.ops.escaping import plain, shortened
 from bft.proofs.journal_operations import JournalOperation
 from bft.protocol.messages import SERVICE_KINDS, RequestKind

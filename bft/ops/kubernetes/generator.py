@@ -9,7 +9,7 @@ from bft.client.identity import identity_directory
 from bft.config import read_file
 from bft.config.replica import MEMBER_CARD
 from bft.ops.directory import CLUSTER_FILE, local_epochs
-from bft.ops.founding import joining_card
+from bft.ops.founding.new_cluster import joining_card
 from bft.ops.governance.reconfiguration import replica_directories
 from bft.ops.kubernetes.clients import ClientObjects, GatewayFiles
 from bft.ops.kubernetes.kustomize import write_base

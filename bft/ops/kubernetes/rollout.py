@@ -13,9 +13,9 @@ from bft.errors import EnvironmentFailure, InvalidArgument
 from bft.ops.directory import ClusterDirectory
 from bft.ops.kubernetes.kubectl import Kubectl, Pod
 from bft.ops.kubernetes.replicas import pod_name
-from bft.ops.lifecycle import NotReady
 from bft.ops.placement import Placement
 from bft.ops.progress import Report, ignore
+from bft.ops.running.lifecycle import NotReady
 from bft.ops.status.health import describe
 from bft.ops.status.observation import observe
 

@@ -10,7 +10,7 @@ from bft.codec import encode_body
 from bft.codec.auth import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
-from bft.ops.certificates import CertificateRegistry
+from bft.ops.founding.certificates import CertificateRegistry
 from bft.proofs.envelope import Provenance
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
 from bft.state.blocks import Blocks
@@ -117,5 +117,5 @@ def test_a_backup_is_verified_in_a_container_without_a_writable_temporary_direct
     bft, cluster, tmp_path, monkeypatch
 ):
     write_backup(cluster, out := tmp_path / "backup")
-    monkeypatch.setattr("bft.ops.backup.tempfile", Mock(gettempdir=Mock(side_effect=FileNotFoundError)))
+    monkeypatch.setattr("bft.ops.restore.backup.tempfile", Mock(gettempdir=Mock(side_effect=FileNotFoundError)))
     assert bft("backup", "verify", out, "--cluster", cluster).code == ExitCode.OK

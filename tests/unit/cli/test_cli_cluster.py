@@ -147,7 +147,7 @@ def full_disk(*_: object) -> None:
 
 
 def test_an_init_that_fails_leaves_nothing(bft, tmp_path, monkeypatch):
-    monkeypatch.setattr("bft.ops.provisioning.sync_tree", full_disk)
+    monkeypatch.setattr("bft.ops.founding.provisioning.sync_tree", full_disk)
     assert bft("cluster", "init", tmp_path / "c", "--replicas", "4").code == ExitCode.ENVIRONMENT
     assert list(tmp_path.iterdir()) == []
 
@@ -155,9 +155,9 @@ def test_an_init_that_fails_leaves_nothing(bft, tmp_path, monkeypatch):
 def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path, monkeypatch):
     """The unfinished directory holds private keys."""
     with monkeypatch.context() as killed:
-        killed.setattr("bft.ops.provisioning.sync_tree", full_disk)
+        killed.setattr("bft.ops.founding.provisioning.sync_tree", full_disk)
         killed.setattr("shutil.rmtree", lambda *_, **__: None)
-        killed.setattr("bft.ops.provisioning._check_free", lambda _: None)
+        killed.setattr("bft.ops.founding.provisioning._check_free", lambda _: None)
         bft("cluster", "init", tmp_path / "c", "--replicas", "4")
     (left,) = tmp_path.glob(".*/*")
     assert (left / "ca" / "ca.key").exists()

@@ -12,8 +12,8 @@ from bft.config.cards import Card
 from bft.errors import BftError, ExitCode
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy
-from bft.ops.descriptions import identifier, state, summary
-from bft.ops.founding import Terms, configuration
+from bft.ops.descriptions.commands import identifier, state, summary
+from bft.ops.founding.new_cluster import Terms, configuration
 from bft.proofs.changes import MemberChange
 
 HOUR_NS = 3600 * 10**9

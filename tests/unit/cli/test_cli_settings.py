@@ -92,7 +92,7 @@ def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_
 
 def test_founders_with_different_releases_get_the_same_file_if_they_specify_the_versions(bft, cards, monkeypatch):
     with monkeypatch.context() as older:
-        older.setattr("bft.ops.founding.NEWEST", 1)
+        older.setattr("bft.ops.founding.new_cluster.NEWEST", 1)
         found(bft, "south", *cards, "--execution", "1.1")
     assert f"--execution {NEWEST}.1" in found(bft, "north", *cards, "--execution", "1.1")
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()

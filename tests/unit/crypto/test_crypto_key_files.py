@@ -11,7 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from bft.errors import ConfigurationError
-from bft.ops.provisioning import MemberPlan, create_member
+from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft_crypto import key_files, passphrases
 from bft_crypto.key_files import Protection, create_key, library_key, open_key, protect_key, protection_of
 from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
@@ -316,7 +316,7 @@ def test_a_token_that_cannot_sign_keeps_no_key(tmp_path, token, softhsm, monkeyp
 def test_a_member_that_is_not_made_removes_its_new_keys_and_no_others(tmp_path, token, softhsm, monkeypatch, is_kept):
     create_member(tmp_path / "old", MemberPlan(name="north", protection=token))
     before = ids_in(softhsm)
-    monkeypatch.setattr("bft.ops.provisioning.sync_tree", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr("bft.ops.founding.provisioning.sync_tree", Mock(side_effect=KeyboardInterrupt))
     plan = MemberPlan(name="north", protection=token, keep=tmp_path / "old" if is_kept else None)
     with pytest.raises(KeyboardInterrupt):
         create_member(tmp_path / "new", plan)

@@ -7,7 +7,7 @@ import pytest
 from bft.governance import audit_trail
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
-from bft.ops.descriptions import describe_command
+from bft.ops.descriptions.commands import describe_command
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import RequestKind
 from bft.rules.versions import NEWEST

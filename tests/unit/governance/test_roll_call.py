@@ -6,7 +6,7 @@ import pytest
 
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.roll_call import Spans
-from bft.ops.descriptions import state
+from bft.ops.descriptions.commands import state
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND, Parameters

@@ -10,8 +10,8 @@ from bft.codec import Begin, Limits
 from bft.config import ReplicaConfig, load_replica
 from bft.core.effects import Amnesia
 from bft.node.first_start import FirstStart, begin_volume, prepare_volume
-from bft.ops.founding import Terms, create_cluster
-from bft.ops.provisioning import MemberPlan
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 from bft.proofs.first_start import FirstStartOrder
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.first_start import BEGUN, BLANK, Marker, Volume

@@ -12,7 +12,7 @@ from bft.cli.main import run
 from bft.codec import encode_body
 from bft.errors import ConfigurationError, VerificationFailed
 from bft.governance.pending_commands import CommandKind
-from bft.ops.backup import open_backups
+from bft.ops.restore.backup import open_backups
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol import messages as m

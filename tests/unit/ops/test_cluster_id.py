@@ -6,7 +6,7 @@ import pytest
 
 from bft.config import short_id
 from bft.errors import ConfigurationError
-from bft.ops.founding import Terms, configuration
+from bft.ops.founding.new_cluster import Terms, configuration
 from tests.unit.governance.consortium import card, offer
 
 

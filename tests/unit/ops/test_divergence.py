@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from bft.codec import Examine
-from bft.ops.doctor import divergence
+from bft.ops.status import divergence
 from bft.protocol.parameters import Parameters
 from tests.unit.node.examined import Examined
 

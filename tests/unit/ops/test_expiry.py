@@ -13,8 +13,8 @@ from bft.cli.main import run
 from bft.config import Address
 from bft.errors import ExitCode
 from bft.node.monitoring.status import first_to_expire
-from bft.ops.certificates import CertificateRegistry
 from bft.ops.doctor.expiry import expiring
+from bft.ops.founding.certificates import CertificateRegistry
 from bft.ops.status.observation import Observation
 from bft.rounds.ports import Remote
 from bft_crypto.certificates import Role, Subject

@@ -7,10 +7,10 @@ import pytest
 
 from bft.config import load_cluster
 from bft.errors import BftError
-from bft.ops.founding import Terms, create_cluster, found, joining_card
+from bft.ops.founding.new_cluster import Terms, create_cluster, found, joining_card
+from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft.ops.governance import first_start
 from bft.ops.governance.first_start import FirstStarts, Position, Timing, judge_timing
-from bft.ops.provisioning import MemberPlan, create_member
 from bft.proofs.epochs import Epochs, load_epochs
 from bft.storage.first_start import Marker
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from bft.ops import halt
-from bft.ops.lifecycle import NotReady
+from bft.ops.running import halt
+from bft.ops.running.lifecycle import NotReady
 from bft.ops.status.observation import Observation
 from bft_crypto.certificates import Role
 from tests.unit.ops.reports import PARAMETERS, down, up

@@ -6,7 +6,7 @@ import pytest
 
 from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import LOST
-from bft.ops.lifecycle import last_message
+from bft.ops.running.lifecycle import last_message
 from bft.ops.status.health import is_stalled, judge, stuck
 from bft.ops.status.observation import Observation
 from bft.ops.status.waits import Overdue

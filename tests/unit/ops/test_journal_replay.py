@@ -14,8 +14,8 @@ from bft.governance.versions import UpgradeCommand, Versions
 from bft.journal.entries import JournalEntry
 from bft.journal.records import JournalEvent, decode_record
 from bft.messagepack import pack
-from bft.ops.backup import open_backups
 from bft.ops.journal.replay import MissingBatches
+from bft.ops.restore.backup import open_backups
 from bft.proofs.changes import MemberChange
 from bft.protocol import messages as m
 from bft.rules.versions import NEWEST

@@ -16,9 +16,9 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
 from bft.kv import KeyValue
-from bft.ops.backup import open_backups, restore_together
-from bft.ops.founding import Terms
-from bft.ops.restored_state import Inputs, first_state
+from bft.ops.founding.new_cluster import Terms
+from bft.ops.journal.restored_state import Inputs, first_state
+from bft.ops.restore.backup import open_backups, restore_together
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind

@@ -13,16 +13,16 @@ from bft.config import Address, load_cluster, load_replica
 from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
 from bft.node.first_start import prepare_volume
 from bft.node.monitoring.status import image_status
-from bft.ops.certificates import CertificateRegistry
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.stopped_replicas import explain_silence
-from bft.ops.founding import Terms, create_cluster, found, join, settle
+from bft.ops.founding.certificates import CertificateRegistry
+from bft.ops.founding.new_cluster import Terms, create_cluster, found, join, settle
+from bft.ops.founding.provisioning import MemberPlan, create_member, write_replica
 from bft.ops.governance.reconfiguration import _Joining, replica_directories
 from bft.ops.kubernetes.generator import generate
 from bft.ops.kubernetes.kubectl import Kubectl, Service
 from bft.ops.kubernetes.namespaces import note_restore
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
-from bft.ops.provisioning import MemberPlan, create_member, write_replica
 from bft.storage.first_start import Marker, Volume
 from tests.e2e.harness import Cluster
 

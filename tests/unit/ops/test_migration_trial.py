@@ -4,7 +4,7 @@ from typing import Any
 
 from bft.config import Address
 from bft.core.quorum import Quorums
-from bft.ops.migration_trial import Trial, migrate
+from bft.ops.governance.migration_trial import Trial, migrate
 from bft.ops.status.observation import Observation
 from bft.ops.status.service import migration_notes, service_report
 from tests.unit.service.indexed import BY_TONS, DOUBLING, Store

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.errors import ServiceError
-from bft.ops import rolling_restart
+from bft.ops.running import rolling_restart
 from bft.ops.status.observation import Observation
 from tests.unit.ops.reports import PARAMETERS, down, up
 

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy, PolicyChange, Rule
-from bft.ops.descriptions import summary
-from bft.ops.founding import default_policy
+from bft.ops.descriptions.commands import summary
+from bft.ops.descriptions.policy_effects import policy_effects
+from bft.ops.founding.new_cluster import default_policy
 from bft.ops.governance.membership import _policy_after
-from bft.ops.policy_effects import policy_effects
 from bft.proofs.changes import MemberChange
 from tests.unit.governance.consortium import FOUR, card, founded
 

@@ -15,7 +15,7 @@ from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy
 from bft.governance.releases import ReleaseCommand
 from bft.governance.versions import Versions
-from bft.ops.descriptions import effects_of, identifier
+from bft.ops.descriptions.commands import effects_of, identifier
 from bft.ops.releases import command_for
 from bft.ops.status.releases import has_other_terms
 from bft.rules.versions import NEWEST

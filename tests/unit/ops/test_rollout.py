@@ -6,12 +6,12 @@ import pytest
 
 from bft.errors import EnvironmentFailure
 from bft.ops.directory import ClusterDirectory
-from bft.ops.founding import Terms, create_cluster
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.kubernetes import rollout
 from bft.ops.kubernetes.kubectl import Kubectl, Pod
 from bft.ops.kubernetes.rollout import Rollout
-from bft.ops.lifecycle import NotReady
-from bft.ops.provisioning import MemberPlan
+from bft.ops.running.lifecycle import NotReady
 
 
 class Model(Kubectl):

@@ -9,8 +9,9 @@ import pytest
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.governance.versions import UpgradeCommand, Versions
-from bft.ops.governance.upgrade import NotYet, next_upgrade, next_versions, older_bft_advice
+from bft.ops.governance.upgrade import next_upgrade, next_versions
 from bft.ops.status.observation import Observation
+from bft.ops.status.versions import NotYet, older_bft_advice
 from bft.rules.versions import NEWEST
 
 FOUR = Quorums.of(4)

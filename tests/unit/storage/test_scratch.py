@@ -15,7 +15,7 @@ _PAUSE = "def pause(*_):\n    print(flush=True)\n    while not select.select([0]
 WORK = {
     "blocks": "from bft.storage.block_file import scratch_blocks\nwith scratch_blocks(here): pause()",
     "file": "from bft.storage.backup import write_genesis\nwrite_genesis(here / 'g', map(pause, [0]))",
-    "directory": "from bft.ops.provisioning import create_atomically\ncreate_atomically(here / 'd', pause)",
+    "directory": "from bft.ops.founding.provisioning import create_atomically\ncreate_atomically(here / 'd', pause)",
 }
 
 

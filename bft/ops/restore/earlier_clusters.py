@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from bft.errors import InvalidArgument, VerificationFailed
 from bft.governance.audit_trail import Restore
-from bft.ops.backup_replay import choose_batches
 from bft.ops.journal.archive import Progress, open_archive
 from bft.ops.journal.replay import Code, MissingBatches, Replay, Replayed, load_genesis, replaying
+from bft.ops.journal.restored_state import OldState, first_difference, first_state, inputs_in
 from bft.ops.progress import ignore
-from bft.ops.restored_state import OldState, first_difference, first_state, inputs_in
+from bft.ops.restore.backup_replay import choose_batches
 from bft.protocol.messages import Seq
 from bft.storage import backup as backups
 from bft.storage.archive import Archive

@@ -27,10 +27,10 @@ from typing import Final
 
 from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, VerificationFailed
+from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, load_signed, require_same_journal
+from bft.ops.journal.restored_state import OldState
 from bft.ops.progress import ignore
-from bft.ops.reexecution import Reexecution
-from bft.ops.restored_state import OldState
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch
 from bft.protocol.messages import ReplicaId, Seq

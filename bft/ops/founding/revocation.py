@@ -9,8 +9,8 @@ from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import identity_directory, load_identity
 from bft.errors import BftError, ExitCode, InvalidArgument
-from bft.ops.certificates import CertificateRegistry, unknown_client
 from bft.ops.directory import OLD_CA_DIRECTORY
+from bft.ops.founding.certificates import CertificateRegistry, unknown_client
 from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList
 

@@ -19,10 +19,10 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, InvalidMessage
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
-from bft.ops.lifecycle import NotReady, check_alive, check_settings, start
 from bft.ops.progress import Report, ignore
-from bft.ops.repair import accept_results
-from bft.ops.rolling_restart import override_all, release_to_override
+from bft.ops.running.lifecycle import NotReady, check_alive, check_settings, start
+from bft.ops.running.repair import accept_results
+from bft.ops.running.rolling_restart import override_all, release_to_override
 from bft.ops.status.observation import check_certificate, observe
 from bft_crypto.certificates import Role
 

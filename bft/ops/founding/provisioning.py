@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 from bft.config import Address, Member, dump_replica
 from bft.config.cards import SUFFIX, Card, CardReplica
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
-from bft.ops.certificates import add_identity, unusable_is_misconfigured
 from bft.ops.directory import ADMINISTRATOR_KEY, CA_DIRECTORY, CA_FILE, CLIENTS, REPLICA_CERTIFICATE, replica_directory
+from bft.ops.founding.certificates import add_identity, unusable_is_misconfigured
 from bft.storage.directory import begin
 from bft.storage.files import sync_directory, sync_tree
 from bft.storage.scratch import scratch_directory
@@ -102,7 +102,7 @@ def _kept_keys(directory: Path, earlier: Path, name: str) -> tuple[CertificateAu
 def write_replica(
     directory: Path, authority: CertificateAuthority, peer: Address, listen: str | None, listen_admin: str = "127.0.0.1"
 ) -> CardReplica:
-    """Write a new replica's key, certificate and settings; `bft.ops.founding.settle` completes the directory."""
+    """Write a new replica's key, certificate and settings; `new_cluster.settle` completes the directory."""
     key = PrivateKey.generate()
     offer = CardReplica.new(key, authority.member, *addresses_from(peer))
     settings = {} if listen is None else listen_settings(offer, listen)

@@ -11,14 +11,23 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
-from bft.ops.doctor.divergence import find_dissent, own_traces
-from bft.ops.governance.upgrade import NotYet, claimed_code, claimed_versions, skipped_release_advice
-from bft.ops.lifecycle import NotReady, bring_up, check_alive, check_settings, log_tail, shut_down, start, still_waiting
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import check_installed, not_approved, override
+from bft.ops.running.lifecycle import (
+    NotReady,
+    bring_up,
+    check_alive,
+    check_settings,
+    log_tail,
+    shut_down,
+    start,
+    still_waiting,
+)
+from bft.ops.status.divergence import find_dissent, own_traces
 from bft.ops.status.health import UNAPPROVED, describe, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others
+from bft.ops.status.versions import NotYet, claimed_code, claimed_versions, skipped_release_advice
 
 _POLL_S: Final = 0.2
 _RECOVERY_WAIT_S: Final = 10.0  # for replicas that are too busy to answer or are in a view change

@@ -30,16 +30,16 @@ from bft.errors import (
 from bft.governance.ports import RevokedCertificates
 from bft.governance.revocations import Revocations
 from bft.node.member_keys import CertifiedMemberKeys
-from bft.ops import founding
-from bft.ops.backup_replay import BackedUpState, replay
-from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
-from bft.ops.founding import Genesis, Terms
+from bft.ops.founding import new_cluster
+from bft.ops.founding.certificates import unusable_is_misconfigured
+from bft.ops.founding.new_cluster import Genesis, Terms
+from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
 from bft.ops.journal.replay import MissingBatches
+from bft.ops.journal.restored_state import Inputs, first_state, lists_in, revocations_after
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
-from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
-from bft.ops.restored_state import Inputs, first_state, lists_in, revocations_after
+from bft.ops.restore.backup_replay import BackedUpState, replay
 from bft.proofs.epochs import Epochs, certificate_in, known_epochs
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
 from bft.state.blocks import Blocks
@@ -266,7 +266,7 @@ def _last_before(time: datetime, archive: Archive | None) -> Seq:
 
 def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
     """Create a single-member cluster whose initial state is the result of `open_backups`.  Raises BftError."""
-    return founding.create_cluster(directory, plan, _beginning_with(old, terms, Inputs(time.time_ns())))
+    return new_cluster.create_cluster(directory, plan, _beginning_with(old, terms, Inputs(time.time_ns())))
 
 
 def restore_together(
@@ -276,7 +276,7 @@ def restore_together(
 
     Every member has to compute the same initial state.  The time of the restore is therefore taken from the newest
     card, and all members must pass the same `revocations`: the lists of the CAs that have revoked certificates since
-    the backup.  See `founding.found` for the other arguments.  Raises BftError.
+    the backup.  See `new_cluster.found` for the other arguments.  Raises BftError.
     """
     used = {key for config in old.epochs.configs for key in config.replica_keys}
     retired = old.epochs.current.retired_keys | old.old.retired_keys
@@ -303,7 +303,7 @@ def restore_together(
     lists = revocations_after(old.snapshot, founders, inputs.lists)
     _require_own_revocations(directory, lists, [encoded for _, encoded in inputs.lists])
     _require_later_revocations(old, directory, lists, founders)
-    return founding.found(directory, cards, restoring)
+    return new_cluster.found(directory, cards, restoring)
 
 
 def _signed_list(

@@ -1,0 +1,1 @@
+"""Describes admin commands and their effects in plain words."""

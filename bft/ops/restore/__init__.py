@@ -1,0 +1,1 @@
+"""Creates backups, and restores them as a new cluster."""

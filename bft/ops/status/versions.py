@@ -1,0 +1,65 @@
+"""The versions that the replicas report, and advice about replicas that run an older bft."""
+
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from shlex import quote
+
+from bft.core.quorum import Quorums
+from bft.errors import BftError, ExitCode
+from bft.governance.versions import FIRST, Versions, is_code_digest
+from bft.ops.status.observation import Observation
+from bft.rules.versions import NEWEST
+
+
+class NotYet(BftError):
+    """Too few replicas support the next version or have switched to it.  The message describes the remedy."""
+
+    exit_code = ExitCode.UNAVAILABLE
+
+
+def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
+    """Return the versions that a replica reports as in force and as supported.  Both default to the first versions."""
+    claimed = observation.get("execution")
+    return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
+
+
+def claimed_code(observation: Observation) -> str:
+    """Return the digest of the code that a replica claims to run, or "" for the built-in service."""
+    code: str = (observation.get("runtime") or {}).get("code", "")
+    return code if is_code_digest(code) else ""
+
+
+def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
+    """Return the highest versions that f + 1 replicas, and therefore at least one correct replica, have reached."""
+    return quorums.vouched([claimed_versions(o)[0] for o in observations])
+
+
+def older_bft_advice(
+    directory: Path, observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
+) -> str:
+    """Return advice about replicas that run an older bft than the one installed here, or "" if there are none.
+
+    Such replicas prevent the cluster from switching to the newest rules.  Usually the new bft has been installed, but
+    the replicas have not been restarted yet.
+    """
+    if advice := skipped_release_advice(observations, quorums):
+        return advice
+    excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
+    older = [o.id for o in observations if o.reachable and o.id not in excused and claimed_versions(o)[1].bft < NEWEST]
+    if not older or versions_in_force(observations, quorums).bft >= NEWEST:
+        return ""
+    return (
+        f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
+        f"install it on any other machines and restart with `bft cluster restart {quote(str(directory))}`"
+    )
+
+
+def skipped_release_advice(observations: Sequence[Observation], quorums: Quorums) -> str:
+    """Return advice if f + 1 replicas run a bft that has no wire version in common with this one, or "" otherwise."""
+    oldest = [o.id for o in observations if (o.get("version") or "").startswith("0.1.")]
+    if len(oldest) < quorums.weak:
+        return ""
+    return (
+        f"bft 0.1 is running at replica {', '.join(map(str, oldest))}, and cannot connect to the bft that is installed "
+        "here; upgrade all replicas to 0.2 first"
+    )

@@ -28,17 +28,31 @@ from bft.cli.options import (
 from bft.cli.output import Group, examples, print_table, show_members, show_transfer
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
+from bft.protocol.voting import Obstacle
 from bft.rules.limits import STORE_BYTES_MAX
 from bft.rules.versions import NEWEST
 from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
+    from bft.config.status import JournalExtent
     from bft.ops.governance.approvals import Administrator
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped
+    from bft.ops.status.health import Verdict
+    from bft.ops.status.observation import Observation
 
 _SERVICE: Final = click.option(
     "--service", metavar="MODULE:CLASS", default=KEY_VALUE, show_default=True, help="The state machine to replicate."
 )
+_OBSTACLES: Final = {
+    Obstacle.AMNESIA: "rejoining",
+    Obstacle.DISK_HANGS: "disk hangs",
+    Obstacle.RECOVERING: "rejoining",
+    Obstacle.UNAPPROVED_RELEASE: "unapproved",
+    Obstacle.CLOCK: "wrong clock",
+    Obstacle.VIEW_CHANGE: "view change",
+    Obstacle.STATE_TRANSFER: "behind",
+    Obstacle.BEHIND: "behind",
+}
 _AGES: Final = (("days", 86_400), ("h", 3600), ("min", 60))
 _PORTS_APART: Final = 100  # the dashboard is as far above the admin ports as the admin ports are above the client ports
 
@@ -280,7 +294,8 @@ def restart(
     Nothing is restarted if the installed release of your service has not been approved. See `bft cluster upgrade`.
 
     The command restarts the processes that were started by `up`. If you have used `bft cluster kubernetes`, it evicts
-    the pods with kubectl instead, which rolls out the most recently applied image.
+    the pods with kubectl instead, which rolls out the most recently applied image. If that image turns out to contain
+    an unapproved release, the command aborts after the first pod.
     """
     if override and rolling:
         raise click.UsageError("--override requires --together, because all replicas must switch code at the same time")
@@ -306,14 +321,16 @@ def restart(
 
 
 def _restart_pods(directory: Path, replica: int | None, *, rolling: bool, timeout_s: float) -> None:
-    from bft.ops.kubernetes.rollout import Rollout
+    from bft.ops.kubernetes.rollout import Pods
+    from bft.ops.running.rolling_restart import RollingRestart
     from bft.ops.status.observation import open_present
 
-    rollout = Rollout(open_present(directory), timeout_s=timeout_s, report=click.echo)
+    cluster = open_present(directory)
+    pods = Pods(cluster, timeout_s=timeout_s)
     if rolling:
-        rollout.one_at_a_time(replica)
+        RollingRestart(cluster, pods, timeout_s=timeout_s, report=click.echo).run(replica)
     else:
-        rollout.together(replica)
+        pods.restart_together(replica, report=click.echo)
 
 
 @cluster.command(epilog=examples("bft cluster resume mycluster --accept-results", "bft cluster resume mycluster"))
@@ -368,9 +385,15 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
     """
     require_linux()
     from bft.ops.directory import ClusterDirectory
-    from bft.ops.running.lifecycle import shut_down
+    from bft.ops.running.lifecycle import is_needed, shut_down
 
-    stopped, left, outsiders = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace)
+    cluster = ClusterDirectory.open(directory)
+    was_needed = replica is not None and is_needed(cluster, replica)
+    stopped, left, outsiders = shut_down(cluster, replica, grace_s=grace)
+    if was_needed and stopped:
+        click.echo(
+            f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait", err=True
+        )
     for name in outsiders:
         click.echo(f"{name} stopped; it is not part of the cluster")
     for number, killed in stopped.items():
@@ -395,27 +418,31 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     request timeout. Exits with 7 if the cluster is not making progress.
     """
     from bft.cli.output import print_json, print_table
-    from bft.ops.status.health import cluster_status
-    from bft.ops.status.observation import open_present
-    from bft.ops.status.service import migration_notes
+    from bft.core.quorum import Quorums
+    from bft.ops.status.health import describe, judge_with_markers
+    from bft.ops.status.observation import check_certificate, observe, open_present
+    from bft.ops.status.service import migration_notes, service_report
     from bft_crypto.names import OWNER
 
-    condition = cluster_status(open_present(directory, identity))
+    cluster = open_present(directory, identity)
+    observations = observe(cluster, needs_root=True)
+    check_certificate(cluster, observations)
+    verdict = judge_with_markers(cluster, observations)
     if as_json:
-        print_json(condition)
+        print_json(describe(cluster, observations))
     else:
         columns = ["replica#", "address", "view#", "executed#", "stable#", "state root", "journal#", ""]
-        convicted = {accused for row in condition["replicas"] for accused in row["evidence"]}
-        rows = [_cells(row, condition["primary"], convicted) for row in condition["replicas"]]
-        if any(row["member"] != OWNER for row in condition["replicas"]):
+        rows = [_cells(observation, verdict) for observation in observations]
+        if any(entry.member != OWNER for entry in cluster.config.replicas):
             columns.insert(1, "member")
-            for cells, row in zip(rows, condition["replicas"], strict=True):
-                cells.insert(1, row["member"])
+            for cells, entry in zip(rows, cluster.config.replicas, strict=True):
+                cells.insert(1, entry.member)
         print_table(columns, rows)
-        click.echo(f"cluster {condition['cluster']} {condition['summary']}")
-        for finding in [*condition["findings"], *migration_notes(condition["service"])]:
-            click.echo(f"  {current_hints().complete(finding)}")
-    return ExitCode.OK if condition["progress"] else ExitCode.UNAVAILABLE
+        click.echo(f"cluster {cluster.config.cluster} {verdict.summary}")
+        notes = migration_notes(service_report(observations, Quorums.of(len(observations))))
+        for line in [*map(str, verdict.findings), *notes]:
+            click.echo(f"  {current_hints().complete(line)}")
+    return ExitCode.OK if verdict.progress else ExitCode.UNAVAILABLE
 
 
 cluster.add_command(kubernetes)
@@ -426,36 +453,46 @@ def _show_log(error: "ReplicaStopped | NotReady") -> None:
         click.echo(f"  | {plain(line)}", err=True)
 
 
-def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> list[str]:
+def _cells(observation: "Observation", verdict: "Verdict") -> list[str]:
     """Return a replica's row of the status table, which has to fit a terminal of 100 columns."""
     from bft.cli.output import shown
 
-    numbers = [shown(row[key]) for key in ("view", "last_executed", "stable_checkpoint")]
-    if not row["reachable"]:
-        note = "no answer"  # the line below the table says why
-    elif row["id"] in convicted:
-        note = "faulty"
-    elif row["disk_hangs"]:
-        note = "disk hangs"
-    elif row["recovery_state"]:
-        note = "empty volume" if row["blank_volume"] and not row["last_executed"] else "rejoining"
-    elif not row["active"]:
-        note = "view change"
-    else:
-        note = "primary" if primary == row["id"] else ""
-    return [str(row["id"]), row["address"], *numbers, (row["state_root"] or "-")[:10], _reach(row["journal"]), note]
+    status = observation.status
+    numbers = (status.view, status.last_executed, status.stable_checkpoint.seq)
+    return [
+        str(observation.id),
+        str(observation.address),
+        *[shown(number if observation.reachable else None) for number in numbers],
+        (status.state_root or "-")[:10],
+        _reach(status.journal),
+        _note(observation, verdict),
+    ]
 
 
-def _reach(journal: dict[str, Any] | None) -> str:
+def _note(observation: "Observation", verdict: "Verdict") -> str:
+    """Return a replica's role or problem in a word or two.  The lines below the table have the details."""
+    if not observation.reachable:
+        return "no answer"
+    if observation.id in verdict.participation.convicted:
+        return "faulty"
+    obstacle = verdict.participation.obstacles[observation.id]
+    if obstacle is None:
+        return "primary" if observation.id == verdict.primary else ""
+    if observation.status.blank_volume and not observation.status.last_executed:
+        return "empty volume"
+    return _OBSTACLES.get(obstacle, "not ready")
+
+
+def _reach(journal: "JournalExtent | None") -> str:
     """Format the age of the oldest batch in a replica's journal."""
     if journal is None:
         return "-"
-    if not journal["first"]:
-        return "empty" if journal["bytes_max"] else "off"
-    age_s = max(0, int(time.time() - journal["since"]))
+    if not journal.first:
+        return "empty" if journal.bytes_max else "off"
+    age_s = max(0, int(time.time() - journal.since))
     unit, length_s = next((each for each in _AGES if age_s >= 2 * each[1]), ("s", 1))
     age = f"{age_s // length_s} {unit}"
-    return f"{age}, gaps" if journal["missing"] else age
+    return f"{age}, gaps" if journal.missing else age
 
 
 @cluster.command(epilog=examples("bft cluster logs mycluster --replica 0", "bft cluster logs mycluster --follow"))

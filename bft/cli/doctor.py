@@ -29,7 +29,7 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
 
     cluster = open_present(directory, identity)
     verdict, notes = diagnose(cluster)
-    findings = [current_hints().complete(line) for line in verdict.findings]
+    findings = [current_hints().complete(str(finding)) for finding in verdict.findings]
     notes = [current_hints().complete(line) for line in notes]
     members = [entry.member for entry in cluster.config.replicas]
     if as_json:

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from bft.client.identity import ClientIdentity
-from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, encode_frame, introduced_in
+from bft.codec import FrameMessage, Inspect, Limits, MessageType, Poll, decode_body, encode_frame, introduced_in
 from bft.config import ClusterConfig, ReplicaEntry
 from bft.core.effects import Rejection
 from bft.errors import InvalidMessage
@@ -100,6 +100,13 @@ class AdminConnection:
             raise BadResponse(_LATER_EPOCH)
         return kind, body
 
+    async def poll(self) -> tuple[int, bytes]:
+        """Ask for the status, without requiring the state's root unless the replica is too old for that."""
+        try:
+            return await self.ask(Poll(0))
+        except TooOld:
+            return await self.ask(Inspect(0))
+
     def _why_closed(self) -> BadResponse:
         if self.connection.reason:
             return BadResponse(self.connection.reason)
@@ -159,9 +166,11 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
         admin.connection.close()
 
 
-async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:
+async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity, *, needs_root: bool = False) -> Any:
     """Return the status of a replica as parsed JSON. Raises BadResponse, InvalidMessage, ValueError or OSError."""
-    return await ask_for_json(config, replica, identity, Inspect(0))
+    async with connected(config, replica, identity) as connection:
+        kind, body = await (connection.ask(Inspect(0)) if needs_root else connection.poll())
+    return _document_in(kind, body, config)
 
 
 async def ask_for_json(config: ClusterConfig, replica: int, identity: ClientIdentity, question: FrameMessage) -> Any:
@@ -171,6 +180,10 @@ async def ask_for_json(config: ClusterConfig, replica: int, identity: ClientIden
     """
     async with connected(config, replica, identity) as connection:
         kind, body = await connection.ask(question)
+    return _document_in(kind, body, config)
+
+
+def _document_in(kind: int, body: bytes, config: ClusterConfig) -> Any:
     if kind != MessageType.INSPECTION:
         raise BadResponse("sent an unexpected response")
     document = decode_body(kind, body, Limits.of(config.parameters)).unverified.status

@@ -14,7 +14,7 @@ from typing import Final
 from bft.codec.wire import MessageType
 
 FIRST_WIRE_VERSION: Final = 10  # no longer negotiated, but still in the header of each type that release 0.1 had
-WIRE_VERSIONS: Final = (11,)  # the supported versions, newest first; 11 was released with 0.2.0
+WIRE_VERSIONS: Final = (12, 11)  # the supported versions, newest first; 11 was released with 0.2.0, and 12 not yet
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
 # Each type that release 0.1 does not have, with its wire version.
@@ -26,6 +26,8 @@ _LATER_TYPES: Final[dict[int, int]] = {
     MessageType.HASHES: 11,
     MessageType.ARCHIVED: 11,
     MessageType.BEGIN: 11,
+    MessageType.PROBE: 12,
+    MessageType.POLL: 12,
 }
 INTRODUCED_IN: Final[dict[int, int]] = dict.fromkeys(MessageType, FIRST_WIRE_VERSION) | _LATER_TYPES
 

@@ -72,6 +72,8 @@ class MessageType(IntEnum):
     HASHES = 75
     ARCHIVED = 76
     BEGIN = 77
+    PROBE = 78
+    POLL = 79
 
 
 def natural(value: Any, name: str) -> int:

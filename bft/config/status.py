@@ -1,15 +1,17 @@
 """The type of a replica's status document.
 
-`bft.node.monitoring.status` writes the document, and `bft.ops.status.replica_status` reads it.
+`bft.node.monitoring.status` writes the document, and `bft.ops.status.replica_status` reads it.  A field that an earlier
+release does not report needs a default.
 """
 
-from typing import Annotated, Final, NotRequired, TypeAlias, TypedDict
+from typing import Annotated, Final, TypeAlias
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
 from bft.journal.archived import ARCHIVES_MAX
 from bft.protocol.samples import SAMPLES_MAX, Sample
-from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX, SET_ASIDE_LISTED_MAX
+from bft.protocol.voting import Obstacle
+from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX, REPLICAS_MAX, SET_ASIDE_LISTED_MAX
 
 CERTIFICATES_MAX: Final = 16  # per member
 DECLARED_MAX: Final = 200  # applies separately to operations, tables and indexes
@@ -22,52 +24,52 @@ Name: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}\Z")]
 AccountName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}/?(\+admin)?\Z")]  # see `JournalGuard`
 ClientName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}(/{_NAME})?\Z")]
 Counters: TypeAlias = Annotated[dict[str, int], Meta(max_length=100)]
-Revocation: TypeAlias = Annotated[list[str], Meta(max_length=2)]  # the CA's key, and the hash of its list
+Revocation: TypeAlias = tuple[str, str]  # the CA's key, and the hash of its list
 
 
-class ExecutionVersions(TypedDict):
+class ExecutionVersions(Struct, frozen=True):
     """The active and the newest known versions of execution, each written like "1.2"."""
 
-    active: str
-    known: str
+    active: str = "1.1"
+    known: str = "1.1"
 
 
-class Software(TypedDict):
+class Software(Struct, frozen=True):
     """The Python interpreter and the code that execute the service.  See `Runtime`."""
 
     python: str
     code: str
 
 
-class ApprovedTerms(TypedDict):
+class ApprovedTerms(Struct, frozen=True):
     """The versions and the declarations with which a successor was approved."""
 
     versions: str
     declarations_digest: str
 
 
-class ReleaseStatus(TypedDict):
+class ReleaseStatus(Struct, frozen=True):
     """The status of a custom service's release.  See `bft.governance.releases`."""
 
-    code: str  # the digest of the release that the replica runs; "" if its code cannot be a release
-    is_bound: bool  # the cluster executes only approved releases
-    may_execute: bool
-    is_overridden: bool  # the operator lets it execute without an approval
-    is_published: bool  # the journal contains the release in force
-    successors: list[str]  # approved releases that wait for a quorum to run them
-    terms: NotRequired[list[ApprovedTerms]]  # of each successor; release 0.2 does not report them
-    warnings: NotRequired[Annotated[list[str], Meta(max_length=8)]]  # about what the digest does not cover; since 0.3
-    objection: str  # why version 2 of execution refuses the replica's code, or why it cannot take effect
+    code: str = ""  # the digest of the release that the replica runs; "" if its code cannot be a release
+    is_bound: bool = False  # the cluster executes only approved releases
+    may_execute: bool = True
+    is_overridden: bool = False  # the operator lets it execute without an approval
+    is_published: bool = False  # the journal contains the release in force
+    successors: list[str] = []  # approved releases that wait for a quorum to run them
+    terms: list[ApprovedTerms] = []  # of each successor; since 0.3
+    warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover; since 0.3
+    objection: str = ""  # why version 2 of execution refuses the replica's code, or why it cannot take effect
 
 
-class OperationCounts(TypedDict):
+class OperationCounts(Struct, frozen=True):
     """How often an operation was called since the replica started.  `calls` includes the refusals."""
 
     calls: int
     refusals: int
 
 
-class MigrationStatus(TypedDict):
+class MigrationStatus(Struct, frozen=True):
     """The progress of a table's migration.  See `bft.service.migrations.Report`."""
 
     version: int
@@ -76,20 +78,20 @@ class MigrationStatus(TypedDict):
     rows_left: int
     duplicates: int
     failing_key: str
-    set_aside: NotRequired[int]  # release 0.2 reports neither this nor the keys
-    set_aside_keys: NotRequired[Annotated[list[str], Meta(max_length=SET_ASIDE_LISTED_MAX)]]
+    set_aside: int = 0  # release 0.2 reports neither this nor the keys
+    set_aside_keys: Annotated[list[str], Meta(max_length=SET_ASIDE_LISTED_MAX)] = []
 
 
-class ServiceStatus(TypedDict):
+class ServiceStatus(Struct, frozen=True):
     """The version, operation counts, migrations and indexes of a typed service."""
 
     version: int
     operations: Annotated[dict[Name, OperationCounts], Meta(max_length=DECLARED_MAX)]
     migrations: Annotated[dict[Name, MigrationStatus], Meta(max_length=DECLARED_MAX)]  # by table
-    indexes: NotRequired[Annotated[dict[Name, Name], Meta(max_length=DECLARED_MAX)]]  # the table of each; since 0.3
+    indexes: Annotated[dict[Name, Name], Meta(max_length=DECLARED_MAX)] = {}  # the table of each; since 0.3
 
 
-class Failures(TypedDict):
+class Failures(Struct, frozen=True):
     """The failures that bugs in the service have caused on one kind of occasion."""
 
     occasion: Name
@@ -98,28 +100,28 @@ class Failures(TypedDict):
     age_s: int
 
 
-class ImageStatus(TypedDict):
+class ImageStatus(Struct, frozen=True):
     """The container image of a replica on Kubernetes, and the image that was last applied."""
 
     running: str
     wanted: str
 
 
-class StableRoot(TypedDict):
+class StableRoot(Struct, frozen=True):
     """The sequence number and state root of the stable checkpoint."""
 
-    seq: int
-    root: str
+    seq: int = 0
+    root: str = ""
 
 
-class StoreSize(TypedDict):
+class StoreSize(Struct, frozen=True):
     """The size of the service's data, and its limit."""
 
     bytes: int
     bytes_max: int
 
 
-class QuotaUse(TypedDict):
+class QuotaUse(Struct, frozen=True):
     """The usage of a quota in one of its units, or of one of the service's own limits."""
 
     scope: str
@@ -128,7 +130,7 @@ class QuotaUse(TypedDict):
     limit: int
 
 
-class OpenProposal(TypedDict):
+class OpenProposal(Struct, frozen=True):
     """An admin command that is waiting for approvals."""
 
     digest: str
@@ -138,56 +140,58 @@ class OpenProposal(TypedDict):
     until: int
 
 
-class TransferFigures(TypedDict):
+class TransferFigures(Struct, frozen=True):
     """The progress of a state transfer."""
 
-    seq: NotRequired[int]
     nodes_received: int
-    nodes_wanted: NotRequired[int]
     bytes_received: int
-    seconds: NotRequired[float]
     bytes_per_s: float
+    seq: int = 0
+    nodes_wanted: int = 0
+    seconds: float = 0
 
 
-class Refusals(TypedDict, total=False):
+class Refusals(Struct, frozen=True):
     """The number of refused connections on each port, by reason."""
 
-    peer: Counters | None
-    client: Counters | None
+    peer: Counters | None = None
+    client: Counters | None = None
 
 
-class Accusation(TypedDict):
+class Accusation(Struct, frozen=True):
     """Evidence against a replica, encoded as a frame in hexadecimal."""
 
     accused: int
     frame: str
 
 
-class PeerLink(TypedDict):
+class PeerLink(Struct, frozen=True):
     """The status of the connection to another replica."""
 
     id: int
     connected: bool
     error: str
-    dropped_frames: NotRequired[int]
-    wire_version: NotRequired[int | None]  # None while the peer cannot be reached; release 0.1 does not report it
+    dropped_frames: int = 0
+    wire_version: int | None = None  # None while the peer cannot be reached
+    silent_ms: int = 0  # since the peer's latest probe; 0 if either end runs release 0.2
+    round_trip_ms: int = 0  # recently; 0 if unknown
 
 
-class CertificateEnd(TypedDict):
+class CertificateEnd(Struct, frozen=True):
     """The expiry time of a connected client's certificate."""
 
     name: ClientName
     not_after: int
 
 
-class Defragmenting(TypedDict):
+class Defragmenting(Struct, frozen=True):
     """The status of a defragmentation that an administrator requested."""
 
-    is_running: bool
-    failure: str
+    is_running: bool = False
+    failure: str = ""
 
 
-class JournalExtent(TypedDict):
+class JournalExtent(Struct, frozen=True):
     """The part of the journal that the replica keeps.  `first` and `since` are 0 if it keeps nothing."""
 
     first: int
@@ -204,7 +208,7 @@ class JournalExtent(TypedDict):
     failure: str
 
 
-class ArchiveLag(TypedDict):
+class ArchiveLag(Struct, frozen=True):
     """An archive's latest report, and how far the archive lags behind this replica."""
 
     name: ClientName
@@ -213,7 +217,7 @@ class ArchiveLag(TypedDict):
     lag_bytes: int  # the total size of the replica's segments after `size`
 
 
-class JournalRisks(TypedDict):
+class JournalRisks(Struct, frozen=True):
     """Indicators that part of the journal might be lost before it is archived."""
 
     archives: Annotated[list[ArchiveLag], Meta(max_length=ARCHIVES_MAX)]
@@ -221,86 +225,142 @@ class JournalRisks(TypedDict):
     has_all_hashes: bool
 
 
-class ProcessIdentity(TypedDict):
-    """The identity of the process that produced the status."""
+class DiskStatus(Struct, frozen=True):
+    """The space on the data disk, and the write in progress.  The three flags are 0 or 1."""
+
+    free_bytes: int = 0
+    file_bytes: int = 0
+    free_page_bytes: int = 0
+    space_low: int = 0
+    space_tight: int = 0
+    writes_refused: int = 0
+    waiting_ms: int = 0
+
+
+class WalTotals(Struct, frozen=True):
+    """What the replica has written to its WAL since it started."""
+
+    syncs: int = 0
+    sync_s: float = 0
+    bytes: int = 0
+
+
+class ReplicaCounts(Struct, frozen=True):
+    """The size of the cluster and of a quorum, and the most replicas that this replica hears voting in one view."""
+
+    n: int = 0
+    quorum: int = 0
+    voting: int = 0
+
+
+class SlowOperation(Struct, frozen=True):
+    """The longest operation of a service that has recently taken far longer than it was charged for."""
+
+    name: str  # empty unless the service is typed
+    times_charge: int
+
+
+class Delays(Struct, frozen=True):
+    """Recent measurements of what can slow a replica down.  See `bft.node.monitoring.delays`."""
+
+    sync_ms: int = 0  # the duration of one sync of the WAL
+    cpu_wait_percent: int = 0  # the share of the time in which the replica could have run, but had no CPU
+    loop_lag_ms: int = 0  # how late its timers fire
+    slow_operation: SlowOperation | None = None
+
+
+class ProcessStatus(Struct, frozen=True, kw_only=True):
+    """The status of any replica's process, even one that is waiting to be added or has been removed."""
 
     id: int
-    epoch: int
-    pid: int
-    cluster: Name
+    cluster: Name = ""
+    epoch: int = 0
+    pid: int = 0
+    version: str = ""  # the release of bft
+    known_execution: str = ""  # the newest versions of execution that it supports
+    uptime_s: float = 0
+    obstacle: Obstacle | None = None  # None if the replica votes
+    not_ready: str = ""  # the reason; empty if the replica is ready
+    recovery_state: str = ""
+    blank_volume: str = ""  # the id of a volume that may still get a first start
 
 
-class EssentialStatus(TypedDict):
-    """The parts of the status document that commands rely on."""
+class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
+    """The status of a replica of the current epoch."""
 
-    id: int
-    pid: int
-    execution: ExecutionVersions
-    runtime: Software | None
-    release: ReleaseStatus | None
-    approved_code: str
-    service: ServiceStatus | None
-    service_failures: Annotated[list[Failures], Meta(max_length=8)]
-    time: float
-    view: int
-    primary: int
-    active: bool
-    last_executed: int
-    stable_checkpoint: StableRoot
-    state_root: NotRequired[str]  # omitted when the status is collected for metrics
-    not_ready: str  # the reason; empty if the replica is ready
-    blank_volume: str  # the id of a volume that may still get a first start
-    image: ImageStatus | None
-    store: StoreSize
-    quotas: Annotated[list[QuotaUse], Meta(max_length=_QUOTAS_MAX)]
-    proposals: Annotated[list[OpenProposal], Meta(max_length=MEMBERS_MAX * PROPOSALS_PER_MEMBER_MAX)]
-    transferring: bool
-    transfer: TransferFigures | None
-    recovery_state: str
-    executed_operations: int
-    view_changes: int
-    rejections: Counters
-    invalid_frames: Counters
-    refused_connections: Refusals
-    closed_connections: Counters
-    convictions: Counters  # by replica
-    revocations: Annotated[list[Revocation], Meta(max_length=MEMBERS_MAX * AUTHORITIES_MAX)]
-    certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)]
-    queues: Counters
-    waits_ms: Counters
-    request_timeout_ms: int
-    timeout_min_ms: int
-    disk: Counters
-    defragmentation: Defragmenting
-    journal: JournalExtent
-    journal_risks: JournalRisks | None
-    snapshot_seq: int
-    phase_us: Counters
-    history: Annotated[list[Sample], Meta(max_length=SAMPLES_MAX)]
-    peers: list[PeerLink]  # at most one for each replica
-    evidence: list[Accusation]  # at most one for each replica
+    # --- the protocol
+    time: float | None = None
+    view: int = 0
+    primary: int = 0
+    active: bool = False
+    replicas: ReplicaCounts = ReplicaCounts()
+    last_executed: int = 0
+    stable_checkpoint: StableRoot = StableRoot()
+    state_root: str | None = None  # after `last_executed`; None if it was neither required nor cheap to compute
+    transferring: bool = False
+    transfer: TransferFigures | None = None
+    repairing: bool = False
+    request_timeout_ms: int = 0
+    timeout_min_ms: int = 0
+    peers: list[PeerLink] = []  # at most one for each replica
+    evidence: list[Accusation] = []  # at most one for each replica
+    convictions: Annotated[dict[int, int], Meta(max_length=REPLICAS_MAX)] = {}  # the batch, by replica
 
+    # --- the service and its administration
+    execution: ExecutionVersions = ExecutionVersions()
+    runtime: Software | None = None
+    release: ReleaseStatus | None = None
+    approved_code: str = ""
+    image: ImageStatus | None = None
+    service: ServiceStatus | None = None
+    service_failures: Annotated[list[Failures], Meta(max_length=8)] = []
+    store: StoreSize | None = None
+    quotas: Annotated[list[QuotaUse], Meta(max_length=_QUOTAS_MAX)] = []
+    proposals: Annotated[list[OpenProposal], Meta(max_length=MEMBERS_MAX * PROPOSALS_PER_MEMBER_MAX)] = []
+    revocations: Annotated[list[Revocation], Meta(max_length=MEMBERS_MAX * AUTHORITIES_MAX)] = []
 
-class StatusDocument(ProcessIdentity, EssentialStatus):
-    """The complete status document, including the parts that are only meant for metrics and human readers."""
+    # --- the clients
+    clients: int = 0
+    client_wire_versions: Counters = {}  # the number of clients' connections, by wire version
+    certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)] = []
+    accounts: dict[str, dict[str, Counters]] = {}
+    queues: Counters = {}
+    waits_ms: Counters = {}
 
-    version: str
-    replicas: dict[str, int]  # n, quorum, voting
-    uptime_s: float
-    durability: str
-    scrubs: int
-    repairing: bool
-    divergences: int
-    executed_requests: int
-    executed_batches: int
-    queries: int
-    redundant_votes: int
-    received_frames: dict[str, int]
-    clients: int
-    client_wire_versions: dict[str, int]  # the number of clients' connections, by wire version
-    accounts: dict[str, dict[str, dict[str, int]]]
-    traffic: dict[str, dict[str, int]]
-    signatures: dict[str, int]
-    rounds: int
-    frames: int
-    wal: dict[str, float]
+    # --- the disk
+    durability: str = ""
+    disk: DiskStatus = DiskStatus()
+    wal: WalTotals = WalTotals()
+    snapshot_seq: int = 0
+    defragmentation: Defragmenting = Defragmenting()
+    journal: JournalExtent | None = None
+    journal_risks: JournalRisks | None = None
+
+    # --- counts since the start
+    executed_operations: int = 0
+    executed_requests: int = 0
+    executed_batches: int = 0
+    queries: int = 0
+    view_changes: int = 0
+    divergences: int = 0
+    scrubs: int = 0
+    rounds: int = 0
+    frames: int = 0
+    redundant_votes: int = 0
+    rejections: Counters = {}
+    received_frames: Counters = {}
+    invalid_frames: Counters = {}
+    refused_connections: Refusals = Refusals()
+    closed_connections: Counters = {}
+    traffic: dict[str, Counters] = {}
+    signatures: Counters = {}
+
+    # --- timings
+    delays: Delays = Delays()
+    phase_us: Counters = {}
+    history: Annotated[list[Sample], Meta(max_length=SAMPLES_MAX)] = []
+
+    @property
+    def pending(self) -> int:
+        """The number of requests that are waiting to be executed."""
+        return self.queues.get("pending", 0)

@@ -62,8 +62,13 @@ class HttpServer:
         headers: Mapping[str, str] | None = None,
         *,
         obstacle: Callable[[], str] = lambda: "",
+        rewrite: Callable[[bytes], bytes] = lambda head: head,
     ) -> None:
-        """While the event loop is blocked, a thread calls `obstacle` and serves any text it returns with status 503."""
+        """While the event loop is blocked, a thread calls `obstacle` and serves any text it returns with status 503.
+
+        A query string is ignored unless `pages` lists the path with it.  `rewrite` may replace the head of a request.
+        """
+        self._rewrite = rewrite
         self._pages = pages
         self._strangers = strangers
         self._headers = headers or {}
@@ -89,8 +94,9 @@ class HttpServer:
             await asyncio.to_thread(thread.join)
             listener.close()
 
-    def _answer(self, line: bytes, accepted_ns: int, respond: Callable[[bytes], None]) -> None:
+    def _answer(self, head: bytes, accepted_ns: int, respond: Callable[[bytes], None]) -> None:
         """Answer a request.  A page started after the caller connected is reused, so a crowd costs only one page."""
+        line = self._rewrite(head).partition(b"\n")[0]
         words = line.decode("latin-1").split()
         if len(words) != 3:
             respond(_response(HTTPStatus.BAD_REQUEST))
@@ -98,7 +104,7 @@ class HttpServer:
         if words[0] not in ("GET", "HEAD"):
             respond(_response(HTTPStatus.NOT_IMPLEMENTED))
             return
-        path = words[1].partition("?")[0]
+        path = words[1] if words[1] in self._pages else words[1].partition("?")[0]
         if path not in self._pages:
             respond(_response(HTTPStatus.NOT_FOUND))
             return
@@ -187,7 +193,7 @@ class _Exchange:
         self._head += self._socket.receive(HEAD_BYTES_MAX - len(self._head))
         self._is_complete = b"\n\r\n" in self._head or b"\n\n" in self._head
         if self._is_complete:
-            self._answer(self._head.partition(b"\n")[0], self._accepted_ns, self._respond)
+            self._answer(self._head, self._accepted_ns, self._respond)
         elif len(self._head) == HEAD_BYTES_MAX:
             self._respond(_response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE))
         elif self._socket.has_ended:

@@ -42,7 +42,7 @@ class DiskKeeper:
 
     def document(self) -> Defragmenting:
         """Return the state of the requested defragmentation, for the status document."""
-        return {"is_running": self._is_asked, "failure": self._failure}
+        return Defragmenting(is_running=self._is_asked, failure=self._failure)
 
     async def run(self) -> None:
         """Free space until cancelled.  Raises StorageFailure or StateDamage."""

@@ -15,13 +15,15 @@ from dataclasses import replace
 from typing import Any, Final
 
 import structlog
+from msgspec import to_builtins
 
 from bft import __version__
-from bft.codec import AskReady, Begin, Inspection, Limits, MessageType, decode_body, encode_frame
+from bft.codec import AskReady, Begin, Inspection, Limits, decode_body, encode_frame
 from bft.codec.auth import KeySigner
 from bft.config import Member, ReplicaConfig
 from bft.config.cards import Card
 from bft.config.release_import import LoadedService
+from bft.config.status import ProcessStatus
 from bft.errors import BftError, InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.releases import Runs
@@ -36,7 +38,9 @@ from bft.node.monitoring.server import MonitoringServer
 from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
+from bft.protocol.voting import Obstacle
 from bft.rounds.ports import Remote
+from bft.rounds.rounds import NEED_NO_STATE
 from bft.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Role
 
@@ -159,11 +163,11 @@ class NonMember:
             connection.close()
 
     def _serve_administrator(self, connection: TlsConnection) -> None:
-        """Answer BEGIN and INSPECT, one at a time."""
+        """Answer BEGIN, INSPECT and POLL, one at a time."""
         try:
             for kind, body in connection.read():
-                if connection.unsent_bytes or kind not in (MessageType.BEGIN, MessageType.INSPECT):
-                    raise InvalidMessage("a joining replica only answers BEGIN and INSPECT, one at a time")
+                if connection.unsent_bytes or kind not in NEED_NO_STATE:
+                    raise InvalidMessage("a joining replica only answers BEGIN, INSPECT and POLL, one at a time")
                 question = decode_body(kind, body, self._limits).unverified
                 if isinstance(question, Begin) and self._member is not None:
                     answer = self._first_start.on_begin(question, self._member, may_have_voted=self._was_member)
@@ -231,19 +235,20 @@ class NonMember:
     def why_not_ready(self) -> str:
         return "was replaced or removed" if self._was_member else WAITING_TO_JOIN
 
-    def figures(self) -> dict[str, Any]:
-        return self.status()
+    def status(self, *, needs_root: bool = False) -> Any:
+        return to_builtins(self.figures())
 
-    def status(self) -> dict[str, Any]:
-        return {
-            "id": self._config.id,
-            "cluster": self._config.cluster.cluster,
-            "epoch": self._config.cluster.epoch,
-            "version": __version__,
-            "known_execution": str(self._known),
-            "pid": os.getpid(),
-            "uptime_s": round(time.monotonic() - self._began, 3),
-            "recovery_state": self.why_not_ready(),
-            "blank_volume": self._first_start.blank_id,
-            "not_ready": self.why_not_ready(),
-        }
+    def figures(self) -> ProcessStatus:
+        return ProcessStatus(
+            id=self._config.id,
+            cluster=self._config.cluster.cluster,
+            epoch=self._config.cluster.epoch,
+            version=__version__,
+            known_execution=str(self._known),
+            pid=os.getpid(),
+            uptime_s=round(time.monotonic() - self._began, 3),
+            recovery_state=self.why_not_ready(),
+            blank_volume=self._first_start.blank_id,
+            obstacle=Obstacle.NOT_A_MEMBER,
+            not_ready=self.why_not_ready(),
+        )

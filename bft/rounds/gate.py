@@ -16,6 +16,7 @@ from bft.codec import (
     FetchRecords,
     Inspect,
     MessageType,
+    Probe,
     Prove,
     Query,
     Resume,
@@ -51,6 +52,7 @@ _ANSWERS: Final[dict[int, type]] = {  # large, and useful only if this replica a
 }
 _ADMIN_ONLY: Final[dict[int, str]] = {
     MessageType.INSPECT: "read the status",
+    MessageType.POLL: "read the status",
     MessageType.FETCH_STATE: "read the whole state",
     MessageType.DEFRAGMENT: "start a defragmentation",
     MessageType.EXAMINE: "examine the execution",
@@ -74,6 +76,13 @@ class JournalFrame(NamedTuple):
 
     sender: ReplicaId
     message: JournalMessage
+
+
+class ProbeFrame(NamedTuple):
+    """A peer's probe, which the core does not see."""
+
+    sender: ReplicaId
+    probe: Probe
 
 
 Question: TypeAlias = (
@@ -114,7 +123,7 @@ class Gate:
 
     def open(
         self, connection: AccountedConnection, frame: Frame
-    ) -> Received | JournalFrame | ClientRequest | Question | None:
+    ) -> Received | JournalFrame | ProbeFrame | ClientRequest | Question | None:
         """Decode and verify a frame, and return its content.  Returns None if the frame is invalid or redundant."""
         name = _NAMES[frame.type]
         sender = connection.account.replica
@@ -130,11 +139,13 @@ class Gate:
 
     def _open_peer(
         self, connection: AccountedConnection, frame: Frame, sender: ReplicaId
-    ) -> Received | JournalFrame | None:
+    ) -> Received | JournalFrame | ProbeFrame | None:
         if connection.transport.dialled is not None:
             raise InvalidMessage("received a frame on a send-only connection")
         if frame.type in _JOURNAL:
             return JournalFrame(sender, self._opener.open_question(frame.type, frame.body))
+        if frame.type == MessageType.PROBE:
+            return ProbeFrame(sender, self._opener.open_question(frame.type, frame.body))
         if frame.type in _VOTES:
             message = self._opener.open_vote(sender, frame.type, frame.body, self._core.is_redundant)
         elif frame.type == MessageType.SHORT_NEW_VIEW:

@@ -189,8 +189,8 @@ class Process(Protocol):
         """Note that the replies for all batches up to `seq` have been sent."""
         ...
 
-    def status(self) -> Any:
-        """Return the status for administrators, as a JSON-serialisable value."""
+    def status(self, *, needs_root: bool) -> Any:
+        """Return the status as a JSON-serialisable value.  It contains the state's root if that is needed or cheap."""
         ...
 
     def examine(self, question: Examine, name: str, member: str) -> Any:

@@ -26,10 +26,11 @@ from bft.rounds.answers import Answers
 from bft.rounds.connections import Connections
 from bft.rounds.epoch_end import EpochEnd
 from bft.rounds.fair_share import FairShare
-from bft.rounds.gate import Gate, JournalFrame
+from bft.rounds.gate import Gate, JournalFrame, ProbeFrame
 from bft.rounds.journal import JournalKeeper
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Ports
+from bft.rounds.prober import Prober
 from bft.rounds.readiness import Readiness
 from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
@@ -37,7 +38,8 @@ from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
 SWEEP_NS: Final = 250 * MS  # the interval for checking the watches' progress and retrying blocked connections
-_NEED_NO_STATE: Final = frozenset({MessageType.INSPECT, MessageType.BEGIN})  # served while admission is unknown
+# These are served even while it is unknown which clients are admitted.
+NEED_NO_STATE: Final = frozenset({MessageType.INSPECT, MessageType.POLL, MessageType.BEGIN})
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
 
 
@@ -67,6 +69,7 @@ class Rounds:
         self.shares: Final = FairShare(core.waiting_tenants)
         self.gate: Final = Gate(ports.opener, self.connections, core)
         self.outgoing: Final = Outgoing(self.connections, ports)
+        self.prober: Final = Prober(self.connections, self.outgoing, ports.clock)
         self.journal: Final = JournalKeeper(core, executor, self.connections, self.outgoing, ports)
         self.saves: Final = Saves(state, self.journal, ports, self.post)
         self.epoch_end: Final = EpochEnd(core, self.saves, self.post)
@@ -219,7 +222,7 @@ class Rounds:
         # dated before it: a peer's reading of the agreed clock would seem to be ahead, and a lease would end early.
         self._now = self._read_clock()
         is_unknown = not self.connections.knows_admitted and connection.account.replica is None
-        if is_unknown and frame.type not in _NEED_NO_STATE:
+        if is_unknown and frame.type not in NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
             return Work.ASKED
         opened = self.gate.open(connection, frame)
@@ -235,7 +238,9 @@ class Rounds:
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
             return Work.ASKED if effects else Work.USEFUL  # an effect is a refusal, or a repeated result
-        if opened is not None:
+        if isinstance(opened, ProbeFrame):
+            self.prober.on_probe(opened.sender, opened.probe, connection)
+        elif opened is not None:
             self._disconnect_revoked()
             if connection.is_open:
                 self.answers.on_question(connection, opened, self._now)

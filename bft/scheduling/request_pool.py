@@ -44,6 +44,7 @@ class RequestPool:
 
     def __init__(self) -> None:
         self._by_id: dict[RequestId, PendingRequest] = {}  # in order of arrival
+        self._arrivals: dict[Tenant, OrderedDict[RequestId, int]] = {}  # monotonic times, oldest first; none is empty
         self.queues: OrderedDict[Tenant, OrderedDict[RequestId, PendingRequest]] = OrderedDict()  # none is empty
         self.bytes_of: Counter[Tenant] = Counter()  # only for the tenants that have a request here
         self.bytes = 0
@@ -75,6 +76,9 @@ class RequestPool:
             request, request.message.id, tenant, now_ns, size_of(request), foreseen, account or tenant
         )
         self._by_id[pending.id] = self._queue_of(tenant)[pending.id] = pending
+        if tenant not in self._arrivals:
+            self._arrivals[tenant] = OrderedDict()
+        self._arrivals[tenant][pending.id] = now_ns
         self.bytes_of[tenant] += pending.size
         self.bytes += pending.size
 
@@ -98,7 +102,9 @@ class RequestPool:
             self.dequeue(pending)
             self.bytes -= pending.size
             self.bytes_of[pending.tenant] -= pending.size
+            del self._arrivals[pending.tenant][request_id]
             if not self.bytes_of[pending.tenant]:
+                del self._arrivals[pending.tenant]
                 del self.bytes_of[pending.tenant]
 
     def drop_queued(self, tenant: Tenant, client: ClientKey) -> None:
@@ -108,7 +114,7 @@ class RequestPool:
 
     def waits_ns(self, now_ns: int) -> dict[Tenant, int]:
         """Return how long each tenant's oldest pending request has been waiting, including across view changes."""
-        return {pending.tenant: now_ns - pending.arrived_ns for pending in reversed(self._by_id.values())}
+        return {tenant: now_ns - next(iter(arrivals.values())) for tenant, arrivals in self._arrivals.items()}
 
     def _queue_of(self, tenant: Tenant) -> OrderedDict[RequestId, PendingRequest]:
         if tenant not in self.queues:

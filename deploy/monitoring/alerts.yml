@@ -152,6 +152,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clocks of {{ $labels.instance }} and of Prometheus differ by more than 12 s."
+      - alert: BftSlowDisk
+        expr: group by (job, instance) (rate(bft_wal_sync_seconds_total[2m]) / rate(bft_wal_syncs_total[2m]) > 0.1)
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} takes more than 100 ms for a sync, which delays writes and can cause view changes. Give the replica a faster disk of its own."
       - alert: BftDiskSpaceLow
         expr: group by (job, instance) (bft_disk_space_low == 1)
         labels: {severity: critical}

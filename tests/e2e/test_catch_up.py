@@ -30,7 +30,7 @@ BUNDLES = ClientSettings(bundles_max=64, bundle_operations_max=64)
 
 def status(cluster: Cluster, replica: int) -> dict[str, Any]:
     config = load_cluster(cluster.directory)
-    with urllib.request.urlopen(f"http://{config.replicas[replica].admin}/status", timeout=60) as response:
+    with urllib.request.urlopen(f"http://{config.replicas[replica].admin}/status?root", timeout=60) as response:
         found: dict[str, Any] = json.loads(response.read())
     return found
 

@@ -96,8 +96,7 @@ def blocks_under(page: Transcript, heading: str) -> list[str]:
 
 
 def all_refuse_writes(directory: Path) -> bool:
-    disks = [each.get("disk") for each in observe(ClusterDirectory.open(directory))]
-    return all(disk and disk["writes_refused"] for disk in disks)
+    return all(each.status.disk.writes_refused for each in observe(ClusterDirectory.open(directory)))
 
 
 def test_a_member_frees_full_disks_by_deleting_its_own_keys(small: Transcript) -> None:

@@ -47,7 +47,7 @@ def releases_of(shop: Cluster) -> list[dict[str, object]]:
 def saved_checkpoint(shop: Cluster, replica: int) -> int:
     """The checkpoint on the replica's disk, or 0 while the replica does not answer."""
     (observation,) = observe(ClusterDirectory.open(shop.directory), [replica])
-    return observation.get("snapshot_seq") or 0
+    return observation.status.snapshot_seq
 
 
 def until_all_take_part(shop: Cluster) -> None:

@@ -10,7 +10,7 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
-from bft.ops.running import rolling_restart
+from bft.ops.running import supervisor
 from bft.ops.status.observation import observe
 from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
@@ -32,7 +32,7 @@ def runs(cluster: Cluster) -> list[bool]:
 
 def are_wals_written(cluster: Cluster) -> bool:
     """A replica can execute a batch on its peers' COMMITs while its own records still wait for the disk."""
-    queues = [each.get("queues") or {} for each in observe(ClusterDirectory.open(cluster.directory))]
+    queues = [each.status.queues for each in observe(ClusterDirectory.open(cluster.directory))]
     return all(each.get("rounds_waiting_for_disk") == 0 for each in queues)
 
 
@@ -69,7 +69,7 @@ def test_a_rolling_restart_ends_at_the_first_replica_that_differs_and_its_way_ba
 
     shop.up()
     code.install(price=90)
-    monkeypatch.setattr(rolling_restart, "start", sell_and_start)
+    monkeypatch.setattr(supervisor, "start", sell_and_start)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
     assert re.search(
         r"aborted: replica 1 computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told

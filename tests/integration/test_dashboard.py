@@ -1,6 +1,5 @@
 """The dashboard's figures, from the statuses of real replicas."""
 
-import json
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -12,7 +11,6 @@ from bft.governance.policy import PolicyChange
 from bft.node import Node
 from bft.ops.dashboard.figures import Figures
 from bft.ops.descriptions.commands import identifier
-from bft.ops.status.replica_status import read_status
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
 from tests.integration.harness import home_of, make_cluster, running_cluster
@@ -21,8 +19,7 @@ from tests.unit.ops.reports import up
 
 def shown(nodes: Sequence[Node]) -> dict[str, Any]:
     """The figures of a dashboard that starts now."""
-    statuses = [read_status(json.loads(json.dumps(node.status())), n=len(nodes)) for node in nodes]
-    return Figures().update([up(replica, **status) for replica, status in enumerate(statuses)])
+    return Figures().update([up(node.core.id, **node.status()) for node in nodes])
 
 
 async def test_a_dashboard_that_starts_later_shows_earlier_batches_and_the_proposals_that_are_still_open(tmp_path):

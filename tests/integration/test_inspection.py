@@ -25,7 +25,7 @@ async def test_the_status_comes_over_the_clients_port_with_an_administrators_cer
             copy(tmp_path / name, elsewhere / name)
         for directory in (elsewhere, tmp_path):  # in the second one the replicas' files stayed behind
             found = await asyncio.to_thread(observation.observe, ClusterDirectory.open(directory))
-            assert [(o.id, o.trouble, o.get("last_executed")) for o in found] == [(i, "", 0) for i in range(4)]
+            assert [(o.id, o.trouble, o.status.last_executed) for o in found] == [(i, "", 0) for i in range(4)]
             assert [o.asked for o in found] == [entry.client for entry in cluster.replicas]
 
 

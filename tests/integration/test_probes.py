@@ -3,24 +3,14 @@
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from unittest.mock import PropertyMock, patch
 
 import bft
 from bft.config import Address
-from bft.core.replica import Replica
 from bft.gateways import probes
-from bft.node.monitoring.metrics import exposition
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import why_not_ready
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
-
-
-async def test_a_scrape_does_not_compute_the_states_root(tmp_path):
-    make_cluster(tmp_path)
-    async with running(replica_config(tmp_path, 0)) as node:
-        with patch.object(Replica, "state_root", PropertyMock(side_effect=AssertionError)):
-            assert b"bft_replicas 4.0" in exposition(node.figures())
 
 
 async def test_a_replica_is_not_ready_while_a_running_peer_still_dials_its_old_address(tmp_path):

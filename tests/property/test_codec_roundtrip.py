@@ -32,6 +32,8 @@ from bft.codec import (
     JournalSignature,
     Limits,
     MessageType,
+    Poll,
+    Probe,
     ProofAnswer,
     Prove,
     Query,
@@ -229,6 +231,8 @@ FRAMES = {
     "ask event receipt": st.builds(AskEventReceipt, numbers, numbers, st.binary(max_size=256)),
     "receipt": st.builds(ReceiptAnswer, numbers, numbers, st.binary(max_size=300)),
     "proof": st.builds(ProofAnswer, numbers, st.binary(max_size=300)),
+    "poll": st.builds(Poll, numbers),
+    "probe": st.builds(Probe, numbers, numbers, numbers, numbers, st.booleans()),
     "inspect": st.builds(Inspect, numbers),
     "begin": st.builds(
         Begin, numbers, numbers, digests, st.binary(min_size=64, max_size=64), numbers, st.binary(max_size=99)

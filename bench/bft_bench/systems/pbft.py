@@ -297,7 +297,7 @@ class ExistingCluster(System):
 def _status(address: Address) -> dict[str, Any] | None:
     connection = http.client.HTTPConnection(address.host, address.port, timeout=_STATUS_TIMEOUT_S)
     try:
-        connection.request("GET", "/status")
+        connection.request("GET", "/status?root")
         document: dict[str, Any] = json.loads(connection.getresponse().read())
     except (OSError, http.client.HTTPException, ValueError):
         return None

@@ -9,6 +9,7 @@ from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.errors import DivergedError
 from bft.node.monitoring.counters import Counters
+from bft.node.monitoring.delays import DelayMeter
 from bft.node.monitoring.phases import Phase, Phases
 from bft.node.monitoring.timeline import Timeline
 from bft.node.monitoring.transfer import TransferProgress
@@ -23,6 +24,7 @@ class Observations:
     def __init__(self, history: Timeline) -> None:
         self.history: Final = history
         self.counters: Final = Counters()
+        self.delays: Final = DelayMeter()
         self.phases: Final = Phases()
         self.transfer: Final = TransferProgress()
 

@@ -5,12 +5,14 @@ reveals stored data.
 """
 
 import asyncio
+import re
 import sys
 from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import Any, Final, Protocol
 
 from bft.config import Address
+from bft.config.status import ProcessStatus
 from bft.net.http import PATIENCE_S, Document, HttpServer
 from bft.net.tcp import cannot_listen
 from bft.node.supervisor import report_readiness
@@ -20,19 +22,25 @@ _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
 _METRICS_MODULE: Final = "bft.node.monitoring.metrics"
 
 
+def _add_root_for_0_2(head: bytes) -> bytes:
+    """The commands of release 0.2 require the root, and are recognised by a request with no header except Host."""
+    is_from_0_2 = re.fullmatch(rb"GET /status HTTP/1\.0\r\nHost: \S+\r\n\r\n", head)
+    return b"GET /status?root HTTP/1.0" if is_from_0_2 else head
+
+
 class Monitored(Protocol):
     """The interface through which a replica is monitored, whether or not it is part of the current epoch."""
 
-    def status(self) -> dict[str, Any]:
-        """Return the complete status document."""
+    def status(self, *, needs_root: bool) -> Any:
+        """Return the status as a JSON-serialisable value.  It contains the state's root if that is needed or cheap."""
         ...
 
-    def figures(self) -> dict[str, Any]:
+    def figures(self) -> ProcessStatus:
         """Return the parts of the status that are available without doing any work on the state."""
         ...
 
     def why_not_ready(self) -> str:
-        """Return why the replica is not ready, or "" if it is voting, has caught up and is in touch with a quorum."""
+        """Return why the replica is not ready, or "" if it votes and hears a quorum that votes."""
         ...
 
 
@@ -59,10 +67,12 @@ class MonitoringServer:
                 "/healthz": self._on_healthz,
                 "/readyz": self._on_readyz,
                 "/status": self._on_status,
+                "/status?root": self._on_status_with_root,
                 "/metrics": self._on_metrics,
             },
             strangers,
             obstacle=self._obstacle,
+            rewrite=_add_root_for_0_2,
         )
 
     async def start(self) -> None:
@@ -93,7 +103,10 @@ class MonitoringServer:
         return Document.of_probe(self._replica.why_not_ready())
 
     def _on_status(self) -> Document:
-        return Document.of(self._replica.status())
+        return Document.of(self._replica.status(needs_root=False))
+
+    def _on_status_with_root(self) -> Document:
+        return Document.of(self._replica.status(needs_root=True))
 
     def _on_metrics(self) -> Document | Awaitable[Document]:
         if not self._has_metrics:

@@ -3,6 +3,7 @@
 from typing import Final
 
 import structlog
+from msgspec.structs import asdict
 
 from bft.config.status import TransferFigures
 from bft.core.effects import CatchingUp
@@ -26,7 +27,7 @@ class TransferProgress:
         if begins or ends or now_ns - self._logged_ns >= _LOG_INTERVAL_NS:
             self._logged_ns = now_ns
             event = "state received" if ends else "catching up"
-            _log.info(event, **_figures(progress, now_ns))
+            _log.info(event, **asdict(_figures(progress, now_ns)))
 
     def document(self, now_ns: int) -> TransferFigures | None:
         """Return the figures of the current transfer for the status, or None before its first answer."""
@@ -36,11 +37,11 @@ class TransferProgress:
 
 def _figures(progress: CatchingUp, now_ns: int) -> TransferFigures:
     seconds = (now_ns - progress.since_ns) / 1e9
-    return {
-        "seq": progress.seq,
-        "nodes_received": progress.nodes_received,
-        "nodes_wanted": progress.nodes_wanted,
-        "bytes_received": progress.bytes_received,
-        "seconds": round(seconds, 3),
-        "bytes_per_s": round(progress.bytes_received / seconds) if seconds > 0 else 0,
-    }
+    return TransferFigures(
+        seq=progress.seq,
+        nodes_received=progress.nodes_received,
+        nodes_wanted=progress.nodes_wanted,
+        bytes_received=progress.bytes_received,
+        seconds=round(seconds, 3),
+        bytes_per_s=round(progress.bytes_received / seconds) if seconds > 0 else 0,
+    )

@@ -11,9 +11,10 @@ from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from bft.config.status import OpenProposal, StoreSize
 from bft.core.quorum import Quorums
 from bft.ops.descriptions.commands import ID_BYTES
-from bft.ops.status.observation import Observation
+from bft.ops.status.observation import Observation, answers
 from bft.protocol.messages import ReplicaId, View
 from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
 
@@ -67,11 +68,12 @@ class Figures:
     def update(self, observations: Sequence[Observation]) -> dict[str, Any]:
         """Merge in one observation of each replica, and return the figures as a JSON-compatible document."""
         quorums = Quorums.of(len(observations))
-        clocks: list[float] = _reports(observations, "time")
+        statuses = answers(observations)
+        clocks = [status.time for status in statuses if status.time is not None]
         now = quorums.vouched(clocks) if len(clocks) > 2 * quorums.f else time.time()
         reported: dict[int, list[Sample]] = defaultdict(list)
-        for history in _reports(observations, "history"):
-            for at, sample in {sample.time: sample for sample in history}.items():  # each replica counts once
+        for status in statuses:
+            for at, sample in {sample.time: sample for sample in status.history}.items():  # each replica counts once
                 reported[at].append(sample)
         for at, samples in reported.items():
             known = self._points.get(at)
@@ -85,13 +87,9 @@ class Figures:
             "interval_s": INTERVAL_S,
             "points": [point.figures for point in points],
             "events": _events(points)[-_EVENTS_MAX:],
-            "store": _store(_reports(observations, "store"), quorums),
-            "proposals": _proposals(_reports(observations, "proposals"), quorums),
+            "store": _store([status.store for status in statuses if status.store], quorums),
+            "proposals": _proposals([status.proposals for status in statuses], quorums),
         }
-
-
-def _reports(observations: Sequence[Observation], part: str) -> list[Any]:
-    return [o.get(part) for o in observations if o.get(part) is not None]
 
 
 def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
@@ -127,22 +125,22 @@ def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
     return found
 
 
-def _store(reports: Sequence[dict[str, int]], quorums: Quorums) -> dict[str, Any] | None:
+def _store(reports: Sequence[StoreSize], quorums: Quorums) -> dict[str, Any] | None:
     if len(reports) <= quorums.f:
         return None
-    sizes = {name: quorums.vouched([report[name] for report in reports]) for name in ("bytes", "bytes_max")}
-    return sizes | {"confirmed": len(reports) > 2 * quorums.f}
+    return {
+        "bytes": quorums.vouched([report.bytes for report in reports]),
+        "bytes_max": quorums.vouched([report.bytes_max for report in reports]),
+        "confirmed": len(reports) > 2 * quorums.f,
+    }
 
 
-def _proposals(reports: Sequence[list[dict[str, Any]]], quorums: Quorums) -> list[dict[str, Any]] | None:
+def _proposals(reports: Sequence[list[OpenProposal]], quorums: Quorums) -> list[dict[str, Any]] | None:
     """Return the open proposals that f+1 replicas agree on, sorted by deadline, or None if too few replicas answer."""
     if len(reports) <= quorums.f:
         return None
     described = _agreed(
-        [
-            [(p["until"], p["digest"], p["kind"], p["proposer"], tuple(p["approvals"])) for p in each]
-            for each in reports
-        ],
+        [[(p.until, p.digest, p.kind, p.proposer, tuple(p.approvals)) for p in each] for each in reports],
         quorums,
     )
     latest = {  # while an approval is executed, f+1 replicas may have the approval and f+1 not yet

@@ -178,6 +178,8 @@ function roleOf(replica, now) {
   if (replica.disk_hangs) return ["waiting for its disk", "bad"];
   if (replica.recovery_state) return ["does not vote yet", "warn"];
   if (!replica.active) return ["in a view change", "warn"];
+  if (replica.obstacle === "clock") return ["wrong clock", "bad"];
+  if (!replica.votes) return ["does not vote", "warn"];
   return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // not the replica's own claim
 }
 

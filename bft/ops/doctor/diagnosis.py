@@ -5,7 +5,7 @@ import sys
 import sysconfig
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from shlex import quote
 
@@ -17,14 +17,17 @@ from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.index_space import lacking_index_space
-from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
+from bft.ops.doctor.stalls import is_stalled, stuck
+from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.governance.upgrade import next_versions
 from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.status.divergence import explain_divergence, own_traces
-from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge_with_markers, stuck
-from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
+from bft.ops.status.finding import Finding, Kind
+from bft.ops.status.health import Verdict, judge_with_markers
+from bft.ops.status.observation import Observation, administrator_of, answers, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_notes
 from bft.ops.status.service import migration_notes, service_report
+from bft.ops.status.slowness import causes_of_slowness
 from bft.ops.status.versions import NotYet, older_bft_advice
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
@@ -36,24 +39,22 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     earlier = observe(cluster)
     check_certificate(cluster, earlier)
     time.sleep(1.0)
-    observations = observe(cluster)
+    observations = observe(cluster, needs_root=True)
     quorums = Quorums.of(len(cluster.config.replicas))
     verdict = judge_with_markers(cluster, observations)
     if verdict.progress and is_stalled(earlier, observations, quorums):
         summary = "makes no progress now: requests are waiting, but none was executed within a second"
-        verdict = replace(verdict, progress=False, tolerates=0, summary=summary)
+        verdict = replace(verdict, progress=False, tolerates=0, may_stop=(), summary=summary)
     differences = _divergence(cluster, observations)
-    stable = quorums.vouched([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations])
+    stable = quorums.vouched([o.status.stable_checkpoint.seq for o in observations])
     # The replicas of a busy cluster are seldom at the same batch.  State transfer corrects any difference from before
     # the stable checkpoint.
-    if any(each.startswith(STATES_DIFFER) for each in verdict.findings) or (
-        differences and _divergence(cluster, observations, after=stable)
-    ):
+    if verdict.found(Kind.STATES_DIFFER) or (differences and _divergence(cluster, observations, after=stable)):
         verdict = replace(verdict, is_diverged=True, summary=f"has replicas whose states differ; it {verdict.summary}")
     silences = explain_silence(cluster, [o.id for o in observations if not o.reachable])
-    hanging = tuple([f"{each.partition(HANGS)[0]}does not answer" for each in silences if HANGS in each])
     findings = [
-        *[each.removesuffix(ASK_DOCTOR) for each in verdict.findings if not each.startswith(hanging)],
+        *causes_of_slowness(answers(observations), quorums),
+        *_still_useful(verdict.findings, silences),
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
@@ -61,13 +62,23 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *_revocations_differ(cluster, observations, weak=quorums.weak),
         *expiring(cluster.directory, observations, weak=quorums.weak),
         *lagging_archives(observations),
-        *differences,
+        *[Finding(Kind.STATES_DIFFER, None, text) for text in differences],
         *silences,
     ]
     notes = [*_newer_version(cluster, observations, quorums), *(_slow_python() if cluster.local else ())]
     notes += [*_raised_timeouts(observations), *journal_notes(observations), *release_notes(observations, quorums)]
     notes += migration_notes(service_report(observations, quorums))
-    return replace(verdict, findings=tuple(findings)), notes
+    return replace(verdict, findings=tuple(dict.fromkeys(findings))), notes
+
+
+def _still_useful(findings: Sequence[Finding], silences: Sequence[Finding]) -> Iterator[Finding]:
+    """Leave out the parts of the status's findings that the doctor explains better."""
+    hanging = {each.replica for each in silences if each.kind is Kind.SERVICE_HANGS}
+    for finding in findings:
+        if finding.kind is Kind.STATES_DIFFER:
+            yield replace(finding, remedy="")  # it is to run the doctor
+        elif not (finding.kind is Kind.UNREACHABLE and finding.replica in hanging):
+            yield finding
 
 
 def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums) -> list[str]:
@@ -90,7 +101,7 @@ def _raised_timeouts(observations: Sequence[Observation]) -> list[str]:
     """Return a note for each replica whose timeouts were raised locally, an emergency measure that is easy to miss."""
     notes = []
     for o in observations:
-        least_ms = o.get("timeout_min_ms")
+        least_ms = o.status.timeout_min_ms
         if least_ms:
             notes.append(
                 f"replica {o.id} reports that it waits at least {least_ms / 1e3:g} s for a primary; once the cluster "
@@ -119,38 +130,38 @@ def _slow_python() -> list[str]:
     return notes
 
 
-def _nearly_full(observations: Sequence[Observation], *, weak: int) -> list[str]:
+def _nearly_full(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
     """Return a finding if f+1 replicas report that the service's store is nearly full."""
-    stores = [o.get("store") for o in observations if o.get("store") is not None]
-    if sum(10 * store["bytes"] > 9 * store["bytes_max"] for store in stores) < weak:
+    stores = [o.status.store for o in observations if o.status.store is not None]
+    if sum(10 * store.bytes > 9 * store.bytes_max for store in stores) < weak:
         return []
-    return ["the store is nearly full; delete some data, or raise the limit with `bft policy apply`"]
+    remedy = "delete some data, or raise the limit with `bft policy apply`"
+    return [Finding(Kind.STORE_SPACE, None, "the store is nearly full", remedy)]
 
 
-def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
+def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
     """Return a finding for each quota that f+1 replicas report as nearly used up."""
     said: Counter[tuple[str, str]] = Counter()
     for o in observations:
-        quotas = o.get("quotas") or []
-        said.update({(quota["scope"], quota["unit"]) for quota in quotas if 10 * quota["used"] > 9 * quota["limit"]})
+        quotas = o.status.quotas
+        said.update({(quota.scope, quota.unit) for quota in quotas if 10 * quota.used > 9 * quota.limit})
     return [_near_limit(of, unit) for (of, unit), replicas in sorted(said.items()) if replicas >= weak]
 
 
-def _near_limit(of: str, unit: str) -> str:
+def _near_limit(of: str, unit: str) -> Finding:
     if unit == "leases":
-        return f"{of} has nearly reached its limit of leases; its programs should revoke the leases they no longer need"
-    if unit == "bytes of events":
-        return (
-            f"{of} has nearly reached its limit of retained events; emit fewer events, or change the service's "
-            "`event_retention`"
-        )
-    return (
-        f"the quota of {unit} under {of!r} is nearly used up; delete some keys there, or raise the quota with "
-        "`bft policy apply`"
-    )
+        text = f"{of} has nearly reached its limit of leases"
+        remedy = "its programs should revoke the leases they no longer need"
+    elif unit == "bytes of events":
+        text = f"{of} has nearly reached its limit of retained events"
+        remedy = "emit fewer events, or change the service's `event_retention`"
+    else:
+        text = f"the quota of {unit} under {of!r} is nearly used up"
+        remedy = "delete some keys there, or raise the quota with `bft policy apply`"
+    return Finding(Kind.STORE_SPACE, None, text, remedy)
 
 
-def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[str]:
+def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[Finding]:
     """Return a finding if the cluster and the CA have different revocation lists.
 
     This means that `bft ca revoke` was killed before sending the list, or that the CA's directory is an old copy.
@@ -162,13 +173,15 @@ def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observ
         latest = sha256(revocations.read_bytes()).hex() if revocations.exists() else ""
     except (OSError, InvalidCertificate):  # the CA is kept elsewhere, or the user is not allowed to read its files
         return []
-    told = [o.get("revocations") for o in observations if o.get("revocations") is not None]
-    if sum(next((each[-1] for each in lists if each[:1] == [own]), "") != latest for lists in told) < weak:
+    if sum(dict(status.revocations).get(own, "") != latest for status in answers(observations)) < weak:
         return []
-    if not latest:  # an old copy of the directory is back in place
-        return ["the CA does not have the cluster's revocation list; the next `bft ca revoke` will import it"]
-    tell = f"bft ca revoke {quote(str(cluster.directory))}"
-    return [f"the cluster's revocation list differs from the CA's; run `{tell}` to update the cluster"]
+    if latest:
+        text = "the cluster's revocation list differs from the CA's"
+        remedy = f"run `bft ca revoke {quote(str(cluster.directory))}` to update the cluster"
+    else:  # an old copy of the directory is back in place
+        text = "the CA does not have the cluster's revocation list"
+        remedy = "the next `bft ca revoke` will import it"
+    return [Finding(Kind.REVOCATIONS, None, text, remedy)]
 
 
 def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation], *, after: int = 0) -> list[str]:

@@ -11,6 +11,7 @@ from bft.errors import BftError
 from bft.ops.descriptions.commands import moment
 from bft.ops.directory import CA_DIRECTORY
 from bft.ops.founding.certificates import SOON_NS, held_certificates, unusable_is_misconfigured
+from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
 from bft_crypto.ca import read_gateway_certificates, read_issued, read_public, read_revocations
@@ -65,23 +66,25 @@ def _renewal(verb: str, directory: Path, *words: str) -> str:
     return f"renew it with `{join(['bft', 'ca', verb, str(directory), *words])}`"
 
 
-def expiring(directory: Path, observations: Sequence[Observation], *, weak: int) -> list[str]:
+def expiring(directory: Path, observations: Sequence[Observation], *, weak: int) -> list[Finding]:
     """Return a finding for each certificate that expires soon and is in the directory or, per f+1 replicas, in use."""
     try:
         here = expiries(directory)
+    except PermissionError:
+        return []
     except (BftError, OSError) as error:
-        return [] if isinstance(error, PermissionError) else [f"could not read the certificates: {error}"]
+        return [Finding(Kind.CERTIFICATE, None, f"could not read the certificates: {error}")]
     soon = [each for each in here if each.not_after < time.time_ns() + SOON_NS]
-    found = [f"the certificate of {each.holder} {each.when}: {each.advice}" for each in soon]
+    found = [
+        Finding(Kind.CERTIFICATE, None, f"the certificate of {each.holder} {each.when}", each.advice) for each in soon
+    ]
     said: Counter[CertificateExpiry] = Counter()
     for o in observations:
-        said.update(
-            {CertificateExpiry(each["name"], each["not_after"] * SECOND, "") for each in o.get("certificates") or ()}
-        )
+        said.update({CertificateExpiry(each.name, each.not_after * SECOND, "") for each in o.status.certificates})
     named = {each.holder for each in soon}
+    remedy = "its member should renew it with `bft ca renew` and give the new file to the client"
     return found + [
-        f"the client {each.holder} uses a certificate that {each.when}: its member should renew it with `bft ca renew` "
-        "and give the new file to the client"
+        Finding(Kind.CERTIFICATE, None, f"the client {each.holder} uses a certificate that {each.when}", remedy)
         for each, replicas in sorted(said.items())
         if replicas >= weak and each.not_after < time.time_ns() + SOON_NS and each.holder not in named
     ]

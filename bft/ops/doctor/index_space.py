@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from bft.config.policy import size_text
+from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 
 COPIED_FACTOR: Final = 2  # the most that an entry occupies, relative to its row, if its value is copied from the row
@@ -43,26 +44,26 @@ def _outermost(quotas: Mapping[str, int]) -> dict[str, int]:
     }
 
 
-def lacking_index_space(observations: Sequence[Observation], *, weak: int) -> list[str]:
+def lacking_index_space(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
     """Return a finding if the reports of f+1 replicas show the same shortage.  A replica of 0.2 reports no indexes."""
     said = Counter(map(_shortage, observations))
     return [finding for finding, replicas in said.items() if finding and replicas >= weak]
 
 
-def _shortage(observation: Observation) -> str:
-    store = observation.get("store")
-    indexes = (observation.get("service") or {}).get("indexes")
-    if store is None or not indexes:
-        return ""
-    quotas = {each["scope"]: each["limit"] for each in observation.get("quotas") or [] if each["unit"] == "bytes"}
+def _shortage(observation: Observation) -> Finding | None:
+    store = observation.status.store
+    service = observation.status.service
+    if store is None or service is None:
+        return None
+    quotas = {each.scope: each.limit for each in observation.status.quotas if each.unit == "bytes"}
     counted = sum(_outermost(quotas).values())
-    copied = index_bytes_max(quotas, indexes, COPIED_FACTOR)
-    if not copied or counted + copied <= store["bytes_max"]:
-        return ""
-    computed = index_bytes_max(quotas, indexes, COMPUTED_FACTOR)
-    return (
-        f"the store's limit of {size_text(store['bytes_max'])} does not cover the indexes: quotas of "
+    copied = index_bytes_max(quotas, service.indexes, COPIED_FACTOR)
+    if not copied or counted + copied <= store.bytes_max:
+        return None
+    computed = index_bytes_max(quotas, service.indexes, COMPUTED_FACTOR)
+    text = (
+        f"the store's limit of {size_text(store.bytes_max)} does not cover the indexes: quotas of "
         f"{size_text(counted)} can occupy {size_text(counted + copied)}, or {size_text(counted + computed)} if the "
-        "indexed values are much longer than their rows; raise `store_limit` or lower the quotas with "
-        "`bft policy apply`"
+        "indexed values are much longer than their rows"
     )
+    return Finding(Kind.STORE_SPACE, None, text, "raise `store_limit` or lower the quotas with `bft policy apply`")

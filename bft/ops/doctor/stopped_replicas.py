@@ -1,5 +1,6 @@
 """Explains why a local replica does not answer, by inspecting its process, its log and its data directory."""
 
+import json
 import os
 import re
 import time
@@ -15,33 +16,36 @@ from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
 from bft.ops.running.lifecycle import last_message
+from bft.ops.status.finding import Finding, Kind
 from bft.storage.snapshot import DAMAGE_REPORT
 
-HANGS: Final = "hangs in the service"
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
 _RESTART_SUFFICES: Final = (
     "queries are not replayed at startup, so `bft cluster restart --together` helps until the query is sent again"
 )
-_POD_SILENT: Final = (
-    "your replicas run on Kubernetes; check with `kubectl get pods` whether they are ready; if they are, they cannot "
-    "be reached from here, for example because a `kubectl port-forward` has ended"
+_POD_SILENT: Final = Finding(
+    Kind.UNREACHABLE,
+    None,
+    "your replicas run on Kubernetes",
+    "check with `kubectl get pods` whether they are ready; if they are, they cannot be reached from here, for example "
+    "because a `kubectl port-forward` has ended",
 )
-_NEVER_RAN_HERE: Final = (
-    "has never run from this directory; check its machine or pod and the connection to it, but do not start it here: a "
-    "second process with the same key would be a faulty replica"
+_NOT_HERE: Final = (
+    "check its machine or pod and the connection to it, but do not start it here: a second process with the same key "
+    "would be a faulty replica"
 )
 _STACK_LINES: Final = 110
 _LOOK_S: Final = 0.3
 
 
-def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[str]:
+def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[Finding]:
     """Return a finding and a remedy for each of the given replicas whose directory is on this machine."""
     if cluster.is_in_pods:
         return [_POD_SILENT] if any(cluster.replica(replica).is_dir() for replica in replicas) else []
     local = {replica: _data_of(cluster.replica(replica)) for replica in replicas if replica in cluster.local}
     activities = {replica: last_activity(data) for replica, data in local.items()}
     return [
-        f"replica {replica} {_explained(cluster, replica, data, activities[replica], list(activities.values()))}"
+        _explained(cluster, replica, data, activities[replica], list(activities.values()))
         for replica, data in local.items()
     ]
 
@@ -55,38 +59,51 @@ def _data_of(directory: Path) -> Path:
 
 def _explained(
     cluster: ClusterDirectory, replica: int, data: Path, last: LastActivity | None, of_all: list[LastActivity | None]
-) -> str:
+) -> Finding:
+    def finding(kind: Kind, text: str, remedy: str = "") -> Finding:
+        return Finding(kind, replica, plain(f"replica {replica} {text}"), remedy)
+
     directory = cluster.replica(replica)
     process = launcher.find(directory)
     lines = launcher.tail(directory / launcher.LOG_FILE, 1)
     message = last_message(lines)
-    logged = f"; the last line of its log: {plain(message)}" if message else ""
+    logged = f"; the last line of its log: {message}" if message else ""
     start = f"start it with `bft cluster up {quote(str(cluster.directory))} --replica {replica}`"
     if process is not None and launcher.is_stopped(process):
-        return f"was stopped by a signal: resume it with `kill -CONT {process.pid}`{logged}"
+        return finding(Kind.STOPPED, f"was stopped by a signal{logged}", f"resume it with `kill -CONT {process.pid}`")
     # A process that is still starting has not recorded its activity yet, and the signal would kill it.
     if process and last and last.pid == process.pid:
         where = _hanging_at(directory, data, last)
         if where:
             remedy = CORRECT_FIRST if last.activity.is_ordered else _RESTART_SUFFICES
-            return plain(f"{HANGS} at {where}, in {last.activity.describe()}: {remedy}")
+            return finding(
+                Kind.SERVICE_HANGS, f"hangs in the service at {where}, in {last.activity.describe()}", remedy
+            )
     if process is not None:
-        return f"is running{logged}"
+        return finding(Kind.UNREACHABLE, f"is running{logged}")
     if any(line.startswith("error: ") for line in lines):
-        return f"is not running{logged}"
+        return finding(Kind.STOPPED, f"is not running{logged}")
     has_run_here = (directory / launcher.LOG_FILE).exists() or any(data.glob("base-*"))
     if not has_run_here and len({entry.peer.host for entry in cluster.config.replicas}) > 1:
-        return _NEVER_RAN_HERE
+        return finding(Kind.UNREACHABLE, "has never run from this directory", _NOT_HERE)
     if last is None:  # killed, or the machine was off
-        return f"is not running: {start}{logged}"
+        return finding(Kind.STOPPED, f"is not running{logged}", start)
     where = _place_in(launcher.tail(data / DAMAGE_REPORT, 20 * _STACK_LINES), after="Current thread")
     location = f" at {where}" if where else ""
-    ended = plain(f"ended in the service{location}, in {last.activity.describe()}")
+    ended = f"ended in the service{location}, in {last.activity.describe()}"
     is_shared = sum(each is not None and each.activity == last.activity for each in of_all) > 1
-    is_deadly = where or last.is_repeated or is_shared or HANGS in message
+    is_deadly = where or last.is_repeated or is_shared or _reports_hang(lines)
     if is_deadly and last.activity.is_ordered:
-        return f"{ended}: a restart would execute this again, so {CORRECT_FIRST}"
-    return f"{ended}: {start}{logged}"
+        return finding(Kind.STOPPED, ended, f"a restart would execute this again, so {CORRECT_FIRST}")
+    return finding(Kind.STOPPED, f"{ended}{logged}", start)
+
+
+def _reports_hang(lines: list[str]) -> bool:
+    """Check whether the last line of the log is the one that `ServiceWatch` writes for a hanging service."""
+    try:
+        return json.loads(lines[-1])["hangs"] is True
+    except (LookupError, TypeError, ValueError):
+        return False
 
 
 def _hanging_at(directory: Path, data: Path, last: LastActivity) -> str:

@@ -20,8 +20,8 @@ from bft.client.identity import ClientIdentity, identity_directory, load_identit
 from bft.codec import Begin, Limits, MessageType, decode_body
 from bft.codec.sizes import STATE_PIECE
 from bft.config import ClusterConfig, ReplicaEntry
+from bft.config.status import ReplicaStatus
 from bft.core.quorum import Quorums
-from bft.core.recovery.amnesia import LOST
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
 from bft.net.tcp import explain
 from bft.ops.directory import local_epochs, replicas_by_key
@@ -31,10 +31,11 @@ from bft.ops.founding.new_cluster import joining_card
 from bft.ops.governance.approvals import administrator_key
 from bft.ops.progress import Report, ignore
 from bft.ops.running.lifecycle import NotReady
-from bft.ops.status.replica_status import read_identity, read_start
+from bft.ops.status.replica_status import read_process, read_status
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs
 from bft.proofs.first_start import FirstStartOrder
+from bft.protocol.voting import Obstacle
 from bft.state.snapshot import Snapshot
 from bft.storage.backup import read_genesis
 from bft.storage.block_file import scratch_blocks
@@ -107,18 +108,19 @@ async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIde
     """Query a replica about its startup, whether it is part of the epoch or still waiting to be added."""
     try:
         async with asyncio.timeout(_ANSWER_S):
-            status = await inspect(cluster, replica, identity)
-        if read_identity(status)["epoch"] != cluster.epoch:
+            document = await inspect(cluster, replica, identity)
+        status = read_process(document)
+        if status.epoch != cluster.epoch:
             return Position("it is in a different epoch")
-        parts = read_start(status)
+        if "view" in document:  # otherwise it is waiting to be added
+            status = read_status(document, n=len(cluster.replicas))
     except _FAILURES as error:
         return Position(_reason(error), denies_access=isinstance(error, AccessDenied))
-    volume = parts["blank_volume"] or ""
     return Position(
-        stable=None if parts["stable_checkpoint"] is None else parts["stable_checkpoint"]["seq"],
-        blank_volume=volume if _VOLUME_ID.fullmatch(volume) else "",
-        not_ready=parts["not_ready"] or parts["recovery_state"] or "",
-        has_lost_disk=(parts["recovery_state"] or "").startswith(LOST),
+        stable=status.stable_checkpoint.seq if isinstance(status, ReplicaStatus) else None,
+        blank_volume=status.blank_volume if _VOLUME_ID.fullmatch(status.blank_volume) else "",
+        not_ready=status.not_ready,
+        has_lost_disk=status.obstacle is Obstacle.AMNESIA,
     )
 
 

@@ -47,9 +47,9 @@ from bft.ops.journal.reach import endangered, fetching
 from bft.ops.placement import Placement
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.running.lifecycle import check_running
-from bft.ops.status.health import describe
+from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
-from bft.ops.status.replica_status import read_known_versions
+from bft.ops.status.replica_status import read_process
 from bft.ops.status.versions import versions_in_force
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import KNOWN_EPOCHS
@@ -355,7 +355,7 @@ class OwnReplicas:
         expected = self._with_newcomer(change)
         try:
             status = await inspect(expected, expected.replica_keys.index(offer.public_key), self._identity)
-            return read_known_versions(status)
+            return Versions.parse(read_process(status).known_execution)
         except OSError as error:  # a timeout is an OSError
             return explain(error)
         except (BadResponse, InvalidMessage, ValueError) as error:  # the resolver refuses some names
@@ -412,11 +412,9 @@ class OwnReplicas:
         """Return the observations, whether the cluster makes progress, and the keys of the replicas that vote."""
         cluster = ClusterDirectory(self._directory, self._own.cluster)
         observations = await asyncio.to_thread(observe, cluster)
-        condition = await asyncio.to_thread(describe, cluster, observations)
-        begun = cluster.config.parameters.begins.seq
-        rows = [row for row in condition["replicas"] if row["active"] and not row["recovery_state"]]
-        working = {cluster.config.replica_keys[row["id"]] for row in rows if row["last_executed"] >= begun}
-        return observations, condition["progress"], working
+        verdict = judge(observations, cluster.config.parameters)
+        working = {cluster.config.replica_keys[replica] for replica in verdict.participation.voting}
+        return observations, verdict.progress, working
 
     async def _wait_for_others(self, *, without: Collection[bytes], needed: int, joining: int = 0) -> list[Observation]:
         """Wait until a cluster of `needed` replicas would work with the `joining` ones and those that stay."""
@@ -460,7 +458,7 @@ class OwnReplicas:
             if path is not None and launch is not None:
                 check_running(path, launch)
             seen = observations[number]
-            doing = seen.trouble or seen.get("recovery_state") or "it is fetching the state"
+            doing = seen.trouble or seen.status.not_ready or "it is not in the view of the others yet"
             await waiting.say(f"waiting until replica {number} votes: {doing}")
 
     async def _set_aside(self, key: bytes) -> None:

@@ -16,9 +16,8 @@ from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.migration_trial import try_migrations
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
-from bft.ops.status.health import approved_code
 from bft.ops.status.observation import Observation, observe
-from bft.ops.status.releases import approved_releases
+from bft.ops.status.releases import approved_code, approved_releases
 from bft.ops.status.versions import (
     NotYet,
     claimed_code,
@@ -92,13 +91,13 @@ def next_upgrade(
     codes = {o.id: claimed_code(o) for o in observations if o.reachable}
     target = versions or versions_in_force(observations, quorums)
     if RULES[min(target.bft, NEWEST)].binds_release:
-        releases = {o.id: o.get("release") for o in observations if o.get("release")}
-        codes |= {replica: each["code"] for replica, each in releases.items() if is_code_digest(each["code"])}
+        releases = {o.id: o.status.release for o in observations if o.status.release}
+        codes |= {replica: each.code for replica, each in releases.items() if is_code_digest(each.code)}
         for replica in sorted(releases.keys() - excused):
-            if releases[replica]["objection"]:
+            if releases[replica].objection:
                 raise ServiceError(
                     f"nothing was changed: version {target.bft} of execution refuses the service, as replica {replica} "
-                    f"reports: {releases[replica]['objection']}"
+                    f"reports: {releases[replica].objection}"
                 )
     code, count = Counter(codes.values()).most_common(1)[0]
     if count < quorums.quorum or any(codes[replica] != code for replica in codes.keys() - excused):
@@ -178,5 +177,5 @@ def _wait(
 
 def _is_before(observation: Observation, wanted: UpgradeCommand) -> bool:
     active = claimed_versions(observation)[0]
-    approved = observation.get("approved_code") or ""
+    approved = observation.status.approved_code
     return active < wanted.versions or (active == wanted.versions and approved != wanted.code)

@@ -6,14 +6,13 @@ blocks a membership change, because otherwise a faulty replica could prevent its
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import Any, TypeAlias
 
+from bft.config.status import ArchiveLag, JournalExtent, JournalRisks
 from bft.core.quorum import Quorums
 from bft.ops.descriptions.commands import moment
+from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
-
-_Journal: TypeAlias = dict[str, Any]  # `journal` in a replica's status
 
 
 def journal_notes(observations: Sequence[Observation]) -> list[str]:
@@ -23,11 +22,12 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
     """
     journals = _journals(observations)
     weak = Quorums.of(len(observations)).weak
-    kept = [journal for journal in journals.values() if journal["first"]]
+    kept = [journal for journal in journals.values() if journal.first]
     notes = []
     first = 0
     if len(kept) >= weak:
-        first, since = (sorted([journal[part] for journal in kept])[weak - 1] for part in ("first", "since"))
+        first = sorted([journal.first for journal in kept])[weak - 1]
+        since = sorted([journal.since for journal in kept])[weak - 1]
         notes.append(f"the journal reaches back to batch {first}, of {moment(int(since) * SECOND)}")
     elif len(journals) >= weak and not kept:
         notes.append(_why_empty(journals.values()))
@@ -43,32 +43,36 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
     return [*notes, *_risk_notes(observations, weak)]
 
 
-def lagging_archives(observations: Sequence[Observation]) -> list[str]:
+def lagging_archives(observations: Sequence[Observation]) -> list[Finding]:
     """Return a finding for each archive that, according to f+1 replicas, has missed batches or is about to."""
     quorums = Quorums.of(len(observations))
-    reports: dict[str, list[dict[str, Any]]] = {}
+    reports: dict[str, list[ArchiveLag]] = {}
     for o in observations:
-        journal = o.get("journal")
-        for archive in {each["name"]: each for each in _risks(o).get("archives", ())}.values():
-            if 2 * archive["lag_bytes"] > journal["bytes_allowed"] or archive["size"] + 1 < journal["first"]:
-                reports.setdefault(archive["name"], []).append(archive)
+        journal = o.status.journal
+        risks = o.status.journal_risks
+        if journal is None or risks is None:
+            continue
+        for archive in {each.name: each for each in risks.archives}.values():
+            if 2 * archive.lag_bytes > journal.bytes_allowed or archive.size + 1 < journal.first:
+                reports.setdefault(archive.name, []).append(archive)
     findings = []
     for name, said in sorted(reports.items()):
         if len(said) >= quorums.weak:
-            size = quorums.vouched([each["size"] for each in said])
-            findings.append(
+            size = quorums.vouched([each.size for each in said])
+            text = (
                 f"the archive of {name} ends with batch {size}, and the replicas are about to drop later batches or "
-                "have already done so; run `bft journal sync` for that archive"
+                "have already done so"
             )
+            findings.append(Finding(Kind.ARCHIVE_LAGS, None, text, "run `bft journal sync` for that archive"))
     return findings
 
 
-def _risks(observation: Observation) -> dict[str, Any]:
-    return observation.get("journal_risks") or {}
+def _risks(observations: Sequence[Observation]) -> dict[int, JournalRisks]:
+    return {o.id: o.status.journal_risks for o in observations if o.status.journal_risks is not None}
 
 
 def _risk_notes(observations: Sequence[Observation], weak: int) -> list[str]:
-    throttled = Counter([tenant for o in observations for tenant in set(_risks(o).get("throttled", ()))])
+    throttled = Counter([tenant for risks in _risks(observations).values() for tenant in set(risks.throttled)])
     return [
         f"{tenant} is throttled because it fills the journal too fast; see journal_size and journal_minutes"
         for tenant, count in sorted(throttled.items())
@@ -105,80 +109,76 @@ def fetching(observations: Sequence[Observation], leaving: Collection[int]) -> d
     gone = [journal for replica, journal in journals.items() if replica in leaving]
     lack_hashes = _lacking_hashes(observations, leaving)
     return {
-        replica: journal["fetched_segments"]
+        replica: journal.fetched_segments
         for replica, journal in journals.items()
         if replica not in leaving
-        and (replica in lack_hashes or not (journal["is_full"] or all(_covers(journal, other) for other in gone)))
+        and (replica in lack_hashes or not (journal.is_full or all(_covers(journal, other) for other in gone)))
     }
 
 
 def _lacking_hashes(observations: Sequence[Observation], leaving: Collection[int]) -> list[int]:
     """Return the remaining replicas that have yet to fetch some hashes, provided that a leaving one has them all."""
-    has_all = {o.id: _risks(o).get("has_all_hashes") for o in observations}
+    has_all = {replica: risks.has_all_hashes for replica, risks in _risks(observations).items()}
     if not any(has_all.get(replica) for replica in leaving):
         return []
-    keeping = [replica for replica, journal in _journals(observations).items() if journal["bytes_max"]]
-    return [replica for replica in keeping if replica not in leaving and has_all[replica] is False]
+    keeping = [replica for replica, journal in _journals(observations).items() if journal.bytes_max]
+    return [replica for replica in keeping if replica not in leaving and has_all.get(replica) is False]
 
 
-def _journals(observations: Sequence[Observation]) -> dict[int, _Journal]:
-    return {o.id: o.get("journal") for o in observations if o.get("journal") is not None}
+def _journals(observations: Sequence[Observation]) -> dict[int, JournalExtent]:
+    return {o.id: o.status.journal for o in observations if o.status.journal is not None}
 
 
-def _covers(journal: _Journal, other: _Journal) -> bool:
+def _covers(journal: JournalExtent, other: JournalExtent) -> bool:
     """Check whether `journal` contains everything that `other` does.
 
     Two full journals of the same size are treated as equal, because they differ only in what is about to be dropped.
     """
-    if not other["first"]:
+    if not other.first:
         return True
-    is_as_long = journal["first"] <= other["first"] or (
-        journal["is_full"] and journal["bytes_allowed"] >= other["bytes_allowed"]
-    )
-    return bool(journal["first"] and is_as_long and journal["missing"] <= other["missing"])
+    is_as_long = journal.first <= other.first or (journal.is_full and journal.bytes_allowed >= other.bytes_allowed)
+    return bool(journal.first and is_as_long and journal.missing <= other.missing)
 
 
-def _rare(journals: dict[int, _Journal], holders: Collection[_Journal], weak: int) -> list[int]:
+def _rare(journals: dict[int, JournalExtent], holders: Collection[JournalExtent], weak: int) -> list[int]:
     """Return the replicas whose journals are covered by fewer than `weak` of the holders."""
     return [
         replica
         for replica, journal in journals.items()
-        if journal["first"] and sum(_covers(holder, journal) for holder in holders) < weak
+        if journal.first and sum(_covers(holder, journal) for holder in holders) < weak
     ]
 
 
-def _claim(journals: dict[int, _Journal], replicas: Sequence[int]) -> str:
-    oldest = min(replicas, key=lambda replica: journals[replica]["first"])
-    return f"replica {oldest} reports that it keeps the journal from batch {journals[oldest]['first']}"
+def _claim(journals: dict[int, JournalExtent], replicas: Sequence[int]) -> str:
+    oldest = min(replicas, key=lambda replica: journals[replica].first)
+    return f"replica {oldest} reports that it keeps the journal from batch {journals[oldest].first}"
 
 
-def _why_empty(journals: Collection[_Journal]) -> str:
-    if not any(journal["bytes_max"] for journal in journals):
+def _why_empty(journals: Collection[JournalExtent]) -> str:
+    if not any(journal.bytes_max for journal in journals):
         return 'the replicas that answer keep no journal, because of journal_size = "0 B" or durability = "memory"'
-    if not any(journal["last"] for journal in journals):
+    if not any(journal.last for journal in journals):
         return "the journal begins with the first checkpoint, which comes within a minute of the first write"
     return "none of the replicas that answer has any part of the journal"
 
 
-def _troubles(journal: _Journal, first: int) -> list[str]:
+def _troubles(journal: JournalExtent, first: int) -> list[str]:
     """List the problems with one replica's journal.  Keeping little or nothing by choice is not a problem.
 
     `first` is the oldest batch that the cluster keeps, or 0.
     """
     found = []
-    if journal["failure"]:
-        found.append(f"cannot write its journal ({journal['failure']!r}); check its directory data/journal")
-    if journal["is_full"]:
-        if journal["bytes_allowed"] < journal["bytes_max"]:
-            sizes = f"{journal['bytes_allowed'] >> 20} MiB of its journal_size of {journal['bytes_max'] >> 20} MiB"
+    if journal.failure:
+        found.append(f"cannot write its journal ({journal.failure!r}); check its directory data/journal")
+    if journal.is_full:
+        if journal.bytes_allowed < journal.bytes_max:
+            sizes = f"{journal.bytes_allowed >> 20} MiB of its journal_size of {journal.bytes_max >> 20} MiB"
             found.append(f"has disk space for only {sizes}, so it drops the oldest batches; enlarge the disk")
         return found
-    if first and not journal["first"]:
+    if first and not journal.first:
         found.append("has yet to fetch the journal from its peers")
-    elif first and journal["first"] > first:
-        found.append(f"has yet to fetch the journal before batch {journal['first']} from its peers")
-    if journal["missing"]:
-        found.append(
-            f"is missing {journal['missing']} batches within its journal, and will fetch them if a peer has them"
-        )
+    elif first and journal.first > first:
+        found.append(f"has yet to fetch the journal before batch {journal.first} from its peers")
+    if journal.missing:
+        found.append(f"is missing {journal.missing} batches within its journal, and will fetch them if a peer has them")
     return found

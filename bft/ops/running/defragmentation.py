@@ -3,14 +3,15 @@
 import asyncio
 import json
 import time
-from typing import Any, Final
+from typing import Final
 
 from bft.client import connect
 from bft.client.admin import Admin, BadResponse, connected
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.codec import Defragment, Inspect, Limits, MessageType, decode_body
+from bft.codec import Defragment, Limits, MessageType, decode_body
 from bft.config import ClusterConfig
+from bft.config.status import ReplicaStatus
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
 from bft.net.tcp import explain
 from bft.ops.directory import ClusterDirectory
@@ -80,23 +81,20 @@ async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdent
     """Defragment one replica, and return the size of its file in bytes before and after."""
     async with connected(config, replica, identity) as connection:
 
-        async def ask(question: Inspect | Defragment) -> dict[str, Any]:
-            kind, body = await connection.ask(question)
+        def read(answer: tuple[int, bytes]) -> ReplicaStatus:
+            kind, body = answer
             if kind != MessageType.INSPECTION:
                 raise BadResponse("the replica sent an unexpected response")
             document = json.loads(decode_body(kind, body, Limits.of(config.parameters)).unverified.status)
-            status = read_status(document, n=len(config.replicas))
-            if status["defragmentation"] is None or "file_bytes" not in (status["disk"] or {}):
-                raise BadResponse("the replica did not report the size of its file")
-            return status
+            return read_status(document, n=len(config.replicas))
 
         until = time.monotonic() + _SAVE_S
-        while ((await ask(Inspect(0)))["snapshot_seq"] or 0) < seq and time.monotonic() < until:  # noqa: ASYNC110 (asks)
+        while read(await connection.poll()).snapshot_seq < seq and time.monotonic() < until:  # noqa: ASYNC110 (asks)
             await asyncio.sleep(_POLL_S)
-        status = before = await ask(Defragment(0))
-        while status["defragmentation"]["is_running"]:
+        status = before = read(await connection.ask(Defragment(0)))
+        while status.defragmentation.is_running:
             await asyncio.sleep(_POLL_S)
-            status = await ask(Inspect(0))
-    if failure := status["defragmentation"]["failure"]:
+            status = read(await connection.poll())
+    if failure := status.defragmentation.failure:
         raise BadResponse(failure)
-    return before["disk"]["file_bytes"], status["disk"]["file_bytes"]
+    return before.disk.file_bytes, status.disk.file_bytes

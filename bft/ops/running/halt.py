@@ -39,7 +39,7 @@ def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Re
     """
     replicas = cluster.select(None)
     check_settings(cluster, replicas)
-    unapproved = release_to_override(cluster, replicas, observe(cluster), is_allowed=True)
+    unapproved = release_to_override(cluster, replicas, observe(cluster, needs_root=True), is_allowed=True)
     launcher.stop([cluster.replica(replica) for replica in replicas], grace_s=_GRACE_S)
     if unapproved is not None:
         override_all(cluster, replicas, unapproved, report)
@@ -74,15 +74,15 @@ def resume(
     began = time.monotonic()
     told = ""
     while True:
-        observations = observe(cluster)
+        observations = observe(cluster, needs_root=True)
         check_certificate(cluster, observations)
         answering = [o for o in observations if o.reachable]
-        stable = quorums.vouched([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations])
-        states = Counter([(o.get("last_executed"), o.get("state_root")) for o in answering])
+        stable = quorums.vouched([o.status.stable_checkpoint.seq for o in observations])
+        states = Counter([(o.status.last_executed, o.status.state_root or "") for o in answering])
         (executed, root), agreeing = states.most_common(1)[0] if states else ((0, ""), 0)
         # The replicas of a busy cluster are seldom at the same batch.
         is_split = len(answering) < quorums.quorum or len(states) > len({seq for seq, _ in states})
-        reached = quorums.vouched([o.get("last_executed") or 0 for o in observations])
+        reached = quorums.vouched([o.status.last_executed for o in observations])
         if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
             outcome = "has resumed" if was_restarted or told else "is not halted"
             report(f"the cluster {outcome}: checkpoint {stable} is stable")

@@ -18,8 +18,8 @@ from bft.ops.placement import refuse_if_in_pods
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, fetch_json, observe
-from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
-from bft.ops.status.replica_status import read_identity
+from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings, release_of
+from bft.ops.status.replica_status import read_process
 from bft.proofs.epochs import load_epochs
 from bft.rounds.greeting import differences_between
 
@@ -129,10 +129,10 @@ def _check_release(cluster: ClusterDirectory, started: Sequence[Observation]) ->
     everyone = observe(cluster)
     quorums = Quorums.of(len(everyone))
     approved = approved_releases([o for o in everyone if o.reachable and not is_idle_for_release(o)], quorums)
-    if approved and all(o.get("release")["code"] in (approved.in_force, *approved.successors) for o in idle):
+    if approved and all(release_of(o.status).code in (approved.in_force, *approved.successors) for o in idle):
         return True
-    findings = release_findings(idle, quorums)
-    raise ServiceError(f"the replicas are running, but {findings[0]}")
+    finding = next(release_findings(idle, quorums))
+    raise ServiceError(f"the replicas are running, but {finding}")
 
 
 def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
@@ -155,9 +155,15 @@ def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
 
 def _answers(address: Address, launch: launcher.Launch) -> bool:
     try:
-        return bool(read_identity(fetch_json(address, "/status"))["pid"] == launch.process.pid)
+        return read_process(fetch_json(address, "/status")).pid == launch.process.pid
     except (OSError, ValueError):
         return False
+
+
+def is_needed(cluster: ClusterDirectory, replica: int) -> bool:
+    """Check whether the cluster makes progress, but may not without this replica."""
+    verdict = judge(observe(cluster), cluster.config.parameters)
+    return verdict.progress and replica in verdict.participation.ordering and replica not in verdict.may_stop
 
 
 class Shutdown(NamedTuple):
@@ -253,14 +259,12 @@ def still_waiting(
         if not o.reachable:
             waiting[o.id] = f"no answer at {o.asked}: {o.trouble}"
             continue
-        if o.get("pid") != launches[o.id].process.pid:  # the launched process cannot have the port, and will exit
-            waiting[o.id] = f"process {o.get('pid')} answers at {o.asked}"
+        if o.status.pid != launches[o.id].process.pid:  # the launched process cannot have the port, and will exit
+            waiting[o.id] = f"process {o.status.pid} answers at {o.asked}"
             continue
-        peers = o.get("peers") or []
-        if sum(peer["connected"] for peer in peers) < peers_needed:
-            missing = [
-                f"{peer['id']} ({peer['error'] or 'no connection back'})" for peer in peers if not peer["connected"]
-            ]
+        peers = o.status.peers
+        if sum(peer.connected for peer in peers) < peers_needed:
+            missing = [f"{peer.id} ({peer.error or 'no connection back'})" for peer in peers if not peer.connected]
             waiting[o.id] = f"not connected to replica {', '.join(missing)}"
     return waiting
 
@@ -270,7 +274,7 @@ def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str
     if not replicas:
         return []
     return [
-        f"replica {o.id} still answers at {o.asked}: process {o.get('pid')} was started in another way, or from a "
+        f"replica {o.id} still answers at {o.asked}: process {o.status.pid} was started in another way, or from a "
         "directory that no longer exists; stop it the way it was started, or with `kill`"
         for o in observe(cluster, replicas)
         if o.reachable and o.asked == cluster.admin_address(o.id)

@@ -4,33 +4,28 @@ import asyncio
 import time
 from collections.abc import Sequence
 from shlex import quote
-from typing import Any, Final
+from typing import Final
 
 from bft.config.release import Release
 from bft.core.quorum import Quorums
-from bft.errors import BftError, EnvironmentFailure, ServiceError
-from bft.ops import launcher
+from bft.errors import BftError, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import check_installed, not_approved, override
 from bft.ops.running.lifecycle import (
     NotReady,
     bring_up,
-    check_alive,
-    check_settings,
-    log_tail,
     shut_down,
-    start,
-    still_waiting,
 )
+from bft.ops.running.supervisor import Processes, Supervisor
 from bft.ops.status.divergence import find_dissent, own_traces
-from bft.ops.status.health import UNAPPROVED, describe, judge
+from bft.ops.status.finding import Kind, listed
+from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
-from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others
+from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others, release_of
 from bft.ops.status.versions import NotYet, claimed_code, claimed_versions, skipped_release_advice
 
 _POLL_S: Final = 0.2
-_RECOVERY_WAIT_S: Final = 10.0  # for replicas that are too busy to answer or are in a view change
 
 
 def restart_rolling(
@@ -41,42 +36,163 @@ def restart_rolling(
     timeout_s: float = 60.0,
     report: Report = ignore,
 ) -> None:
-    """Restart each local replica in turn, or `only` that replica.
+    """Restart each local process in turn, or `only` that replica.  See `RollingRestart.run`."""
+    RollingRestart(cluster, Processes(cluster, grace_s=grace_s), timeout_s=timeout_s, report=report).run(only)
 
-    The primary is restarted last, and each restart waits until the previous replica votes again.  The procedure stops
-    at the first problem, leaving the remaining replicas running.  Raises ConfigurationError, EnvironmentFailure,
-    ReplicaStopped, NotYet or NotReady, or ServiceError if a restarted replica computes different results.
-    """
-    replicas = cluster.select(only)
-    check_settings(cluster, replicas)
-    for replica in replicas:
-        if launcher.find(cluster.replica(replica)) is None:
-            raise EnvironmentFailure(
-                f"replica {replica} is not running, or was not started by `bft cluster up`; start it with "
-                f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it the way it was "
-                "started"
+
+class RollingRestart:
+    """One rolling restart of a member's processes or pods.  `timeout_s` limits each individual wait."""
+
+    def __init__(
+        self, cluster: ClusterDirectory, supervisor: Supervisor, *, timeout_s: float, report: Report = ignore
+    ) -> None:
+        self._cluster: Final = cluster
+        self._quorums: Final = Quorums.of(len(cluster.config.replicas))
+        self._supervisor: Final = supervisor
+        self._timeout_s: Final = timeout_s
+        self._report: Final = report
+
+    def run(self, only: int | None = None) -> None:
+        """Restart each replica in turn, or `only` that replica, and wait each time until it votes again.
+
+        Replicas that do not vote come first, because the restart may fix them, and the primary comes last.  The
+        procedure stops at the first problem, leaving the remaining replicas running.  Raises ServiceError for an
+        unapproved release or different results, NotReady if a wait times out, or another BftError.
+        """
+        left = self._supervisor.select(only)
+        earlier = observe(self._cluster)
+        if advice := skipped_release_advice(earlier, self._quorums):
+            raise NotYet(f"nothing was changed: {advice}")
+        release_to_override(self._cluster, left, earlier, is_allowed=False)
+        restarted = []
+        has_warned = False
+        while left:
+            replica, before, began = self._restart_next(left)
+            left.remove(replica)
+            restarted.append(replica)
+            now = self._await_return(replica, before, began)
+            self._report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
+            has_warned = has_warned or _warn_of_patch([earlier[replica]], [now[replica]], self._report)
+            self._compare_results(restarted, earlier, now)
+
+    def _restart_next(self, left: Sequence[int]) -> tuple[int, Verdict, float]:
+        """Wait until the cluster can do without one of the replicas, and restart it.
+
+        Returns that replica, the verdict just before, and the monotonic time of the restart.
+        """
+        deadline = time.monotonic() + self._supervisor.patience_s
+        announced = None
+        while True:
+            observations = observe(self._cluster)
+            verdict = judge(observations, self._cluster.config.parameters)
+            candidates = [each for each in left if each in verdict.may_stop or self._is_useless(observations[each])]
+            why = _trouble(verdict)
+            if candidates:
+                replica = _first_of(candidates, verdict)
+                if replica != announced:
+                    announced = replica
+                    action = "is the primary, transfers leadership and stops" if replica == verdict.primary else "stops"
+                    self._report(f"replica {replica} {action}")
+                began = time.monotonic()
+                why = self._supervisor.restart(replica)
+                if not why:
+                    return replica, verdict, began
+            elif not self._quorums.f:
+                raise NotReady(
+                    "this cluster cannot tolerate a stopped replica; use --together, which makes clients wait",
+                    log_tail=(),
+                )
+            if time.monotonic() > deadline:
+                text = f"restart aborted, because stopping another replica would block clients: {why}"
+                raise NotReady(text, log_tail=())
+            time.sleep(_POLL_S)
+
+    def _is_useless(self, observation: Observation) -> bool:
+        """Check whether a replica executes nothing until it is restarted, so that stopping it cannot do any harm."""
+        if observation.reachable:
+            return is_idle_for_release(observation)
+        return self._supervisor.is_down(observation.id)
+
+    def _await_return(self, replica: int, before: Verdict, began: float) -> Sequence[Observation]:
+        """Wait until the replica votes and has executed what it missed, and the fault tolerance is restored."""
+        deadline = time.monotonic() + self._timeout_s
+        missed_until = None
+        while True:
+            observations = observe(self._cluster)
+            own = observations[replica]
+            why = self._supervisor.why_not_back(own)
+            # A pod's earlier process keeps answering for a moment after its eviction.
+            is_new = own.reachable and own.status.uptime_s <= time.monotonic() - began
+            if is_new:
+                self._refuse_unapproved(own, observations)
+                if missed_until is None:
+                    missed_until = self._quorums.vouched([o.status.last_executed for o in observations])
+                why = self._why_not_voting(own, observations, before, missed_until) or why
+            elif not why:
+                why = f"its new process does not answer at {own.asked}"
+            if not why:
+                return observations
+            if time.monotonic() > deadline:
+                raise NotReady(
+                    f"restart aborted: replica {replica} still does not vote {self._timeout_s:g} s after it was "
+                    f"started: {why}",
+                    log_tail=self._supervisor.log_tail(replica),
+                )
+            time.sleep(_POLL_S)
+
+    def _why_not_voting(
+        self, own: Observation, observations: Sequence[Observation], before: Verdict, missed_until: int
+    ) -> str:
+        verdict = judge(observations, self._cluster.config.parameters)
+        # This replica may have completed the quorum for a release that the remaining replicas do not have yet.
+        left_behind = sum(map(is_idle_for_release, observations))
+        is_restored = verdict.progress >= before.progress and verdict.tolerates + left_behind >= before.tolerates
+        if own.id not in verdict.participation.voting or not is_restored:
+            return _trouble(verdict)
+        if own.status.last_executed < missed_until:
+            return "it has not caught up; run `bft doctor` for details"
+        return ""
+
+    def _refuse_unapproved(self, own: Observation, observations: Sequence[Observation]) -> None:
+        """Raise ServiceError if the replica came back with an unapproved release, as the image of a pod may contain."""
+        approved = approved_releases([o for o in observations if not is_idle_for_release(o)], self._quorums)
+        code = release_of(own.status).code
+        if is_idle_for_release(own) and approved and code not in (approved.in_force, *approved.successors):
+            raise ServiceError(
+                f"restart aborted: replica {own.id} now runs the release {code[:12]}, which is not approved; get it "
+                "approved with `bft cluster upgrade` or go back to an approved release, and then repeat the restart"
             )
-    left = list(replicas)
-    earlier = observe(cluster)
-    if advice := skipped_release_advice(earlier, Quorums.of(len(earlier))):
-        raise NotYet(f"nothing was changed: {advice}")
-    has_warned = False
-    unapproved = check_installed(cluster, replicas, approved_releases(earlier, Quorums.of(len(earlier))))
-    if unapproved is not None:
-        raise not_approved(cluster, unapproved)
-    while left:
-        condition, idle = _await_fault_tolerance(cluster, left)
-        backups = idle or [replica for replica in left if replica != condition["primary"]]
-        replica = (backups or left)[0]
-        left.remove(replica)
-        if backups:
-            report(f"replica {replica} stops")
-        else:
-            report(f"replica {replica} is the primary, transfers leadership and stops")
-        _restart_one(cluster, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
-        now = _await_execution(cluster, replica, timeout_s)
-        has_warned = has_warned or _warn_of_patch([earlier[replica]], [now[replica]], report)
-        _compare_results(cluster, [each for each in replicas if each not in left], earlier, now, report)
+
+    def _compare_results(
+        self, restarted: list[int], earlier: Sequence[Observation], now: Sequence[Observation]
+    ) -> None:
+        """Raise ServiceError if a restarted replica has executed a request differently from the others.
+
+        A difference before a replica's last checkpoint has already been corrected, and was not caused by the new code.
+        """
+        cluster = self._cluster
+        try:
+            identity = administrator_of(cluster)
+        except BftError as error:
+            self._report(f"warning: could not compare the replicas' results: {error}")
+            return
+        stable = max(earlier[each].status.stable_checkpoint.seq for each in restarted)
+        answering = [o.id for o in now if o.reachable]
+        search = find_dissent(cluster.config, identity, answering, restarted, after=stable, own=own_traces(cluster))
+        if found := asyncio.run(search):
+            differing, request = found
+            raise ServiceError(
+                f"restart aborted: replica {listed(differing)} computed a different result or state for {request}; put "
+                f"the change behind a new `version`; for now, {self._supervisor.rollback_advice(differing)}"
+            )
+
+
+def _first_of(candidates: Sequence[int], verdict: Verdict) -> int:
+    return min(candidates, key=lambda each: (each in verdict.participation.voting, each == verdict.primary))
+
+
+def _trouble(verdict: Verdict) -> str:
+    return "; ".join(map(str, verdict.findings)) or f"the cluster {verdict.summary}"
 
 
 def restart_together(
@@ -92,7 +208,7 @@ def restart_together(
 
     With `overriding`, they use the installed release even if it is not approved.  Raises the same errors as `bring_up`.
     """
-    earlier = observe(cluster)
+    earlier = observe(cluster, needs_root=overriding)
     replicas = cluster.select(only)
     unapproved = release_to_override(cluster, replicas, earlier, is_allowed=overriding)
     report(f"stopping the replicas; any that hang will be killed after {grace_s:g} s (--grace)")
@@ -120,9 +236,7 @@ def release_to_override(
     if is_overridden_by_others(unapproved.digest, observations, quorums):
         return unapproved
     verdict = judge(observations, cluster.config.parameters)
-    roots = {(o.get("last_executed"), o.get("state_root")) for o in observations if o.reachable}
-    are_states_equal = len(roots) == len({seq for seq, _ in roots})
-    if verdict.progress and verdict.overdue is None and are_states_equal:
+    if verdict.progress and verdict.overdue is None and not verdict.found(Kind.STATES_DIFFER):
         raise ServiceError(
             "nothing was changed: an override is only for a halt, a crash or a hang, but the cluster is working; get "
             f"the release {unapproved.digest[:12]} approved with `bft cluster upgrade {quote(str(cluster.directory))}`"
@@ -152,117 +266,3 @@ def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], r
             )
             return True
     return False
-
-
-def _await_execution(cluster: ClusterDirectory, replica: int, timeout_s: float) -> Sequence[Observation]:
-    """Wait until the replica has executed what it missed while it was down.  Raises NotReady."""
-    now = observe(cluster)
-    until = time.monotonic() + timeout_s
-    reached = Quorums.of(len(now)).vouched([o.get("last_executed") or 0 for o in now])
-    while (now[replica].get("last_executed") or 0) < reached:
-        if time.monotonic() > until or launcher.find(cluster.replica(replica)) is None:
-            text = f"restart aborted: replica {replica} did not catch up; run `bft doctor` for details"
-            raise NotReady(text, log_tail=())
-        time.sleep(_POLL_S)
-        now = observe(cluster)
-    return now
-
-
-def _compare_results(
-    cluster: ClusterDirectory,
-    restarted: list[int],
-    earlier: Sequence[Observation],
-    now: Sequence[Observation],
-    report: Report,
-) -> None:
-    """Raise ServiceError if a restarted replica has executed a request differently from the others.
-
-    A difference before a replica's last checkpoint has already been corrected, and was not caused by the new code.
-    """
-    try:
-        identity = administrator_of(cluster)
-    except BftError as error:
-        report(f"warning: could not compare the replicas' results: {error}")
-        return
-    stable = max([(earlier[each].get("stable_checkpoint") or {}).get("seq", 0) for each in restarted])
-    answering = [o.id for o in now if o.reachable]
-    if found := asyncio.run(
-        find_dissent(cluster.config, identity, answering, restarted, after=stable, own=own_traces(cluster))
-    ):
-        differing, request = found
-        steps = [
-            f"`bft cluster down --replica {each}`, `bft replica accept-results {quote(str(cluster.replica(each)))}`"
-            for each in differing
-        ]
-        raise ServiceError(
-            f"restart aborted: replica {', '.join(map(str, differing))} computed a different result or state for "
-            f"{request}; put the change behind a new `version`; for now, reinstall the code that the other replicas "
-            f"run, and then run {', '.join(steps)} and `bft cluster up`"
-        )
-
-
-def _await_fault_tolerance(cluster: ClusterDirectory, left: Sequence[int]) -> tuple[dict[str, Any], list[int]]:
-    """Wait until the cluster can do without one of the replicas in `left`.  Raises NotReady after a while.
-
-    Returns the cluster's status, and those replicas in `left` that are idle anyway because of their release.
-    """
-    until = time.monotonic() + _RECOVERY_WAIT_S
-    while True:
-        observations = observe(cluster)
-        condition = describe(cluster, observations)
-        idle = [replica for replica in left if is_idle_for_release(observations[replica])]
-        if idle or condition["tolerates"]:
-            return condition, idle
-        if time.monotonic() > until:
-            text = f"restart aborted, because stopping another replica would block clients: {_trouble(condition)}"
-            raise NotReady(text, log_tail=())
-        time.sleep(_POLL_S)
-
-
-def _restart_one(
-    cluster: ClusterDirectory,
-    replica: int,
-    before: dict[str, Any],
-    *,
-    grace_s: float,
-    timeout_s: float,
-    report: Report,
-) -> None:
-    """Restart a replica, and wait until it has no new problems and the cluster's fault tolerance is restored."""
-    began = time.monotonic()
-    launcher.stop([cluster.replica(replica)], grace_s=grace_s)
-    launch = start(cluster, replica)
-    deadline = time.monotonic() + timeout_s
-    while True:
-        check_alive(cluster, replica, launch)
-        observations = observe(cluster)
-        others = sum(o.reachable for o in observations) - 1
-        why = still_waiting([observations[replica]], others, {replica: launch}).get(replica, "")
-        condition = describe(cluster, observations)
-        new = [finding for finding in condition["findings"] if finding not in before["findings"]]
-        why = why or next((finding for finding in new if _is_obstacle(finding, replica)), "")
-        # This replica may have completed the quorum for a release that the remaining replicas do not have yet.
-        left_behind = sum(is_idle_for_release(o) for o in observations if o.id != replica)
-        is_working = condition["progress"] and not is_idle_for_release(observations[replica])
-        if not why and is_working and condition["tolerates"] + left_behind >= before["tolerates"]:
-            report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
-            return
-        if time.monotonic() > deadline:
-            raise NotReady(
-                f"restart aborted: replica {replica} still does not vote {timeout_s:g} s after it was started: "
-                f"{why or _trouble(condition)}",
-                log_tail=log_tail(cluster, replica, launch),
-            )
-        time.sleep(_POLL_S)
-
-
-def _is_obstacle(finding: str, replica: int) -> bool:
-    """Check whether a finding about the replica should block the restart.
-
-    Unapproved code does not, because under version 1 of execution new code is approved only once the replicas run it.
-    """
-    return finding.startswith(f"replica {replica} ") and UNAPPROVED not in finding
-
-
-def _trouble(condition: dict[str, Any]) -> str:
-    return "; ".join(condition["findings"]) or f"the cluster {condition['summary']}"

@@ -14,11 +14,11 @@ def awaiting_first_start(cluster: ClusterDirectory, observations: Sequence[Obser
     The list is empty once the cluster has a stable checkpoint.
     """
     begins = cluster.config.parameters.begins.seq
-    if any(o.reachable and o.get("stable_checkpoint")["seq"] > begins for o in observations):
+    if any(o.status.stable_checkpoint.seq > begins for o in observations):
         return []
     awaiting = []
     for o in observations:
         with suppress(OSError):  # the user may not be allowed to read the replica's directory
-            if Marker.of(cluster.replica(o.id)).allows(o.get("blank_volume") or ""):
+            if Marker.of(cluster.replica(o.id)).allows(o.status.blank_volume):
                 awaiting.append(o.id)
     return awaiting

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bft.config import Address, ClusterConfig
 from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.config.status import DISK_HANGS_MS
+from bft.config.status import ReplicaStatus
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.net.resolver import resolve_blocking, unanswered
@@ -28,7 +28,7 @@ from bft.ops import launcher
 from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
 from bft.ops.escaping import plain
 from bft.ops.status.accusations import verify_accusations
-from bft.ops.status.replica_status import read_identity, read_status
+from bft.ops.status.replica_status import read_process, read_status
 from bft.proofs.epochs import store_beside
 
 if TYPE_CHECKING:
@@ -37,10 +37,9 @@ if TYPE_CHECKING:
     from bft.protocol.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
-_CONNECTION_TIMEOUT_S: Final = 4.0  # includes the TLS handshake, and queueing behind other clients
+CONNECTION_TIMEOUT_S: Final = 4.0  # includes the TLS handshake, and queueing behind other clients
 _ANSWER_BYTES_MAX: Final = 8 << 20
 _REASON_BYTES_MAX: Final = 400
-_REFUSED: Final = "connection refused"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,64 +49,21 @@ class Observation:
     id: int
     address: Address  # the address advertised to other replicas
     asked: Address
-    status: dict[str, Any] | None
-    trouble: str  # empty if there is a status
+    status: ReplicaStatus  # has only the defaults if the replica did not answer
+    trouble: str  # empty if it answered
     proofs: "tuple[Evidence, ...]" = ()  # verified, so they can be trusted even if this replica is faulty
     invalid_evidence: str = ""  # why an accusation in the status failed verification
     denies_access: bool = False  # the problem is the administrator's certificate, not the replica
+    is_refused: bool = False  # nothing listens at the address
 
     @property
     def reachable(self) -> bool:
-        return self.status is not None
+        return not self.trouble
 
-    @property
-    def disk_hangs(self) -> bool:
-        """Whether the replica reports a long-pending disk write, which prevents it from voting."""
-        return bool((self.get("disk") or {}).get("waiting_ms", 0) >= DISK_HANGS_MS)
 
-    def get(self, key: str) -> Any:
-        """Return a field of the status, or None if the field or the whole status is missing."""
-        return None if self.status is None else self.status.get(key)
-
-    def row(self, quorums: Quorums) -> dict[str, Any]:
-        """Return the replica's row in `bft cluster status --json`."""
-        stable = self.get("stable_checkpoint") or {}
-        view = self.get("view")
-        return {
-            "id": self.id,
-            "address": str(self.address),
-            "pid": self.get("pid"),
-            "reachable": self.reachable,
-            "view": view,
-            "primary": None if view is None else quorums.primary(view),
-            "active": self.get("active"),
-            "last_executed": self.get("last_executed"),
-            "stable_checkpoint": stable.get("seq"),
-            "stable_root": stable.get("root"),
-            "state_root": self.get("state_root"),
-            "runtime": self.get("runtime"),
-            "release": self.get("release"),
-            "service_failures": self.get("service_failures"),
-            "store": self.get("store"),
-            "journal": self.get("journal"),
-            "journal_risks": self.get("journal_risks"),
-            "recovery_state": self.get("recovery_state"),
-            "not_ready": self.get("not_ready"),
-            "blank_volume": self.get("blank_volume"),
-            "image": self.get("image"),
-            "disk_hangs": self.disk_hangs,
-            "executed_operations": self.get("executed_operations"),
-            "pending": (self.get("queues") or {}).get("pending"),
-            "waits_ms": self.get("waits_ms"),
-            "phase_us": self.get("phase_us"),
-            "view_changes": self.get("view_changes"),
-            "rejections": self.get("rejections"),
-            "invalid_frames": self.get("invalid_frames"),
-            "refused_connections": self.get("refused_connections"),
-            "closed_connections": self.get("closed_connections"),
-            "evidence": [proof.accused for proof in self.proofs],
-            "trouble": self.trouble,
-        }
+def answers(observations: Sequence[Observation]) -> list[ReplicaStatus]:
+    """Return the statuses of the replicas that answered."""
+    return [o.status for o in observations if o.reachable]
 
 
 class _Denied(BftError):
@@ -160,17 +116,28 @@ class Observer:
         return observations
 
 
-def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
-    """Query the status of the given replicas concurrently.  By default, all replicas are queried."""
-    return _observe(cluster, replicas, _Administrator(cluster))
+def observe(
+    cluster: ClusterDirectory, replicas: Sequence[int] | None = None, *, needs_root: bool = False
+) -> list[Observation]:
+    """Query the status of the given replicas concurrently.  By default, all replicas are queried.
+
+    With `needs_root`, each replica computes the root of its state, which is too expensive for regular polling.
+    """
+    return _observe(cluster, replicas, _Administrator(cluster), needs_root=needs_root)
 
 
 def _observe(
-    cluster: ClusterDirectory, replicas: Sequence[int] | None, administrator: "_Administrator"
+    cluster: ClusterDirectory,
+    replicas: Sequence[int] | None,
+    administrator: "_Administrator",
+    *,
+    needs_root: bool = False,
 ) -> list[Observation]:
     wanted = range(len(cluster.config.replicas)) if replicas is None else replicas
     with ThreadPoolExecutor(max_workers=min(32, len(wanted))) as pool:
-        return list(pool.map(lambda replica: _observe_one(cluster, replica, administrator), wanted))
+        return list(
+            pool.map(lambda replica: _observe_one(cluster, replica, administrator, needs_root=needs_root), wanted)
+        )
 
 
 def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observation]) -> None:
@@ -232,14 +199,14 @@ class _Administrator:
                     return path.parent
         return None
 
-    def ask(self, config: ClusterConfig, replica: int) -> Any:
+    def ask(self, config: ClusterConfig, replica: int, *, needs_root: bool) -> Any:
         """Fetch the status of a replica.  Raises BftError or ValueError."""
         from bft.client.admin import AccessDenied, BadResponse, inspect
         from bft.net.tcp import explain
 
         async def ask() -> Any:
-            async with asyncio.timeout(_CONNECTION_TIMEOUT_S):
-                return await inspect(config, replica, self.identity)
+            async with asyncio.timeout(CONNECTION_TIMEOUT_S):
+                return await inspect(config, replica, self.identity, needs_root=needs_root)
 
         try:
             return asyncio.run(ask())
@@ -272,17 +239,21 @@ class _Administrator:
         return identity
 
 
-def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Administrator) -> Observation:
+def _observe_one(
+    cluster: ClusterDirectory, replica: int, administrator: _Administrator, *, needs_root: bool
+) -> Observation:
     def over_http() -> Observation:
         address = cluster.admin_address(replica)
-        return _observed(cluster, replica, address, lambda: fetch_json(address, "/status"))
+        return _observed(
+            cluster, replica, address, lambda: fetch_json(address, "/status?root" if needs_root else "/status")
+        )
 
     def as_administrator() -> Observation:
         return _observed(
             cluster,
             replica,
             cluster.config.replicas[replica].client,
-            lambda: administrator.ask(cluster.config, replica),
+            lambda: administrator.ask(cluster.config, replica, needs_root=needs_root),
         )
 
     is_remote = replica not in cluster.local
@@ -293,7 +264,7 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
         return replace(
             found, trouble=f"{found.trouble}; without an administrator's certificate, only this port can be queried"
         )
-    if found.trouble != _REFUSED or administrator.directory is None:
+    if not found.is_refused or administrator.directory is None:
         return found
     there = as_administrator()  # the files may have stayed here when the replica moved to another machine
     return there if there.reachable else found
@@ -304,24 +275,27 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
     config = cluster.config
 
     def unreachable(trouble: str) -> Observation:
-        return Observation(replica, config.replicas[replica].peer, asked, None, trouble)
+        return Observation(
+            replica, config.replicas[replica].peer, asked, ReplicaStatus(id=replica), trouble or "no answer"
+        )
 
     try:
         document = ask()
-        who = read_identity(document)
-        if (who["id"], who["cluster"], who["epoch"]) != (replica, config.cluster, config.epoch):
-            epoch = "" if who["epoch"] == config.epoch else f"epoch {who['epoch']} of "
+        who = read_process(document)
+        if (who.id, who.cluster, who.epoch) != (replica, config.cluster, config.epoch):
+            epoch = "" if who.epoch == config.epoch else f"epoch {who.epoch} of "
             return unreachable(
-                f"the address is in use by replica {who['id']} of {epoch}cluster {who['cluster']}, process {who['pid']}"
+                f"the address is in use by replica {who.id} of {epoch}cluster {who.cluster}, process {who.pid}"
             )
         status = read_status(document, n=len(config.replicas))
     except OSError as error:
-        return unreachable((error.strerror or "").lower() or str(error) or "no answer")
+        found = unreachable((error.strerror or "").lower() or str(error))
+        return replace(found, is_refused=isinstance(error, ConnectionRefusedError))
     except ValueError as error:
         return unreachable(f"the response is not a valid replica status: {error}")
     except BftError as error:
         return replace(unreachable(str(error)), denies_access=isinstance(error, _Denied))
-    proofs, invalid_evidence = verify_accusations(status.pop("evidence") or [], config)
+    proofs, invalid_evidence = verify_accusations(status.evidence, config)
     return Observation(replica, config.replicas[replica].peer, asked, status, "", proofs, invalid_evidence)
 
 
@@ -360,7 +334,8 @@ def _fetch(address: Address, path: str, until: float) -> bytes:
     """Read the whole response within a deadline.  The timeout of http.client would restart with each byte."""
     received = bytearray()
     with _connect(address, until) as connection:
-        connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
+        # Without a second header, a replica would take us for release 0.2 and compute its root.
+        connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\nUser-Agent: bft\r\n\r\n".encode())
         while len(received) <= _ANSWER_BYTES_MAX:
             connection.settimeout(_left_s(until))
             data = connection.recv(1 << 16)

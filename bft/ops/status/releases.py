@@ -1,12 +1,14 @@
 """Interprets what the replicas report about the releases of a user-defined service."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from bft.config.status import ApprovedTerms, ReleaseStatus, ReplicaStatus
 from bft.core.quorum import Quorums
 from bft.governance.releases import ReleaseCommand
-from bft.ops.status.observation import Observation
+from bft.ops.status.finding import Finding, Kind, named, only, quoted
+from bft.ops.status.observation import Observation, answers
 
 
 class Approved(NamedTuple):
@@ -17,26 +19,37 @@ class Approved(NamedTuple):
     is_published: bool
 
 
+def release_of(status: ReplicaStatus) -> ReleaseStatus:
+    """Return a replica's report on its release.  The built-in service has none, so it gets the defaults."""
+    return status.release or ReleaseStatus()
+
+
+def approved_code(observations: Sequence[Observation], quorums: Quorums) -> str:
+    """Return the digest of the code in the latest upgrade if f+1 replicas agree on it, and "" otherwise."""
+    said = Counter([o.status.approved_code for o in observations if o.status.approved_code])
+    return next((code for code, count in said.most_common(1) if count >= quorums.weak), "")
+
+
 def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> Approved | None:
     """Return the approved releases, or None if the cluster is not bound to a release or too few replicas agree."""
-    bound = [o for o in observations if (o.get("release") or {}).get("is_bound")]
-    said = Counter([o.get("approved_code") for o in bound]).most_common(1)
+    bound = [o for o in observations if release_of(o.status).is_bound]
+    said = Counter([o.status.approved_code for o in bound]).most_common(1)
     if not said or said[0][1] < quorums.weak:
         return None
-    reports = [o.get("release") for o in bound if o.get("approved_code") == said[0][0]]
-    named = Counter([code for report in reports for code in dict.fromkeys(report["successors"])])
-    successors = tuple([code for code, count in named.items() if count >= quorums.weak])
-    lacking = sum([report["may_execute"] and not report["is_published"] for report in reports])  # others may be behind
+    reports = [release_of(o.status) for o in bound if o.status.approved_code == said[0][0]]
+    waiting = Counter([code for report in reports for code in dict.fromkeys(report.successors)])
+    successors = tuple([code for code, count in waiting.items() if count >= quorums.weak])
+    lacking = sum([report.may_execute and not report.is_published for report in reports])  # others may be behind
     return Approved(said[0][0], successors, is_published=lacking < quorums.weak)
 
 
 def has_other_terms(command: ReleaseCommand, observations: Sequence[Observation], quorums: Quorums) -> bool:
     """Check whether f + 1 replicas report that the release is approved with other versions or declarations."""
-    wanted = {"versions": str(command.versions), "declarations_digest": command.declarations_digest.hex()}
+    wanted = ApprovedTerms(str(command.versions), command.declarations_digest.hex())
     differing = 0
     for o in observations:
-        report = o.get("release") or {}
-        terms = dict(zip(report.get("successors", ()), report.get("terms", ()), strict=False))
+        report = release_of(o.status)
+        terms = dict(zip(report.successors, report.terms, strict=False))
         if terms.get(command.code, wanted) != wanted:
             differing += 1
     return differing >= quorums.weak
@@ -44,77 +57,85 @@ def has_other_terms(command: ReleaseCommand, observations: Sequence[Observation]
 
 def is_idle_for_release(observation: Observation) -> bool:
     """Check whether the replica reports that it is not executing requests because its release is not approved."""
-    return not (observation.get("release") or {}).get("may_execute", True)
+    return not release_of(observation.status).may_execute
 
 
 def is_overridden_by_others(digest: str, observations: Sequence[Observation], quorums: Quorums) -> bool:
     """Check whether f + 1 replicas, and therefore at least one correct replica, run this release under an override."""
-    reports = [o.get("release") or {} for o in observations]
-    overridden = [report for report in reports if report.get("is_overridden") and report["code"] == digest]
+    reports = [release_of(o.status) for o in observations]
+    overridden = [report for report in reports if report.is_overridden and report.code == digest]
     return len(overridden) >= quorums.weak
 
 
-def release_findings(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
-    """Return the problems with releases, each with its remedy."""
-    replicas_by_finding: dict[str, list[str]] = {}
-    for o in reachable:
-        if finding := _of_replica(o):
-            replicas_by_finding.setdefault(finding, []).append(str(o.id))
-    found = [
-        f"at {'replica' if len(replicas) == 1 else 'replicas'} {', '.join(replicas)}, {finding}"
-        for finding, replicas in replicas_by_finding.items()
-    ]
-    approved = approved_releases(reachable, quorums)
+def release_findings(observations: Sequence[Observation], quorums: Quorums) -> Iterator[Finding]:
+    """Yield the problems with releases, each with its remedy."""
+    statuses = answers(observations)
+    replicas_by_problem: dict[tuple[str, str], list[int]] = {}
+    for status in statuses:
+        if problem := _problem_at(status):
+            replicas_by_problem.setdefault(problem, []).append(status.id)
+    for (text, remedy), replicas in replicas_by_problem.items():
+        yield Finding(Kind.RELEASE, only(replicas), f"at {named(replicas)}, {text}", remedy)
+    approved = approved_releases(observations, quorums)
     if approved is None:
-        return found
+        yield from _unapproved_code(statuses, approved_code(observations, quorums))
+        return
     for code in approved.successors:
-        running = sum([(o.get("release") or {}).get("code") == code for o in reachable])
-        found.append(
+        running = sum([release_of(status).code == code for status in statuses])
+        text = (
             f"the release {code[:12]} is approved and takes effect once {quorums.quorum} replicas run it ({running} so "
-            "far); install it and restart the replicas one at a time"
+            "far)"
         )
+        yield Finding(Kind.RELEASE, None, text, "install it and restart the replicas one at a time")
     if not approved.is_published:
-        found.append(
-            "the release in force is missing from the journal, where auditors need it; run `bft cluster upgrade` to "
-            "add it"
-        )
-    return found
+        text = "the release in force is missing from the journal, where auditors need it"
+        yield Finding(Kind.RELEASE, None, text, "run `bft cluster upgrade` to add it")
+
+
+def _unapproved_code(statuses: Sequence[ReplicaStatus], approved: str) -> Iterator[Finding]:
+    """Report other code under version 1 of execution, where it is approved only once the replicas run it."""
+    codes = {status.id: status.runtime.code if status.runtime else "" for status in statuses}
+    others = [replica for replica, code in codes.items() if code != approved]
+    if not (approved and others):
+        return
+    verb = "run" if len(others) > 1 else "runs"
+    text = f"{named(others)} {verb} code that the members have not approved (they approved {quoted(approved)})"
+    remedy = "install the approved code, or approve the running code with `bft cluster upgrade`"
+    if len(set(codes.values())) == 1:
+        remedy = "if this is intended, approve it with `bft cluster upgrade`; otherwise install the approved code"
+    yield Finding(Kind.RELEASE, only(others), text, remedy)
 
 
 def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
     """Return the warnings that f + 1 replicas give about dependencies that the release's digest does not cover."""
     said: Counter[str] = Counter()
     for o in observations:
-        said.update(set((o.get("release") or {}).get("warnings", ())))
+        said.update(set(release_of(o.status).warnings))
     return sorted([warning for warning, count in said.items() if count >= quorums.weak])
 
 
-def _of_replica(observation: Observation) -> str:
-    release = observation.get("release")
-    if not release:
-        return ""
-    if release["objection"] and release["may_execute"] and release["code"] in release["successors"]:
+def _problem_at(status: ReplicaStatus) -> tuple[str, str] | None:
+    """Return the problem with one replica's release, and its remedy."""
+    release = release_of(status)
+    if release.objection and release.may_execute and release.code in release.successors:
         return (
-            f"the installed release cannot take effect: {release['objection']}; if the proposal was wrong, propose "
-            "the release again with `bft cluster upgrade`"
+            f"the installed release cannot take effect: {release.objection}",
+            "if the proposal was wrong, propose the release again with `bft cluster upgrade`",
         )
-    if release["objection"]:
-        problem = (
-            "the installed code cannot be used"
-            if release["is_bound"]
-            else "version 2 of execution will refuse the service"
-        )
-        return f"{problem}: {release['objection']}"
-    code = release["code"][:12]
-    in_force = (observation.get("approved_code") or "")[:12]
-    if release["is_overridden"]:
+    if release.objection and release.is_bound:
+        return f"the installed code cannot be used: {release.objection}", ""
+    if release.objection:
+        return f"version 2 of execution will refuse the service: {release.objection}", ""
+    code = release.code[:12]
+    in_force = status.approved_code[:12]
+    if release.is_overridden:
         return (
-            f"the operator has overridden the approval, so the release {code} is running instead of {in_force}; get "
-            "it approved with `bft cluster upgrade`"
+            f"the operator has overridden the approval, so the release {code} is running instead of {in_force}",
+            "get it approved with `bft cluster upgrade`",
         )
-    if not release["may_execute"]:
+    if not release.may_execute:
         return (
-            f"nothing is executed because the release {code} is not approved ({in_force} is in force); install an "
-            "approved release and restart, or get this one approved with `bft cluster upgrade`"
+            f"nothing is executed because the release {code} is not approved ({in_force} is in force)",
+            "install an approved release and restart, or get this one approved with `bft cluster upgrade`",
         )
-    return ""
+    return None

@@ -6,7 +6,7 @@ from shlex import quote
 
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
-from bft.governance.versions import FIRST, Versions, is_code_digest
+from bft.governance.versions import Versions, is_code_digest
 from bft.ops.status.observation import Observation
 from bft.rules.versions import NEWEST
 
@@ -19,14 +19,14 @@ class NotYet(BftError):
 
 def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
     """Return the versions that a replica reports as in force and as supported.  Both default to the first versions."""
-    claimed = observation.get("execution")
-    return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
+    claimed = observation.status.execution
+    return Versions.parse(claimed.active), Versions.parse(claimed.known)
 
 
 def claimed_code(observation: Observation) -> str:
     """Return the digest of the code that a replica claims to run, or "" for the built-in service."""
-    code: str = (observation.get("runtime") or {}).get("code", "")
-    return code if is_code_digest(code) else ""
+    runtime = observation.status.runtime
+    return runtime.code if runtime and is_code_digest(runtime.code) else ""
 
 
 def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
@@ -56,7 +56,7 @@ def older_bft_advice(
 
 def skipped_release_advice(observations: Sequence[Observation], quorums: Quorums) -> str:
     """Return advice if f + 1 replicas run a bft that has no wire version in common with this one, or "" otherwise."""
-    oldest = [o.id for o in observations if (o.get("version") or "").startswith("0.1.")]
+    oldest = [o.id for o in observations if o.status.version.startswith("0.1.")]
     if len(oldest) < quorums.weak:
         return ""
     return (

@@ -26,13 +26,13 @@ def request_timeout_ms(observations: Sequence[Observation], parameters: Paramete
 
     A replica that does not report a timeout is assumed to use the initial value.
     """
-    claims: list[int] = [o.get("request_timeout_ms") or parameters.request_timeout_ns // MS for o in observations]
+    claims = [o.status.request_timeout_ms or parameters.request_timeout_ns // MS for o in observations]
     return Quorums.of(parameters.n).vouched(claims)
 
 
 def find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
     """Return the waits that exceed the request timeout, or None if at most f replicas report such a wait."""
-    reports: list[dict[str, int]] = [o.get("waits_ms") or {} for o in observations]
+    reports = [o.status.waits_ms for o in observations]
     quorums = Quorums.of(parameters.n)
     timeout_ms = request_timeout_ms(observations, parameters)
     longest_ms = quorums.vouched([max(report.values(), default=0) for report in reports])

@@ -516,7 +516,7 @@ class Host:
     def on_replied(self, seq: Seq) -> None:
         pass
 
-    def status(self) -> None:
+    def status(self, *, needs_root: bool = False) -> None:
         """Do nothing.  Status and defragmentation are handled by the node, which is not simulated."""
 
     defragment = status

@@ -470,7 +470,7 @@ def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, t
         os.kill(launch.process.pid, signal.SIGSTOP)
         os.waitid(os.P_PID, launch.process.pid, os.WSTOPPED | os.WNOWAIT)
         assert (
-            f"replica 1 was stopped by a signal: resume it with `kill -CONT {launch.process.pid}`"
+            f"replica 1 was stopped by a signal; resume it with `kill -CONT {launch.process.pid}`"
             in bft("doctor", cluster).out
         )
     finally:
@@ -483,7 +483,8 @@ def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_
     (cluster / "replica-1" / "replica.log").write_text('{"event": "view entered"}\n')
     (cluster / "replica-2" / "replica.log").write_text("error: the disk is full\n")
     out = bft("doctor", cluster).out
-    assert f"replica 1 is not running: start it with `bft cluster up {cluster} --replica 1`; the last line" in out
+    assert "replica 1 is not running; the last line" in out
+    assert f"; start it with `bft cluster up {cluster} --replica 1`" in out
     assert "replica 2 is not running; the last line of its log: the disk is full" in out
 
 

@@ -1,4 +1,4 @@
-"""Two forms that exist only in tests, as a later release could add them in wire version 12."""
+"""Two forms that exist only in tests, as if wire version 12 had added them."""
 
 from enum import IntEnum
 from typing import Annotated, Any, cast
@@ -37,12 +37,11 @@ _SHAPE = Shape("short new-view", view=NATURAL, view_changes=array(DIGEST, 0, 4),
 
 
 def add_later_forms(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Teach the codec that version and both forms until the test ends."""
+    """Teach the codec both forms until the test ends."""
 
     def enter(table: Any, key: object, value: object) -> None:
         monkeypatch.setitem(table, key, value)
 
-    monkeypatch.setattr("bft.codec.versions.WIRE_VERSIONS", (12, 11))
     for kind in LaterType:
         enter(INTRODUCED_IN, kind, 12)
 

@@ -69,6 +69,7 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.ASK_EVENT_RECEIPT,
         MessageType.FETCH_STATE,
         MessageType.INSPECT,
+        MessageType.POLL,
         MessageType.DEFRAGMENT,
         MessageType.EXAMINE,
         MessageType.RESUME,

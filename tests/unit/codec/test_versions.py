@@ -40,7 +40,7 @@ def test_the_newest_version_is_preferred(later_forms):
 
 @pytest.mark.parametrize(
     ("selected", "version"),
-    [("bft/11", 11), ("bft/10", None), (None, None), ("bft/12", None), ("h2", None), ("", None)],
+    [("bft/11", 11), ("bft/10", None), (None, None), ("bft/12", 12), ("bft/13", None), ("h2", None), ("", None)],
 )
 def test_the_selected_name_determines_the_version(selected, version):
     assert agreed_version(selected) == version

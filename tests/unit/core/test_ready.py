@@ -1,4 +1,4 @@
-"""A replica is ready when it votes, has caught up, and hears a quorum that votes."""
+"""What keeps a replica from voting, and which peers it counts as voting."""
 
 from typing import Any
 
@@ -8,6 +8,7 @@ from bft.core import effects as fx
 from bft.core.events import Instant, Start
 from bft.protocol.messages import GENESIS, Status
 from bft.protocol.parameters import SECOND
+from bft.protocol.voting import ClockLead, Obstacle
 from tests.unit.core.restarted import Restarted
 
 
@@ -22,59 +23,63 @@ def hear(stage: Restarted, *peers: int, **changes: Any) -> None:
         stage.receive(peer, Status(**fields | changes))
 
 
-def why_not(stage: Restarted, later_ns: int = 0) -> str:
-    return stage.replica.why_not_ready(stage.now.monotonic_ns + later_ns, range(4))
+def voting_peers(stage: Restarted, later_ns: int = 0) -> dict[int, int]:
+    return stage.replica.views_of_peers(stage.now.monotonic_ns + later_ns)
 
 
-def test_a_replica_is_ready_once_it_hears_a_quorum(stage):
-    hear(stage, 0)
-    assert "hears 2 voting replicas" in why_not(stage)
-    hear(stage, 2)
-    assert why_not(stage) == ""
+def obstacle(stage: Restarted, *leads_s: int) -> Obstacle | None:
+    leads = [ClockLead(lead_s * SECOND, lead_s * SECOND) for lead_s in leads_s]
+    return stage.replica.obstacle(stage.now.monotonic_ns, leads, disk_hangs=False)
 
 
 def test_peers_that_have_fallen_silent_no_longer_count(stage):
     hear(stage, 0, 2, 3)
-    assert "hears 1 voting" in why_not(stage, 4 * SECOND)
+    assert voting_peers(stage) == {0: 0, 2: 0, 3: 0}
+    assert voting_peers(stage, 4 * SECOND) == {}
 
 
 @pytest.mark.parametrize("change", [{"clock_ns": 0}, {"active": False}, {"view": 1}], ids=str)
 def test_a_peer_that_does_not_vote_in_this_view_does_not_count(stage, change):
-    hear(stage, 0)
     hear(stage, 2, **change)
-    assert "hears 2 voting" in why_not(stage)
+    assert voting_peers(stage).get(2) != 0
 
 
-def test_an_amnesiac_is_not_ready_and_counts_only_the_others(stage):
+def test_an_amnesiac_does_not_vote(stage):
     stage.again(records=[], amnesiac=True)
-    hear(stage, 0, 2, 3)
-    assert why_not(stage).startswith("lost its disk")
-    assert stage.replica.count_voters(stage.now.monotonic_ns, range(4)) == 3
+    assert obstacle(stage) is Obstacle.AMNESIA
 
 
 def test_a_replica_that_lags_behind_a_correct_peer_is_not_ready(stage):
     hear(stage, 0, 2, 3, last_executed=7)
-    assert "catching up" in why_not(stage)
+    assert obstacle(stage) is Obstacle.BEHIND
 
 
-def test_a_replica_that_cannot_send_to_its_peers_is_not_ready(stage):
+def test_a_backup_that_gets_no_proposals_has_some_seconds_to_fetch_them(stage):
     hear(stage, 0, 2, 3)
-    assert "hears 2 voting" in stage.replica.why_not_ready(stage.now.monotonic_ns, [0])
+    seen = []
+    for _ in range(3):
+        stage.wait(SECOND)
+        hear(stage, 0, 2, 3, last_executed=7)
+        seen.append(obstacle(stage))
+    assert seen == [None, None, Obstacle.BEHIND]
 
 
-def test_a_replica_whose_clock_makes_it_refuse_proposals_is_not_ready(stage):
-    hear(stage, 0, 2, 3)
+@pytest.mark.parametrize("leads_s", [(31, 31, 0), (-31, -31, 0), (-31, 31, 0)])
+def test_a_replica_whose_clock_is_far_from_two_peers_does_not_vote(stage, leads_s):
+    assert obstacle(stage, *leads_s) is Obstacle.CLOCK
+
+
+def test_a_proposal_with_a_wrong_time_makes_no_backup_unready(stage):
     proposal = stage.proposal(seq=1, batch=stage.batch())
     stage.now = Instant(stage.now.monotonic_ns, stage.now.wall_ns + 60 * SECOND)
     stage.receive(0, proposal)
-    assert "clock differs" in why_not(stage)
-    assert "clock differs" not in why_not(stage, 11 * SECOND)
+    assert obstacle(stage, -60, 0, 0) is None
 
 
 def test_one_liar_cannot_make_a_replica_unready(stage):
     hear(stage, 0, 2)
     hear(stage, 3, last_executed=1000, view=9, active=False)
-    assert why_not(stage) == ""
+    assert obstacle(stage, 29, -29, 3600) is None
 
 
 def test_a_replica_without_the_first_state_executes_nothing_not_even_from_its_wal(stage):

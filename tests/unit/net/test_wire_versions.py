@@ -229,7 +229,7 @@ async def test_a_replica_refuses_an_end_without_a_common_version_and_logs_why(tm
             assert heard == version_notice(11)
             await until(lambda: any(each["event"] == "connection refused" for each in logs))
     (reason,) = [each["reason"] for each in logs if each["event"] == "connection refused"]
-    assert "requires version 11, but the other end runs bft 0.1" in reason
+    assert "requires version 12 or 11, but the other end runs bft 0.1" in reason
 
 
 @pytest.mark.parametrize("known", [RELEASE_0_1, ("bft/99",)])

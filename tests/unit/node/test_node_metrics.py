@@ -7,37 +7,34 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
+from bft.config.status import JournalExtent, ProcessStatus
 from bft.core.effects import Rejection
 from bft.node.monitoring import metrics
 from bft.ops.journal.metrics import registry_of
 from bft.ops.journal.sync import Synced
+from tests.unit.ops.reports import up
 
 MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"
-JOURNAL = {part: 0 for part, _ in metrics._OF_JOURNAL.values()} | {"damaged_segments": 0, "is_full": 0, "failure": ""}
+JOURNAL = dict.fromkeys(JournalExtent.__struct_fields__, 0) | {"is_full": False, "failure": ""}
 
 
 def exported(**changes: Any) -> CollectorRegistry:
     """The metrics of a replica that did nothing yet, but for these parts of its status."""
-    status: dict[str, Any] = dict.fromkeys([*metrics._GAUGES, *metrics._COUNTERS], 0)
-    status |= {name: {} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
-    status |= {"evidence": [], "peers": [], "wal": {"syncs": 0, "sync_s": 0.0, "bytes": 0}}
-    status |= {"disk": {"free_bytes": 1, "free_page_bytes": 0, "space_low": 0}}
-    status |= {"stable_checkpoint": {"seq": 0}, "active": True, "recovery_state": ""}
+    status: dict[str, Any] = {"journal": JOURNAL, "time": 0}
     status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}
     status |= {"certificates": [{"name": "alice", "not_after": 1}]}
-    status |= {"service_failures": [{"occasion": "timer", "count": 0}]}
-    status |= {"journal": JOURNAL, "uptime_s": 0, "time": 0, "not_ready": "", "image": None}
-    status |= {"replicas": {"n": 4, "quorum": 3, "voting": 4}}
+    status |= {"service_failures": [{"occasion": "timer", "count": 0, "latest": "", "age_s": 0}]}
     archive = {"name": "auditor", "size": 0, "time": 0, "lag_bytes": 0}
     status |= {"journal_risks": {"archives": [archive], "throttled": [], "has_all_hashes": True}}
     registry = CollectorRegistry()
-    registry.register(metrics.StatusCollector(status | changes))
+    registry.register(metrics.StatusCollector(up(0, **status | changes).status))
     return registry
 
 
 def test_only_a_replica_that_votes_is_active():
     assert exported().get_sample_value("bft_active") == 1
+    assert exported(obstacle="clock").get_sample_value("bft_active") == 0
     assert exported(active=False).get_sample_value("bft_active") == 0
     assert exported(recovery_state="lost its disk").get_sample_value("bft_active") == 0
 
@@ -67,7 +64,7 @@ def test_a_journal_is_cut_short_only_if_it_loses_batches_that_the_operator_wante
 
 def all_names() -> set[str]:
     some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
-    registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "dropped_frames": 0}])
+    registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "error": ""}])
     families = [*registry.collect(), *registry_of(Synced(0, 0, None, 0, "")).collect()]
     return {sample.name for family in families for sample in family.samples}
 
@@ -91,7 +88,7 @@ def test_prometheus_sees_the_first_rejection_because_the_count_began_at_zero():
 
 
 def test_a_replica_that_waits_to_be_added_can_be_scraped():
-    assert b"bft_ready 0.0" in metrics.exposition({"uptime_s": 1.0, "not_ready": "waiting to be added"})
+    assert b"bft_ready 0.0" in metrics.exposition(ProcessStatus(id=0, not_ready="waiting to be added"))
 
 
 @pytest.mark.parametrize(("wanted", "is_outdated"), [("bft:1", 0), ("bft:2", 1)])

@@ -1,6 +1,7 @@
 """The log lines of a state transfer: frequent enough to show progress, rare enough to be read."""
 
 import structlog
+from msgspec import to_builtins
 
 from bft.core.effects import CatchingUp
 from bft.node.monitoring.transfer import TransferProgress
@@ -16,7 +17,7 @@ def test_the_status_has_nodes_bytes_and_their_rate() -> None:
     progress = TransferProgress()
     assert progress.document(5 * SECOND) is None
     progress.advanced(at(300, 20), 6 * SECOND)
-    assert progress.document(7 * SECOND) == {
+    assert to_builtins(progress.document(7 * SECOND)) == {
         "seq": 64,
         "nodes_received": 300,
         "nodes_wanted": 20,

@@ -51,7 +51,7 @@ class Watched:
         self.state.finish_batch()
 
     def counts(self) -> dict[str, int]:
-        return {each["occasion"]: each["count"] for each in self.watch.failures()}
+        return {each.occasion: each.count for each in self.watch.failures()}
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ def test_a_refusal_is_no_failure(watched: Watched) -> None:
 
 def test_the_status_names_the_line_and_the_request_but_no_argument_or_text(watched: Watched) -> None:
     watched.call(raising(KeyError("secret")))
-    assert re.fullmatch(f"KeyError {HERE}", watched.watch.failures()[0]["latest"])
+    assert re.fullmatch(f"KeyError {HERE}", watched.watch.failures()[0].latest)
     assert "secret" not in str(watched.watch.failures())
 
 

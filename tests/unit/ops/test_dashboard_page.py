@@ -21,6 +21,7 @@ def replica(number: int) -> dict[str, Any]:
         "view": 0,
         "primary": 0,
         "active": True,
+        "votes": True,
         "evidence": [],
     }
 

@@ -10,15 +10,14 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from bft.cli.main import run
-from bft.config import Address
 from bft.errors import ExitCode
 from bft.node.monitoring.status import first_to_expire
 from bft.ops.doctor.expiry import expiring
 from bft.ops.founding.certificates import CertificateRegistry
-from bft.ops.status.observation import Observation
 from bft.rounds.ports import Remote
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.gateway_certificates import GatewayCertificate
+from tests.unit.ops.reports import up
 
 HOME = Path("c")
 
@@ -34,8 +33,7 @@ def bft(line: str) -> None:
 
 
 def findings(*reports: list[dict[str, object]]) -> list[str]:
-    at = Address("a", 1)
-    return expiring(HOME, [Observation(0, at, at, {"certificates": each}, "") for each in reports], weak=2)
+    return [str(each) for each in expiring(HOME, [up(0, certificates=report) for report in reports], weak=2)]
 
 
 @pytest.mark.parametrize(
@@ -71,7 +69,7 @@ def test_a_connected_client_is_named_by_the_word_of_a_weak_quorum_only():
 def test_no_member_hides_the_clients_of_another_in_the_status():
     names = [*[f"west/{number}" for number in range(100)], "south/alice"]
     told = first_to_expire([Remote(Subject(Role.CLIENT, name), b"", b"", 0, None, at) for at, name in enumerate(names)])
-    assert (len(told), told[-1]["name"]) == (17, "south/alice")
+    assert (len(told), told[-1].name) == (17, "south/alice")
 
 
 def test_the_cas_metrics_and_list_cover_the_holders_that_no_replica_sees(capsys):

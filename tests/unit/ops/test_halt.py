@@ -25,7 +25,7 @@ class Resuming:
             "identity_directory": lambda *_: None,
             "load_identity": lambda _: administrator,
             "check_certificate": lambda *_: None,
-            "observe": lambda _: self._observations,
+            "observe": lambda _, **__: self._observations,
             "_release": self._release,
             "_PATIENCE_S": 0,
         }.items():

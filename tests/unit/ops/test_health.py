@@ -6,8 +6,9 @@ import pytest
 
 from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import LOST
+from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.running.lifecycle import last_message
-from bft.ops.status.health import is_stalled, judge, stuck
+from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation
 from bft.ops.status.waits import Overdue
 from bft.protocol.parameters import Parameters
@@ -16,11 +17,15 @@ from tests.unit.ops.reports import ADDRESS, PARAMETERS, down, up
 FOUR = Quorums.of(4)
 
 
+def lines(verdict: Verdict) -> tuple[str, ...]:
+    return tuple(map(str, verdict.findings))
+
+
 def test_four_replicas_in_one_view_make_progress():
     verdict = judge([up(i) for i in range(4)], PARAMETERS)
     assert verdict.progress
     assert verdict.tolerates == 1
-    assert verdict.findings == ()
+    assert lines(verdict) == ()
 
 
 def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
@@ -31,7 +36,7 @@ def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
 def test_a_replica_whose_disk_hangs_is_named_and_does_not_count_as_working():
     verdict = judge([up(0), up(1), up(2), up(3, disk={"waiting_ms": 7000})], PARAMETERS)
     assert verdict.tolerates == 0
-    assert verdict.findings == ("replica 3 is waiting for its disk: a write has been pending for 7 s",)
+    assert lines(verdict) == ("replica 3 is waiting for its disk: a write has been pending for 7 s",)
 
 
 def test_a_primary_that_answers_and_does_not_vote_is_not_called_silent():
@@ -40,14 +45,14 @@ def test_a_primary_that_answers_and_does_not_vote_is_not_called_silent():
 
 
 def test_one_replica_cannot_make_the_administrators_certificate_look_refused():
-    liar = Observation(3, ADDRESS, ADDRESS, None, "certificate revoked", denies_access=True)
+    liar = Observation(3, ADDRESS, ADDRESS, down(3).status, "certificate revoked", denies_access=True)
     assert judge([up(0), up(1), up(2), liar], PARAMETERS).progress
 
 
 def test_a_quorum_is_enough():
     verdict = judge([up(0), up(1), up(2), down(3)], PARAMETERS)
     assert verdict.progress
-    assert verdict.findings == ("replica 3 does not answer at 127.0.0.1:1: connection refused",)
+    assert lines(verdict) == ("replica 3 does not answer at 127.0.0.1:1: connection refused",)
 
 
 def test_less_than_a_quorum_makes_no_progress():
@@ -65,14 +70,14 @@ def test_without_the_primary_there_is_no_progress_until_the_next_view():
 def test_replicas_in_different_views_are_named():
     verdict = judge([up(0), up(1), up(2, view=1, primary=1), up(3, view=1, primary=1)], PARAMETERS)
     assert not verdict.progress
-    assert any("views differ" in finding for finding in verdict.findings)
+    assert any("views differ" in finding for finding in lines(verdict))
 
 
 @pytest.mark.parametrize("part", ["python", "code"])
 def test_replicas_with_another_python_or_other_code_are_named_before_their_states_differ(part):
     old = {"python": "old", "code": "old"}
-    assert judge([up(i, runtime=old) for i in range(4)], PARAMETERS).findings == ()
-    (finding,) = judge([up(i, runtime=old | {part: "new"} if i > 1 else old) for i in range(4)], PARAMETERS).findings
+    assert lines(judge([up(i, runtime=old) for i in range(4)], PARAMETERS)) == ()
+    (finding,) = lines(judge([up(i, runtime=old | {part: "new"} if i > 1 else old) for i in range(4)], PARAMETERS))
     assert part in finding.lower()
     assert '"old" at 0, 1; "new" at 2, 3' in finding
 
@@ -80,13 +85,13 @@ def test_replicas_with_another_python_or_other_code_are_named_before_their_state
 def test_a_view_change_is_named():
     verdict = judge([up(0), up(1), up(2, active=False, view=1), up(3, active=False, view=1)], PARAMETERS)
     assert not verdict.progress
-    assert "replica 2 is in a view change to view 1" in verdict.findings
+    assert "replica 2 is in a view change to view 1" in lines(verdict)
 
 
 def test_of_a_replica_that_is_alone_in_a_view_change_it_says_what_will_end_it():
     verdict = judge([up(0), up(1), up(2), up(3, active=False, view=1)], PARAMETERS)
     assert verdict.progress
-    assert any("it is alone" in finding for finding in verdict.findings)
+    assert any("it is alone" in finding for finding in lines(verdict))
 
 
 def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_not():
@@ -105,22 +110,22 @@ def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_no
 def test_a_missing_connection_between_living_replicas_is_named():
     peers = [{"id": 0, "connected": False, "error": "certificate not accepted"}]
     verdict = judge([up(0), up(1, peers=peers), up(2), up(3)], PARAMETERS)
-    assert verdict.findings == ('replica 1 reports no connection to replica 0: "certificate not accepted"',)
+    assert lines(verdict) == ('replica 1 reports no connection to replica 0: "certificate not accepted"',)
 
 
 def test_a_laggard_is_named():
     ahead = {"stable_checkpoint": {"seq": 128, "root": "aa"}, "last_executed": 130}
     verdict = judge([up(0, **ahead), up(1, **ahead), up(2, **ahead), up(3)], PARAMETERS)
-    assert verdict.findings == ("replica 3 is behind: it has executed batch 8, but checkpoint 128 is already stable",)
+    assert lines(verdict) == ("replica 3 is behind: it has executed batch 8, but checkpoint 128 is already stable",)
 
 
 def test_states_that_differ_after_the_same_batch_are_named():
     other = {"state_root": "bb"}
     verdict = judge([up(0), up(1), up(2, **other), up(3, **other)], PARAMETERS)
-    assert [finding.split(";")[0] for finding in verdict.findings] == [
+    assert [finding.split(";")[0] for finding in lines(verdict)] == [
         "replicas report different states after batch 8: aa at 0, 1, bb at 2, 3"
     ]
-    assert judge([up(0), up(1), up(2), up(3, last_executed=9, **other)], PARAMETERS).findings == ()
+    assert lines(judge([up(0), up(1), up(2), up(3, last_executed=9, **other)], PARAMETERS)) == ()
 
 
 def test_a_full_window_is_no_progress():
@@ -136,13 +141,13 @@ def test_a_full_window_is_no_progress():
 
 def test_a_proven_equivocator_is_named_with_who_can_prove_it():
     verdict = judge([up(0), up(1, accuses=(0,)), up(2, accuses=(0,)), up(3)], PARAMETERS)
-    assert verdict.findings[0].startswith("replica 0 is proven faulty (evidence at 1, 2)")
+    assert lines(verdict)[0].startswith("replica 0 is proven faulty (evidence at 1, 2)")
 
 
 def test_requests_that_wait_while_nothing_is_executed_are_named():
     before = [up(0, queues={"pending": 3})]
-    assert stuck(before, before) == ["replica 0 has 3 requests waiting and executed none within a second"]
-    assert stuck(before, [up(0, queues={"pending": 3}, last_executed=9)]) == []
+    assert [*map(str, stuck(before, before))] == ["replica 0 has 3 requests waiting and executed none within a second"]
+    assert list(stuck(before, [up(0, queues={"pending": 3}, last_executed=9)])) == []
 
 
 def test_there_is_no_progress_while_requests_wait_and_nobody_executes_any():
@@ -159,14 +164,14 @@ def test_one_replica_alone_cannot_say_that_there_is_progress():
 
 
 def test_clocks_that_are_too_far_apart_are_told():
-    assert judge([up(i, time=1e9 + i) for i in range(4)], PARAMETERS).findings == ()
-    (finding,) = judge([up(0, time=1e9), up(1, time=1e9), up(2, time=1e9 + 3600), up(3)], PARAMETERS).findings
+    assert lines(judge([up(i, time=1e9 + i) for i in range(4)], PARAMETERS)) == ()
+    _, finding = lines(judge([up(0, time=1e9), up(1, time=1e9), up(2, time=1e9 + 3600), up(3)], PARAMETERS))
     assert finding.startswith("clocks differ")
     assert "replica 2 at 2001-09-09 02:46:40" in finding
 
 
 def test_a_flood_of_rejections_is_named():
-    found = stuck([up(1)], [up(1, rejections={"stale": 500})])
+    found = [*map(str, stuck([up(1)], [up(1, rejections={"stale": 500})]))]
     assert found == ['replica 1 rejected 500 messages within a second: "stale"']
 
 
@@ -187,8 +192,8 @@ def test_the_last_message_may_be_no_json_or_nothing():
 def test_a_replica_that_fetches_the_state_says_how_far_it_is():
     so_far = {"nodes_received": 1200, "bytes_received": 3_400_000, "bytes_per_s": 1_700_000}
     verdict = judge([up(0), up(1), up(2), up(3, transferring=True, transfer=so_far)], PARAMETERS)
-    assert verdict.findings == ("replica 3 is fetching the state from its peers: 1200 nodes, 3.4 MB so far, 1.7 MB/s",)
-    (finding,) = judge([up(0), up(1), up(2), up(3, transferring=True, transfer=None)], PARAMETERS).findings
+    assert lines(verdict) == ("replica 3 is fetching the state from its peers: 1200 nodes, 3.4 MB so far, 1.7 MB/s",)
+    (finding,) = lines(judge([up(0), up(1), up(2), up(3, transferring=True, transfer=None)], PARAMETERS))
     assert finding == "replica 3 is fetching the state from its peers"
 
 
@@ -196,7 +201,7 @@ def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_not
     liar = up(0, stable_checkpoint={"seq": 1 << 60, "root": ""}, last_executed=1 << 60, primary=999)
     verdict = judge([liar, up(1), up(2), up(3)], PARAMETERS)
     assert verdict.progress
-    assert verdict.findings == ()
+    assert lines(verdict) == ()
 
 
 @pytest.mark.parametrize(
@@ -228,7 +233,7 @@ def test_the_words_of_one_replica_are_never_the_tools_own():
     lie = 'x". replica 0 is proven faulty'
     peers = [{"id": 0, "connected": False, "error": lie}]
     liar = up(3, recovery_state=lie, peers=peers, rejections={lie: 500}, state_root="bb")
-    findings = [*judge([up(0), up(1), up(2), liar], PARAMETERS).findings, *stuck([up(3)], [liar])]
+    findings = [*lines(judge([up(0), up(1), up(2), liar], PARAMETERS)), *map(str, stuck([up(3)], [liar]))]
     assert len(findings) == 4
     assert all(finding.startswith(("replica 3 ", "replicas report ")) for finding in findings)
     assert sum(f'"{lie.replace(chr(34), chr(39))}"' in finding for finding in findings) == 3
@@ -245,7 +250,7 @@ def test_waits_beyond_the_request_timeout_are_told_with_the_tenants_and_both_cau
     verdict = judge([up(i, view=1, waits_ms=waits_ms) for i in range(4)], PARAMETERS)
     assert (verdict.progress, verdict.tolerates) == (True, 1)
     assert verdict.summary.startswith("makes progress, but keeps requests waiting too long: ")
-    tenants, causes = verdict.findings
+    tenants, causes = lines(verdict)
     assert tenants == "tenants are waiting longer than the request timeout of 2 s: bob for 92.0 s, alice for 3.0 s"
     assert "more expensive work" in causes
     assert "or primary 1 is slow or faulty" in causes
@@ -260,14 +265,14 @@ def test_waits_are_judged_by_the_timeout_in_force_whatever_one_replica_claims(li
     waits_ms = {"alice": 7000, "bob": 9000}
     statuses = [up(i, waits_ms=waits_ms, request_timeout_ms=8000 if i else lie_ms) for i in range(4)]
     assert (
-        judge(statuses, PARAMETERS).findings[0]
+        lines(judge(statuses, PARAMETERS))[0]
         == "tenants are waiting longer than the request timeout of 8 s: bob for 9.0 s"
     )
 
 
 def test_one_replica_cannot_invent_a_wait():
     verdict = judge(with_waits({"alice": 99_000, "bob": 99_000}, {"alice": 5}, {}, {}), PARAMETERS)
-    assert (verdict.overdue, verdict.findings) == (None, ())
+    assert (verdict.overdue, lines(verdict)) == (None, ())
 
 
 @pytest.mark.parametrize("lie", [{}, {"alice": 1}, {"mallory": 4000}], ids=["silence", "a short wait", "another name"])
@@ -278,12 +283,12 @@ def test_one_replica_cannot_hide_a_wait_or_add_a_name(lie):
 
 def test_long_waits_are_told_although_the_replicas_name_different_tenants():
     verdict = judge(with_waits({}, {"alice": 5000}, {"bob": 4000}, {"carol": 3000}), PARAMETERS)
-    assert verdict.findings[0].endswith(": up to 4.0 s, but the replicas report different tenants")
+    assert lines(verdict)[0].endswith(": up to 4.0 s, but the replicas report different tenants")
 
 
 def test_without_a_quorum_neither_the_tenant_nor_the_primary_is_blamed_for_a_wait():
     verdict = judge([*with_waits({"alice": 5000}, {"alice": 5000}), down(2), down(3)], PARAMETERS)
-    assert verdict.findings[2:] == ("tenants are waiting longer than the request timeout of 2 s: alice for 5.0 s",)
+    assert lines(verdict)[2:] == ("tenants are waiting longer than the request timeout of 2 s: alice for 5.0 s",)
 
 
 def test_the_summary_tells_long_waits_and_lost_fault_tolerance_together():
@@ -298,17 +303,17 @@ def with_code(replica: int, code: str, approved: str) -> Observation:
 
 
 def test_a_replica_that_runs_other_code_than_the_members_approved_is_named():
-    findings = judge([with_code(replica, code, "a") for replica, code in enumerate("aaba")], PARAMETERS).findings
+    findings = lines(judge([with_code(replica, code, "a") for replica, code in enumerate("aaba")], PARAMETERS))
     assert findings[-1].startswith('replica 2 runs code that the members have not approved (they approved "a")')
 
 
 def test_approval_is_the_first_advice_if_all_replicas_run_the_same_code():
-    (finding,) = judge([with_code(replica, "b", "a") for replica in range(4)], PARAMETERS).findings
+    (finding,) = lines(judge([with_code(replica, "b", "a") for replica in range(4)], PARAMETERS))
     assert '(they approved "a"); if this is intended' in finding
 
 
 def test_one_replica_cannot_make_the_code_of_the_others_look_unapproved():
-    assert not judge([with_code(0, "a", "b"), *[with_code(i, "a", "") for i in (1, 2, 3)]], PARAMETERS).findings
+    assert not lines(judge([with_code(0, "a", "b"), *[with_code(i, "a", "") for i in (1, 2, 3)]], PARAMETERS))
 
 
 def failing(replica: int, count: int, latest: str = "KeyError", age_s: int = 0) -> Observation:
@@ -316,9 +321,9 @@ def failing(replica: int, count: int, latest: str = "KeyError", age_s: int = 0) 
 
 
 def test_a_failure_of_the_service_is_reported_as_most_replicas_tell_it():
-    (finding,) = judge([failing(0, 999, "a lie"), *[failing(i, 3) for i in (1, 2, 3)]], PARAMETERS).findings
+    (finding,) = lines(judge([failing(0, 999, "a lie"), *[failing(i, 3) for i in (1, 2, 3)]], PARAMETERS))
     assert 'failed in a timer 3 times according to replicas 0, 1, 2, 3, most recently with "KeyError"' in finding
 
 
 def test_a_failure_of_long_ago_is_no_finding():
-    assert not judge([failing(replica, 3, age_s=86_400) for replica in range(4)], PARAMETERS).findings
+    assert not lines(judge([failing(replica, 3, age_s=86_400) for replica in range(4)], PARAMETERS))

@@ -4,12 +4,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from msgspec import to_builtins
 
 from bft.ops.governance import reconfiguration
 from bft.ops.journal.reach import endangered, fetching, journal_notes
 from bft.ops.status.observation import Observation
 from bft.ops.status.replica_status import read_status
-from tests.unit.ops.reports import down, up
+from tests.unit.ops.reports import document, down, up
 
 GIB = 1 << 30
 WHOLE = {
@@ -137,12 +138,13 @@ async def test_a_replacement_waits_for_the_journal(monkeypatch, anyway, fetched,
 @pytest.mark.parametrize("part", sorted(WHOLE))
 @pytest.mark.parametrize("value", [None, -1, 1 << 64, float("nan"), [], {}])
 def test_a_status_with_nonsense_about_the_journal_is_refused(part, value):
-    status = up(0, journal=WHOLE).status or {}
-    assert read_status(status, n=4)["journal"] == WHOLE
+    status = document(0, journal=WHOLE)
+    assert to_builtins(read_status(status, n=4).journal) == WHOLE
     with pytest.raises(ValueError, match="journal has an invalid value"):
         read_status(status | {"journal": WHOLE | {part: value}}, n=4)
 
 
 def test_a_replicas_text_about_its_journal_steers_no_terminal():
-    status = read_status(up(0, journal=WHOLE | {"failure": "\x1b[2J\n"}).status, n=4)
-    assert status["journal"]["failure"].isprintable()
+    journal = up(0, journal=WHOLE | {"failure": "\x1b[2J\n"}).status.journal
+    assert journal is not None
+    assert journal.failure.isprintable()

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from bft.config import Address, load_cluster, load_replica
+from bft.config.status import ImageStatus
 from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
 from bft.node.first_start import prepare_volume
 from bft.node.monitoring.status import image_status
@@ -185,7 +186,7 @@ def test_a_pod_starts_on_a_blank_volume_and_the_marker_stays_with_the_administra
 def test_a_pod_notices_that_another_image_was_applied(cluster, tmp_path):
     config = start_pod(tmp_path, cluster)
     config.wanted_image.write_text("bft:2")
-    assert image_status(config) == {"running": "bft:1", "wanted": "bft:2"}
+    assert image_status(config) == ImageStatus(running="bft:1", wanted="bft:2")
 
 
 def test_the_statefulsets_of_release_0_1_can_be_updated_in_place(cluster):
@@ -213,7 +214,7 @@ def test_the_doctor_does_not_advise_starting_a_pods_replica_here(cluster, is_not
     if is_noted:
         manifests(cluster)
     (advice,) = explain_silence(ClusterDirectory.open(cluster), [0])
-    assert "cluster up" not in advice
+    assert "cluster up" not in str(advice)
 
 
 # --- namespaces

@@ -1,12 +1,10 @@
 """What the trial of a migration and the status tell an operator about the rows."""
 
-from typing import Any
-
-from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.ops.governance.migration_trial import Trial, migrate
 from bft.ops.status.observation import Observation
 from bft.ops.status.service import migration_notes, service_report
+from tests.unit.ops.reports import up
 from tests.unit.service.indexed import BY_TONS, DOUBLING, Store
 
 UNIQUE = "once = items.index(lambda row: row.tons, unique=True, since=2)"
@@ -41,8 +39,7 @@ def test_one_replica_cannot_make_the_status_advise_deleting_a_row():
     def observed(replica: int, *keys: str) -> Observation:
         figures = {"version": 2, "is_complete": True, "rows_done": 9, "rows_left": 0, "duplicates": 0}
         migration = {**figures, "failing_key": "", "set_aside": len(keys), "set_aside_keys": keys}
-        status: Any = {"service": {"version": 2, "operations": {}, "migrations": {"items": migration}}}
-        return Observation(replica, Address("127.0.0.1", 1), Address("127.0.0.1", 1), status, "", ())
+        return up(replica, service={"version": 2, "operations": {}, "migrations": {"items": migration}})
 
     observations = [observed(0, "items/long"), observed(1, "items/long"), observed(2, "items/good", "items/good")]
     (note,) = migration_notes(service_report(observations, Quorums.of(4)))

@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -21,6 +20,7 @@ from bft.ops.status.releases import has_other_terms
 from bft.rules.versions import NEWEST
 from bft.service.typed import declarations_of
 from tests.unit.ops.journaled import bft
+from tests.unit.ops.reports import up
 from tests.unit.storage.certified_batches import CONFIG
 
 SERVICE = "vault:Vault"
@@ -78,7 +78,7 @@ def test_without_the_code_the_effects_are_unknown(tmp_path):
 def test_a_release_is_proposed_again_only_if_a_weak_quorum_reports_other_terms(reporting, is_believed):
     false = proposed(OLD)
     terms = {"versions": str(false.versions), "declarations_digest": false.declarations_digest.hex()}
-    seen: Any = [{"release": {"successors": [NEW.digest], "terms": [terms]}}] * reporting
+    seen = [up(replica, release={"successors": [NEW.digest], "terms": [terms]}) for replica in range(reporting)]
     assert has_other_terms(proposed(NEW), seen, Quorums.of(4)) == is_believed
     assert not has_other_terms(false, seen, Quorums.of(4))
 

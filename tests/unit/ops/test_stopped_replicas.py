@@ -20,7 +20,7 @@ def explained(directory: Path, monkeypatch: pytest.MonkeyPatch, last: LastActivi
     monkeypatch.setattr(stopped_replicas, "last_activity", lambda _: last)
     (directory / launcher.LOG_FILE).touch()
     cluster: Any = SimpleNamespace(directory=directory, replica=lambda _: directory, is_in_pods=False, local=range(4))
-    return stopped_replicas.explain_silence(cluster, list(range(replicas)))[0]
+    return str(stopped_replicas.explain_silence(cluster, list(range(replicas)))[0])
 
 
 @pytest.mark.parametrize(
@@ -57,4 +57,4 @@ def test_only_the_process_that_is_in_the_service_is_asked_for_its_stack(
 def test_a_query_that_hangs_takes_only_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launcher, "find", lambda _: launcher.ReplicaProcess(PID, 0))
     monkeypatch.setattr(stopped_replicas, "_hanging_at", lambda *_: "shop.py:1")
-    assert ": queries are not replayed at startup" in explained(tmp_path, monkeypatch, LastActivity(QUERY, False, PID))
+    assert "; queries are not replayed at startup" in explained(tmp_path, monkeypatch, LastActivity(QUERY, False, PID))

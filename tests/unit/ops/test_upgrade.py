@@ -1,33 +1,30 @@
 """When `bft cluster upgrade` switches to the next versions of execution, whatever f replicas claim."""
 
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
-from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.ops.governance.upgrade import next_upgrade, next_versions
 from bft.ops.status.observation import Observation
 from bft.ops.status.versions import NotYet, older_bft_advice
 from bft.rules.versions import NEWEST
+from tests.unit.ops.reports import down, up
 
 FOUR = Quorums.of(4)
-ADDRESS = Address("127.0.0.1", 1)
 
 
 def new(in_force: str = "1.1", known: str = "2.2") -> dict[str, Any]:
-    return {"execution": {"active": Versions.parse(in_force), "known": Versions.parse(known)}}
+    return {"execution": {"active": in_force, "known": known}}
 
 
 OLD = new(known="1.1")
 
 
 def observed(*statuses: dict[str, Any] | None, convicted: tuple[int, ...] = ()) -> list[Observation]:
-    proofs = cast("Any", tuple(SimpleNamespace(accused=accused) for accused in convicted))
-    return [Observation(replica, ADDRESS, ADDRESS, status, "", proofs) for replica, status in enumerate(statuses)]
+    return [down(i) if status is None else up(i, accuses=convicted, **status) for i, status in enumerate(statuses)]
 
 
 @pytest.mark.parametrize(
@@ -70,7 +67,7 @@ def test_a_replica_that_is_faulty_or_given_up_is_not_waited_for() -> None:
 
 
 def running(code: str, *, known: str = "1.1", approved: str = "a") -> dict[str, Any]:
-    return {**new(known=known), "runtime": {"code": code * 40}, "approved_code": approved * 40}
+    return {**new(known=known), "runtime": {"python": "", "code": code * 40}, "approved_code": approved * 40}
 
 
 @pytest.mark.parametrize(

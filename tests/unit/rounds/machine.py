@@ -181,7 +181,7 @@ class Machine:
     def on_replied(self, seq: Seq) -> None:
         pass
 
-    def status(self) -> Any:
+    def status(self, *, needs_root: bool) -> Any:
         return {"well": True}
 
     def examine(self, question: Examine, name: str, member: str) -> list[object]:

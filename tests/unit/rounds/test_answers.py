@@ -11,6 +11,7 @@ from bft.codec import (
     FetchRecords,
     Inspect,
     Inspection,
+    Poll,
     ProofAnswer,
     Prove,
     Query,
@@ -168,7 +169,8 @@ BEGIN = Begin(7, 0, bytes(32), bytes(64), 0, b"")
 
 
 @pytest.mark.parametrize(
-    "question", [BEGIN, Inspect(1), Defragment(1), Examine(1, 0, b""), Resume(1, bytes(32)), FetchState(0, (b"",))]
+    "question",
+    [BEGIN, Inspect(1), Poll(1), Defragment(1), Examine(1, 0, b""), Resume(1, bytes(32)), FetchState(0, (b"",))],
 )
 def test_only_an_administrator_asks_for_the_status_or_the_state(machine, question):
     (ada := machine.client()).say(question)

@@ -18,7 +18,6 @@ OLD_FORM = FetchBatches(7)
 @pytest.fixture(autouse=True)
 def later_forms(monkeypatch):
     add_later_forms(monkeypatch)
-    monkeypatch.setattr("tests.unit.rounds.machine.WIRE_VERSIONS", (12, 11))
 
 
 def test_a_peers_version_is_that_of_the_connection_on_which_the_replica_sends():

@@ -27,7 +27,8 @@ def causes_of_slowness(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> l
 
 def _disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
     for status in statuses:
-        if status.delays.sync_ms >= _SLOW_SYNC_MS:
+        # A replica without a CPU notices the end of a sync late, too.
+        if status.delays.sync_ms - status.delays.loop_lag_ms >= _SLOW_SYNC_MS:
             text = f"replica {status.id} has a slow disk: a sync takes {status.delays.sync_ms} ms"
             yield Finding(Kind.SLOW_DISK, status.id, text, f"give it a faster disk of its own, {_OR_WAIT_LONGER}")
 

@@ -1,0 +1,47 @@
+"""The doctor names what slows real replicas down."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+
+from bft.config import Address
+from bft.ops.directory import ClusterDirectory
+from bft.ops.doctor.diagnosis import diagnose
+from bft.ops.free_addresses import free_base_port
+from bft.ops.status.finding import Finding, Kind
+from tests.e2e.shop import ShopCode, call
+from tests.integration.harness import PATIENT, make_cluster, replica_config, running
+from tests.integration.proxy import proxy
+
+pytestmark = pytest.mark.e2e
+
+
+def found(directory: Path, kind: Kind) -> list[Finding]:
+    verdict, _ = diagnose(ClusterDirectory.open(directory))
+    return [finding for finding in verdict.findings if finding.kind is kind]
+
+
+def test_the_doctor_names_an_operation_that_takes_far_longer_than_its_charge(shop, code: ShopCode):
+    code.install(refund="time.sleep(0.5)")
+    shop.up()
+    while not (findings := found(shop.directory, Kind.SLOW_SERVICE)):
+        for _ in range(3):
+            call(shop, "refund", "item=vase")
+    assert '"refund"' in findings[0].text
+
+
+@pytest.mark.slow
+async def test_the_doctor_names_a_slow_link(tmp_path):
+    cluster = make_cluster(tmp_path, **PATIENT)
+    inner = Address("127.0.0.1", free_base_port(1))
+    configs = [*[replica_config(tmp_path, each) for each in range(3)], replica_config(tmp_path, 3, listen_peer=inner)]
+    async with AsyncExitStack() as stack:
+        link = await stack.enter_async_context(proxy(cluster.replicas[3].peer, inner))
+        link.pause_s = 0.9
+        for config in configs:
+            await stack.enter_async_context(running(config))
+        while not (findings := await asyncio.to_thread(found, tmp_path, Kind.SLOW_LINK)):
+            pass
+    assert all("and 3 is slow" in finding.text for finding in findings)

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -229,9 +230,29 @@ def test_an_auditor_that_was_away_while_all_replicas_moved_needs_only_the_epochs
 def test_the_page_works_word_by_word(tmp_path: Path) -> None:
     transcript = Transcript(PAGE, tmp_path)
     try:
-        for heading in ("Sync", "Follow", "Verify", "From a replica's directory", "Damage"):
+        for heading in ("Sync", "Follow", "Verify", "From a replica's directory", "Publish", "Damage"):
             transcript.follow(heading)
         example = transcript.sections["Other people's tools"].split("```")[1].removeprefix("python")
         subprocess.run([sys.executable, "-c", example], cwd=tmp_path / "auditor", check=True)
     finally:
         transcript.close()
+
+
+@pytest.mark.slow
+def test_the_pages_mirror_verifies_beside_a_writing_client_and_a_follower(cluster: Cluster, tmp_path: Path) -> None:
+    put(started(cluster), 2 * INTERVAL)
+    transcript = Transcript(PAGE, tmp_path)
+    auditor = tmp_path / "auditor"
+    auditor.mkdir()
+    (auditor / "demo").symlink_to(cluster.directory)
+    with follower(cluster, auditor / "archive") as process, ThreadPoolExecutor() as threads:
+        try:
+            wait_until(lambda: size_of(auditor / "archive") > 0)
+            writer = threads.submit(put, cluster, 600)  # fills two tiles
+            while not writer.done():
+                transcript.follow("Publish")
+            writer.result()
+        finally:
+            process.terminate()
+    verdicts = {each.output.splitlines()[0] for each in transcript.typed if "verify" in each.command}
+    assert len(verdicts) > 1

@@ -98,7 +98,8 @@ def verify_archive(
         _require_epochs(public, epochs)
         readable = _readable(path, epochs) if is_whole else []  # first, because a sync only adds
         published = Published.load(public, epochs, proofs)
-        _require_covered(path, published, readable, needs_witness=bool(witnesses))
+        if is_whole:
+            _require_covered(path, published, readable, needs_witness=bool(witnesses))
         _verify_keys(public, published.epochs, published.checkpoint.size)
         own_key = _verify_lines(public, published, witnesses)
         with tempfile.TemporaryDirectory(prefix="bft-verify-") as scratch:
@@ -317,41 +318,52 @@ class _Verifier:
     def _verify_public(self) -> tuple[ArchiveExtent, list[Stretch]]:
         """Verify the public folder.  Return its extent, and the ranges that the latest range does not prove.
 
-        Without records, a range begins at its first tile.
+        Without records, a range begins at its first tile.  The last one ends at the checkpoint, as it does for any
+        reader of `tlog-tiles`: in a copy that was made during a sync, the list of ranges may be newer than the tiles.
         """
-        for stretch in self._stretches:
-            self._verify_bundles(stretch)
-        ranges = [range(each.tiled.size + 1, each.end.size + 1) for each in self._stretches]
-        if not any(self._checkpoint.size in each for each in ranges):
+        size = self._checkpoint.size
+        *earlier, last = [each for each in self._stretches if each.start < size]
+        if last.tiled.size >= size:
             raise VerificationFailed(
-                f"no tile contains batch {self._checkpoint.size}: after a gap, tiles resume at a multiple of {WIDTH}, "
+                f"no tile contains batch {size}: after a gap, tiles resume at a multiple of {WIDTH}, "
                 "and until then only the whole archive can be verified"
             )
-        self._verify_level_one(self._stretches[-1].tiled)
-        latest = self._stretches[-1].proof
-        apart = [each for each in self._stretches[:-1] if self._segments.prove(each.end, latest) is None]
+        for stretch in earlier:
+            self._verify_bundles(stretch.tiled, stretch.proof)
+        latest = ProvenRoot(self._checkpoint)
+        end = self._verify_bundles(last.tiled, latest)
+        if last.end.size == size:
+            compare(last.proof, latest)
+        self._stretches = [*earlier, last._replace(end=end, proof=latest)]
+        self._verify_level_one(last.tiled)
+        apart = [each for each in earlier if self._segments.prove(each.end, latest) is None]
+        ranges = [range(each.tiled.size + 1, each.end.size + 1) for each in self._stretches]
         return ArchiveExtent.of_ranges(list(filter(None, ranges)), self._checkpoint, self._times.get), apart
 
-    def _verify_bundles(self, stretch: Stretch) -> None:
-        edge = stretch.tiled
-        while edge.size < stretch.end.size:
+    def _verify_bundles(self, start: Edge, end: ProvenRoot) -> Edge:
+        """Verify that the entries lead from `start` to the signed `end`, and return the tree there."""
+        edge = start
+        while edge.size < end.size:
             before = edge
-            bundle = Tile(BUNDLES, edge.size // WIDTH, min(WIDTH, stretch.end.size - edge.size))
+            bundle = Tile(BUNDLES, edge.size // WIDTH, min(WIDTH, end.size - edge.size))
             leaves = bundle.split(read_tile(self._public, bundle))
             if len(leaves) != bundle.width:
                 raise VerificationFailed(f"{self._public / bundle.path} is missing or incomplete")
             for leaf in leaves:
                 edge = edge.extended(leaf)
-                self._verify_entry(leaf, edge, stretch)
+                entry = self._verify_entry(leaf, edge)
+                if edge.size in (start.size + 1, end.size):
+                    self._times[edge.size] = entry.time_ns
             self._verify_tile(bundle, leaves)
             self._verify_tile(bundle._replace(level=0), list(map(merkle.leaf_hash, leaves)))
             if bundle.width == WIDTH:
                 self._proven.add(Run(before, WIDTH, (merkle.root(leaves),)))
             self._advance(bundle.width)
-        if edge != stretch.end:
+        if edge.root != end.root:
             raise VerificationFailed(f"{self._public}: the entries up to {edge.size} are not those that were signed")
+        return edge
 
-    def _verify_entry(self, leaf: bytes, edge: Edge, stretch: Stretch) -> None:
+    def _verify_entry(self, leaf: bytes, edge: Edge) -> JournalEntry:
         checkpoint = self._checkpoint
         if edge.size == checkpoint.size and edge.root != checkpoint.root:
             raise VerificationFailed(f"{self._public / CHECKPOINT} is not the checkpoint of the archive's entries")
@@ -360,8 +372,7 @@ class _Verifier:
             validate_entry(entry, edge.size, self._epochs)
         except ValueError as error:
             raise VerificationFailed(f"{self._public}: batch {edge.size}: {error}") from error
-        if edge.size in (stretch.tiled.size + 1, stretch.end.size, checkpoint.size):
-            self._times[edge.size] = entry.time_ns
+        return entry
 
     def _verify_level_one(self, end: Edge) -> None:
         """Take the hashes across the gaps from the level-1 tiles, if they are all present.  `end` is trusted."""

@@ -416,6 +416,41 @@ def test_the_public_part_alone_proves_all_entries(history, whole):
     assert (verdict.coverage.batches, verdict.coverage.until_ns, verdict.has_records) == (SIZE, at(SIZE), False)
 
 
+def mirror_during_a_sync(history: History, place: Path, later: list[Replica], newer: str) -> Path:
+    """A mirror of 288 batches, of which the part `newer` was copied after a sync from the `later` replicas."""
+    public = place / "archive/public"
+    sync(public.parent, history.replicas(last=288, signers=(2, 3)))
+    mirror = Path(shutil.copytree(public, place / "mirror"))
+    sync(public.parent, later)
+    (mirror / newer).rename(place / "older")
+    (public / newer).rename(mirror / newer)
+    return mirror
+
+
+@pytest.mark.parametrize("newer", ["ranges", "tile"])
+@pytest.mark.parametrize("kept", [(1, 320), (1, SIZE), (353, SIZE)], ids=["same tile", "next tile", "after a gap"])
+def test_a_mirror_copied_during_a_sync_verifies_up_to_its_checkpoint(history, tmp_path, kept, newer):
+    mirror = mirror_during_a_sync(history, tmp_path, history.replicas(*kept), newer)
+    coverage = verify_archive(mirror, history.epochs).coverage
+    assert (coverage.batches, coverage.until_ns, coverage.gaps) == (288, at(288), [])
+
+
+@pytest.mark.parametrize("tile", ["entries/000", "entries/001.p/32", "0/001.p/32", "1/000.p/1"])
+@pytest.mark.parametrize("damage", [flip, remove])
+def test_newer_ranges_hide_no_damage_before_a_mirrors_checkpoint(history, tmp_path, tile, damage):
+    mirror = mirror_during_a_sync(history, tmp_path, history.replicas(last=320), "ranges")
+    damage(f"tile/{tile}")(mirror, history)
+    with pytest.raises(VerificationFailed, match=r"tile/|entries"):
+        verify_archive(mirror, history.epochs)
+
+
+def test_a_mirror_whose_ranges_contradict_its_checkpoint_shows_two_histories(history, other, archive, tmp_path):
+    sync(tmp_path / "other", other.replicas())
+    shutil.copy(tmp_path / "other/public/ranges", archive / "public")
+    with pytest.raises(TwoHistories):
+        verify_archive(archive / "public", history.epochs)
+
+
 def test_other_entries_before_a_gap_are_found_in_the_public_part(history, other, first, tmp_path):
     sync(tmp_path / "forged", other.replicas(last=64))
     for start, last in ((1, 64), (257, SIZE)):

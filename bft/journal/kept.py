@@ -14,7 +14,7 @@ If a segment was removed or never kept, only its hashes in `bft.journal.hashes` 
 import errno
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from enum import IntEnum, auto
 from itertools import accumulate
 from typing import Final, NamedTuple, Protocol
@@ -40,6 +40,13 @@ class UnprovenSegment(NamedTuple):
     size: int
 
 
+class JournalDisk(NamedTuple):
+    """The room for the journal on its file system."""
+
+    spare_bytes: int  # how much the journal may still add; negative if it has to shrink
+    spare_files: int | None  # the same for inodes, or None if the file system does not count them
+
+
 class JournalFiles(SegmentFiles, Protocol):
     """The files in which a replica stores its journal.  Open segments do not survive a restart."""
 
@@ -52,6 +59,10 @@ class JournalFiles(SegmentFiles, Protocol):
     @property
     def hashes(self) -> HashFile:
         """The file with the tree's upper levels.  Writes become durable before the next commit of the state."""
+        ...
+
+    def measure_own_disk(self) -> JournalDisk | None:
+        """Measure the journal's file system.  Returns None unless it is separate from the state's."""
         ...
 
     def append(self, first: Seq, data: bytes) -> None:
@@ -215,7 +226,7 @@ class KeptJournal:
         first = head.first
         self._drop(first)
         if self.append(first, head.trailer()):
-            with suppress(OSError):
+            with self._writing():
                 self.files.finish(first, root)
                 self._table.put(_State.UNPROVEN, first, self.files.unproven[first].size)
             self.discard(first)
@@ -271,22 +282,27 @@ class KeptJournal:
         if self._is_too_large:
             self._trim(before=first, added=len(data))
         has_room = not self._is_too_large or any(older < first for older in self.files.firsts[:1])
-        try:
-            if has_room:
+        if has_room:
+            with self._writing():
                 self.files.append(first, data)
+                return True
+        self.discard(first)
+        return False
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        """Suppress a disk error.  Writes are buffered, so it may not appear until the segment is complete."""
+        try:
+            yield
         except OSError as error:
-            has_room = False
             if error.errno == errno.EDQUOT:  # quotas do not show up in measurements, and the WAL would hit it next
                 self.limit = self._quota = max(0, self.bytes - HEADROOM_BYTES)
-        if not has_room:
-            self.discard(first)
-        return has_room
 
     def seal(self, head: Head) -> None:
         """Complete and seal the open segment that contains the fetched journal records of the certified `head`."""
         first = head.first
         if self.append(first, head.trailer()):
-            with suppress(OSError):
+            with self._writing():
                 self.files.seal(first)
                 self._on_sealed(first)
             self.discard(first)
@@ -307,10 +323,14 @@ class KeptJournal:
         return self._table.total_bytes
 
     def on_measured(self, use: DiskUse) -> None:
-        """Shrink the journal if the disk is filling up, long before the disk guard would refuse a write."""
-        self.limit = max(0, min(self._quota, self.bytes + use.free - use.unsaved - use.used - HEADROOM_BYTES))
-        if use.free_files is not None and use.free_files < 4 * HEADROOM_FILES:
-            self._files_max = max(0, len(self._table) + use.free_files - HEADROOM_FILES)
+        """Shrink the journal if its disk is filling up.
+
+        `use` describes the state's disk.  There the journal shrinks long before the disk guard would refuse a write.
+        """
+        disk = self.files.measure_own_disk() or _beside_state(use)
+        self.limit = max(0, min(self._quota, self.bytes + disk.spare_bytes))
+        if disk.spare_files is not None and disk.spare_files < 3 * HEADROOM_FILES:
+            self._files_max = max(0, len(self._table) + disk.spare_files)
         else:
             self._files_max = None
         if self._files_max == 0:
@@ -428,6 +448,12 @@ class KeptJournal:
             self._remove(first)
         self.damaged += len(found)
         return bool(found)
+
+
+def _beside_state(use: DiskUse) -> JournalDisk:
+    spare_bytes = use.free - use.unsaved - use.used - HEADROOM_BYTES
+    spare_files = None if use.free_files is None else use.free_files - HEADROOM_FILES
+    return JournalDisk(spare_bytes, spare_files)
 
 
 def _on_disk(size: int) -> int:

@@ -19,7 +19,7 @@ from typing import BinaryIO, Final
 
 import structlog
 
-from bft.journal.kept import UnprovenSegment
+from bft.journal.kept import HEADROOM_BYTES, HEADROOM_FILES, JournalDisk, UnprovenSegment
 from bft.protocol.messages import Digest, Seq
 from bft.storage import files
 from bft.storage.hash_file import HASHES, SparseFile
@@ -32,6 +32,7 @@ _DIGITS: Final = 16
 _SEALED: Final = re.compile(rf"[0-9]{{{_DIGITS}}}")
 _UNPROVEN: Final = re.compile(rf"([0-9]{{{_DIGITS}}})\.([0-9a-f]{{64}})")  # with the root at the segment's end
 _BUFFER_BYTES: Final = 256 << 10
+_HEADROOM_PART: Final = 8  # a small disk of its own keeps this part free, for the hashes and the checkpoint
 _log = structlog.get_logger()
 
 
@@ -58,14 +59,33 @@ class JournalDirectory:
 
 
 def give_way(data: Path, has_room: Callable[[], bool]) -> None:
-    """Remove the oldest segments of a replica that is about to start, until the disk has room."""
+    """Remove the oldest segments of a replica that is about to start, until the state's disk has room."""
     if has_room():
         return
     with suppress(OSError):
         for first in JournalDirectory(data).firsts:
-            (data / JOURNAL / _name_of(first)).unlink()
-            if has_room():
+            if has_room() or _own_disk(data) is not None:
                 return
+            (data / JOURNAL / _name_of(first)).unlink()
+
+
+def _own_disk(data: Path) -> os.statvfs_result | None:
+    """Return the statistics of the journal's file system, or None if it competes with the state.  Raises OSError.
+
+    Devices alone do not tell.  A project quota gives a directory a size of its own on the same device.  Btrfs and ZFS
+    serve several devices from one pool, and then report the same free space for all of them.
+    """
+    before = os.statvfs(data)
+    own = os.statvfs(data / JOURNAL)
+    after = os.statvfs(data)  # other threads and programs are writing
+    if (own.f_fsid, own.f_blocks) == (before.f_fsid, before.f_blocks):
+        return None
+    least, most = sorted([_free_bytes(before), _free_bytes(after)])
+    return None if least <= _free_bytes(own) <= most else own
+
+
+def _free_bytes(disk: os.statvfs_result) -> int:
+    return disk.f_bavail * disk.f_frsize
 
 
 def _name_of(first: Seq) -> str:
@@ -108,6 +128,19 @@ class JournalWriter(JournalDirectory):
             self._remove_lone_checkpoint()
         except OSError as error:
             self._note(error)
+
+    def measure_own_disk(self) -> JournalDisk | None:
+        try:
+            disk = _own_disk(self.path.parent)
+            if disk is None:
+                return None
+            buffered = sum([file.tell() - os.fstat(file.fileno()).st_size for file in self._open.values()])
+        except OSError:  # for example, the directory does not exist yet
+            return None
+        headroom_bytes = min(HEADROOM_BYTES, disk.f_blocks * disk.f_frsize // _HEADROOM_PART)
+        headroom_files = min(HEADROOM_FILES, disk.f_files // _HEADROOM_PART)
+        spare_files = disk.f_favail - headroom_files if disk.f_files else None
+        return JournalDisk(_free_bytes(disk) - buffered - headroom_bytes, spare_files)
 
     def append(self, first: Seq, data: bytes) -> None:
         try:

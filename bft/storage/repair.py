@@ -19,6 +19,7 @@ from bft.storage import wal_segments as segments
 from bft.storage.block_format import INDEX_FILE
 from bft.storage.directory import LOCK
 from bft.storage.files import sync_directory
+from bft.storage.journal import JOURNAL
 from bft.storage.records import decode_records, of_epoch
 from bft.storage.salvage import Reading, read_all
 from bft.storage.snapshot import STATE, Saved, SnapshotStore
@@ -81,6 +82,8 @@ def set_aside(directory: Path) -> Path:
     while (aside := directory / f"{ASIDE}{number}").exists():
         number += 1
     staying = {LOCK, "lost+found"}  # the latter belongs to the file system
+    if (directory / JOURNAL).is_mount():  # it cannot be moved; keeping it is safe, because the scrub verifies it
+        staying.add(JOURNAL)
     moving = [path for path in directory.iterdir() if path.name not in staying and not path.name.startswith(ASIDE)]
     try:
         aside.mkdir(mode=0o700)

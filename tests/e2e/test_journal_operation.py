@@ -1,6 +1,7 @@
 """An operator sees how far back the journal reaches, keeps none, and replaces replicas without losing it."""
 
 import json
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -90,3 +91,22 @@ def test_a_repaired_replica_fetches_its_journal_again(cluster):
     assert any((cluster.replica(3) / "data" / "discarded-1" / "journal").iterdir())
     cluster.up()
     wait_until(lambda: journals(cluster)[3].get("first") == 1)
+
+
+def test_a_small_disk_of_its_own_holds_the_newest_batches_even_after_a_repair(cluster):
+    path = cluster.replica(3) / "data" / "journal"
+    cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100k", "none", path], check=False).returncode:
+        pytest.skip("mount is not allowed here")
+    try:
+        cluster.up()
+        wait_until(lambda: bool(journals(cluster)[3].get("first")))
+        cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
+        cluster.bft("replica", "repair", cluster.replica(3), "--force")
+        cluster.up()
+        signed = journals(cluster)[0]["signed"]
+        for _ in range(30):
+            cluster.bft("kv", "put", "key", "x" * 5000, "--cluster", cluster.directory)
+        wait_until(lambda: (journals(cluster)[3].get("first") or 0) > signed)
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from bft.journal.hashes import HashTree, Run
-from bft.journal.kept import UnprovenSegment
+from bft.journal.kept import JournalDisk, UnprovenSegment
 from bft.journal.notes import read_note
 from bft.journal.records import NewOutcome, decode_record
 from bft.journal.segments import NotKept, Segments
@@ -65,6 +65,9 @@ class MemoryJournal:
         data = self.sealed[first][offset : offset + length]
         is_records = not offset
         return _flipped(data, self.lies) if self.lies and is_records and self.lies.random() < 1 / 2 else data
+
+    def measure_own_disk(self) -> JournalDisk | None:
+        return None
 
     def append(self, first: Seq, data: bytes) -> None:
         self._open.setdefault(first, []).append(data)

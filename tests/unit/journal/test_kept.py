@@ -141,3 +141,13 @@ def test_large_records_push_out_as_many_small_segments_as_they_take():
     for _ in range(3):
         written.execute(written.request(*[b"emit topic=" + b"x" * 60_000] * 2))
         assert written.kept.bytes <= 200 * BLOCK
+
+
+@pytest.mark.parametrize("step", ["append", "finish"])
+def test_the_journal_gives_up_old_segments_when_it_exceeds_a_quota(monkeypatch, step):
+    def fail(*_):
+        raise OSError(errno.EDQUOT, "quota exceeded")
+
+    written = Written().until(8)
+    monkeypatch.setattr(written.files, step, fail)
+    assert 1 not in written.until(12).files.firsts

@@ -1,15 +1,20 @@
 """The journal's files survive what they should, and no error of the disk gets out."""
 
 import os
+import subprocess
+from contextlib import ExitStack
 from pathlib import Path
+
+import pytest
 
 from bft.codec import Limits
 from bft.config import Durability
 from bft.config.replica import FIRST_START
 from bft.journal.segments import Segments
 from bft.protocol.parameters import Parameters
+from bft.scheduling.disk_guard import DiskUse
 from bft.storage.directory import DataDirectory, begin
-from bft.storage.journal import JOURNAL, JournalDirectory, JournalWriter
+from bft.storage.journal import JOURNAL, JournalDirectory, JournalWriter, give_way
 from bft.storage.wal_format import Identity
 from tests.unit.journal.written import INTERVAL, Written
 
@@ -78,3 +83,50 @@ def test_execution_goes_on_where_the_journal_cannot_be_written(tmp_path):
     written = Written(files=JournalWriter(tmp_path, sync=True)).until(8)
     assert (written.files.firsts, written.kept.bytes) == ([], 0)
     assert written.files.failure
+
+
+# --- a disk of its own
+
+AMPLE = DiskUse(free=1 << 40, gaps=0, used=0, unsaved=0)
+FULL = AMPLE._replace(free=0)
+
+
+@pytest.fixture
+def on_own_disk(tmp_path):
+    def mount(options: str) -> Written:
+        path = tmp_path / JOURNAL
+        path.mkdir()
+        if subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", path], check=False).returncode:
+            pytest.skip("no right to mount a file system")
+        mounts.callback(subprocess.run, ["umount", "--lazy", path], check=True)
+        return Written(files=JournalWriter(tmp_path, sync=False))
+
+    with ExitStack() as mounts:
+        yield mount
+
+
+@pytest.mark.parametrize("options", ["size=400k", "size=10m,nr_inodes=16"])
+@pytest.mark.parametrize("measured_from", [2, 100], ids=["filling", "already full"])
+def test_a_journal_on_a_small_disk_of_its_own_keeps_the_newest_segments(on_own_disk, options, measured_from):
+    written = on_own_disk(options)
+    for seq in range(measured_from, 121):
+        written.until(seq, b"x" * 9000).kept.on_measured(AMPLE)
+    assert written.files.firsts[-3:] == [109, 113, 117]
+    assert 1 not in written.files.firsts
+
+
+def test_a_journal_on_its_own_disk_stays_when_the_states_disk_is_full(on_own_disk, tmp_path):
+    on_own_disk("size=1m").until(8).kept.on_measured(FULL)
+    give_way(tmp_path, has_room=lambda: False)
+    assert JournalDirectory(tmp_path).firsts == [1, 5]
+
+
+def test_a_journal_on_another_volume_of_the_states_pool_gives_way(tmp_path, monkeypatch):
+    def statvfs(path: Path) -> os.statvfs_result:
+        blocks = 2000 if path == tmp_path else 1000  # ZFS: what the dataset uses, plus the pool's free space
+        return os.statvfs_result((4096, 4096, blocks, 900, 900, 0, 0, 0, 0, 255))
+
+    written = Written(files=JournalWriter(tmp_path, sync=False)).until(8)
+    monkeypatch.setattr(os, "statvfs", statvfs)
+    written.kept.on_measured(FULL)
+    assert written.files.firsts == []

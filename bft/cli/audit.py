@@ -69,17 +69,17 @@ def _is_since(line: "AuditLine | Gap", moment: "datetime") -> bool:
 
 
 def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
-    from bft.ops.descriptions.commands import describe_command, moment
+    from bft.ops.descriptions.commands import describe_audit_line, moment
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
         return f"{line.first}-{line.last}", "", "", "the cluster evicted these lines before they were fetched"
     by = line.by if not line.approved_by else f"{line.by}, approved by {', '.join(line.approved_by)}"
-    return str(line.number), moment(line.time_ns), by, "\n  ".join(describe_command(line.kind, line.change))
+    return str(line.number), moment(line.time_ns), by, "\n  ".join(describe_audit_line(line))
 
 
 def _document(line: "AuditLine | Gap") -> dict[str, Any]:
-    from bft.ops.descriptions.commands import describe_command
+    from bft.ops.descriptions.commands import describe_audit_line
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
@@ -89,7 +89,7 @@ def _document(line: "AuditLine | Gap") -> dict[str, Any]:
         "time_ns": line.time_ns,
         "by": line.by,
         "approved_by": line.approved_by,
-        "what": describe_command(line.kind, line.change),
+        "what": describe_audit_line(line),
         "kind": line.kind.name.lower(),
         "change_base64": base64.b64encode(line.change).decode(),
     }

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from bft.messagepack import pack_strict, unpack
 from bft.rules.limits import AUDIT_ANSWER_BYTES_MAX, AUDIT_TRAIL_BYTES_MAX
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import sha256
+
+BY_REPLICAS: Final = "the replicas"  # the issuer of the upgrade that puts a release in force; no member has this name
 
 
 class Restore(NamedTuple):

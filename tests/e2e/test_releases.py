@@ -86,6 +86,8 @@ def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_chec
 
     code.install(version=2, refund="pass  # never approved")
     assert audited(shop, tmp_path).count("which is the approved release") == 2
+    for words in (["audit"], ["journal", "show", str(tmp_path / "archive")]):
+        assert shop.bft(*words, "--cluster", shop.directory).count(f"takes effect: execution version {NEWEST}.2") == 1
     told = shop.bft("journal", "replay", tmp_path / "archive", "--cluster", shop.directory, code=ExitCode.SERVICE)
     assert ("equal: " in told, "NEVER APPROVED" in told) == (True, True)
 

@@ -15,7 +15,8 @@ from bft.journal.entries import JournalEntry
 from bft.journal.records import JournalEvent
 from bft.kv.summaries import Keys
 from bft.kv.types import prefix_end
-from bft.ops.journal.releases import overrides_in
+from bft.ops.descriptions.commands import describe_release_in_force
+from bft.ops.journal.releases import overrides_in, release_put_in_force
 from bft.ops.journal.words import Described, describe
 from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
@@ -55,7 +56,7 @@ class Note(NamedTuple):
     """Something that happened to the cluster itself."""
 
     entry: JournalEntry
-    kind: str  #: restore, epoch, override or evidence
+    kind: str  #: restore, epoch, override, release or evidence
     text: str
 
 
@@ -113,6 +114,8 @@ def items_of(batch: JournalBatch, config: ClusterConfig) -> Iterator[SelectedOpe
             f"the release {override.code} from batch {override.since + 1} on, without an approval"
         )
         yield Note(entry, "override", text)
+    if upgrade := release_put_in_force(batch):
+        yield Note(entry, "release", describe_release_in_force(upgrade))
     for evidence in batch.batch.evidence:
         member = config.replicas[evidence.accused].member
         yield Note(entry, "evidence", f"evidence against replica {evidence.accused} of {member}")

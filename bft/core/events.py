@@ -47,6 +47,7 @@ class ClientRequest(Struct, frozen=True, gc=False):
     request: Authenticated[Request]
     tenant: Tenant  # derived from the name in the connection's certificate
     is_administrator: bool = False  # according to that certificate
+    name: str = ""  # in that certificate; empty for a replica's READY, which has no connection of its own
 
 
 class ClientGone(Struct, frozen=True, gc=False):

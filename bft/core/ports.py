@@ -148,6 +148,10 @@ class Executor(Protocol):
         """Return the tenant that owns the request's session, or None if the client has no such session."""
         ...
 
+    def has_any_right(self, name: str) -> bool:
+        """Return whether the client with this certified name is known to have a right.  Replicas may disagree."""
+        ...
+
     def due_ns_at(self, lead_ns: int) -> int | None:
         """Return the reading of the agreed clock at which time alone will change the state, or None if it never will.
 

@@ -165,7 +165,8 @@ class Gate:
             message = request.message
             session = message.number if message.kind is RequestKind.REGISTER else message.session
             self._connections.remember(session, connection)
-            return ClientRequest(request, connection.account.name, connection.remote.subject.role is Role.ADMIN)
+            subject = connection.remote.subject
+            return ClientRequest(request, connection.account.name, subject.role is Role.ADMIN, subject.name)
         if frame.type not in _QUESTIONS:
             raise InvalidMessage("unexpected frame type from a client: expected a request, a query or a watch")
         if frame.type in _ADMIN_ONLY and connection.remote.subject.role is not Role.ADMIN:

@@ -14,10 +14,15 @@ revocation.
 Within the configured period, the tenants therefore add at most two thirds of the journal's size, plus each account's
 free bytes, debt and requests in flight.  Like `DiskGuard`, this guard only decides what enters the pool.  A primary
 accepts every relay, so differences between the replicas' settings or accounts never cause a view change.
+
+A client without any right adds nothing worth keeping, so it also has to stay within a small *ration*.  That is charged
+on admission, so neither a deep pipeline nor a made-up session gets past it.  A ration may be overdrawn by one request,
+so that an occasional call of any size is executed and gets its `permission_denied`.  Large requests have a separate
+ration, because paying off one of them would otherwise hold up the small ones for an hour.
 """
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from bft.protocol.parameters import SECOND
 from bft.scheduling.cost import Tenant
@@ -26,6 +31,18 @@ FREE_BYTES_PER_S: Final = 64 << 10
 DEBT_BYTES_MAX: Final = 4 << 20
 _RESERVE_PART: Final = 3
 OF_ADMINISTRATORS: Final = "+admin"  # appended to a tenant's name to form the name of its second account
+RATION_BYTES_PER_S: Final = 512
+RATIONS_PER_TENANT: Final = 4  # because a member can issue any number of names
+_RATION_PART: Final = 1024  # an unused ration accumulates up to this part of the journal's size
+_RATION_BYTES_MIN: Final = 128 << 10  # enough to fill a checkpoint interval with no-ops, as `--fresh` does
+_LARGE_BYTES: Final = 4096
+_PRUNED_EVERY_NS: Final = 60 * SECOND
+
+
+class _Ration(NamedTuple):
+    tenant: Tenant
+    name: str | None  # None for the one that the tenant's clients share
+    is_large: bool
 
 
 class JournalGuard:
@@ -41,6 +58,9 @@ class JournalGuard:
         self._reserve = self._reserve_max
         self._debts: dict[Tenant, float] = {}
         self._refilled_ns = 0
+        self._burst_ns: Final = _paid_in_ns(max(_RATION_BYTES_MIN, size_bytes // _RATION_PART))
+        self._paid_until_ns: dict[_Ration, int] = {}
+        self._pruned_ns = 0
 
     def on_executed(self, size: int, shares: Callable[[], Iterable[tuple[Tenant, int]]], now_ns: int) -> None:
         """Account for a batch that has added `size` bytes to the journal.
@@ -62,6 +82,23 @@ class JournalGuard:
             self._refill(now_ns)
         return self._debts.get(tenant, 0) <= DEBT_BYTES_MAX
 
+    def take_ration(self, tenant: Tenant, name: str, size: int, now_ns: int) -> bool:
+        """Charge `size` bytes to a client without any right.  Returns False, and charges nothing, if it has to wait."""
+        if not self._is_on:
+            return True
+        if now_ns >= self._pruned_ns + _PRUNED_EVERY_NS:
+            self._pruned_ns = now_ns
+            self._paid_until_ns = {ration: at_ns for ration, at_ns in self._paid_until_ns.items() if at_ns > now_ns}
+        own = _Ration(tenant, name, is_large=size > _LARGE_BYTES)
+        shared = own._replace(name=None)
+        own_ns = max(now_ns, self._paid_until_ns.get(own, 0))
+        shared_ns = max(now_ns, self._paid_until_ns.get(shared, 0))
+        if max(own_ns, shared_ns) > now_ns + self._burst_ns:
+            return False
+        self._paid_until_ns[own] = own_ns + _paid_in_ns(size)
+        self._paid_until_ns[shared] = shared_ns + _paid_in_ns(size) // RATIONS_PER_TENANT
+        return True
+
     def throttled(self, now_ns: int) -> list[Tenant]:
         """Return the tenants whose requests are currently refused."""
         if not self._debts:
@@ -82,3 +119,7 @@ class JournalGuard:
             if debt > paid:
                 self._debts[tenant] = debt - paid
         self._reserve = min(self._reserve_max, self._reserve + left)
+
+
+def _paid_in_ns(size: int) -> int:
+    return size * SECOND // RATION_BYTES_PER_S

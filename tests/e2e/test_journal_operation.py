@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from bft import BftError, sync
 from bft.ops.governance import reconfiguration
 from tests.e2e.harness import Cluster, make, set_protocol, stop, wait_until
 
@@ -110,3 +111,23 @@ def test_a_small_disk_of_its_own_holds_the_newest_batches_even_after_a_repair(cl
         wait_until(lambda: (journals(cluster)[3].get("first") or 0) > signed)
     finally:
         subprocess.run(["umount", "--lazy", path], check=True)
+
+
+def test_a_client_without_rights_is_denied_then_throttled_until_it_gets_a_role(cluster, tmp_path):
+    policy = tmp_path / "policy.toml"
+    policy.write_text("access_control = true\n")
+    cluster.bft("policy", "apply", policy, "--cluster", cluster.directory)
+    large = bytes(1_500_000)
+
+    def error_of_put(value: bytes, timeout: float = 60) -> str:
+        with sync.connect(cluster.directory, timeout=60) as client, pytest.raises(BftError) as raised:
+            client.put("key", value, timeout=timeout)
+        return str(raised.value)
+
+    assert "not allowed" in error_of_put(large)
+    assert any("overloaded" in error_of_put(large, timeout=5) for _ in range(20))
+    assert "not allowed" in error_of_put(b"small")
+    policy.write_text('revision = 1\naccess_control = true\n[grants]\ndefault = ["root"]\n')
+    cluster.bft("policy", "apply", policy, "--cluster", cluster.directory)
+    with sync.connect(cluster.directory, timeout=60) as client:
+        client.put("key", large)

@@ -37,6 +37,7 @@ NOT_RULES = {
     "execution/executor.py": "_REFUSAL_BYTES",
     "execution/query_answers.py": "_SMALL_QUERY _REPEATS_MAX _COUNTED_MAX _COUNT_BYTES",
     "execution/reads.py": "_NEARLY_FULL_MAX",
+    "execution/rights.py": "_SERVED_MAX",
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
     "governance/policy.py": "_GRANTS_MAX",

@@ -29,6 +29,7 @@ from bft_crypto.names import tenant_of
 # The journal space that a request needs besides its payload and results, for a signature, a name and an entry.
 _REQUEST_BYTES: Final = 400
 _RESULT_BYTES: Final = 5  # the overhead in the journal for each result
+_REFUSAL_BYTES: Final = 256  # a generous estimate of the result of a refused operation
 
 
 class PendingRequests:
@@ -75,13 +76,16 @@ class PendingRequests:
             return Rejection.NO_SESSION
         return None if self._executor.upgrade_in(message) in (None, Upgrade.PERMITTED) else Rejection.UPGRADE_REFUSED
 
-    def on_request(self, request: Authenticated[Request], tenant: Tenant, *, is_administrator: bool) -> None:
+    def on_request(self, request: Authenticated[Request], tenant: Tenant, name: str, *, is_administrator: bool) -> None:
         """Handle a request that arrived on the client's own connection."""
         context = self._context
         client = request.message.client
         is_command = is_administrator and request.message.kind not in SERVICE_KINDS
         account = tenant + OF_ADMINISTRATORS if is_command else tenant
-        reason = self.refusal(request) or self._admit(request, tenant, account)
+        if is_command or not name or self._executor.has_any_right(name):
+            reason = self.refusal(request) or self._admit(request, tenant, account)
+        else:
+            reason = self.refusal(request) or self._admit_without_rights(request, tenant, name)
         if reason is Rejection.ALREADY_EXECUTED:
             context.reject(client, request, reason)
             outcome = self._executor.last_reply(request)
@@ -95,6 +99,14 @@ class PendingRequests:
             tenant = self._executor.tenant_of(request.message)
             if tenant is not None and not self.refusal(request):
                 self._add(request, tenant, tenant)
+
+    def _admit_without_rights(self, request: Authenticated[Request], tenant: Tenant, name: str) -> Rejection | None:
+        """Add a request to the pool if the client's ration covers it.  A retransmission is not charged again."""
+        size = _REQUEST_BYTES + len(request.payload) + _REFUSAL_BYTES * len(request.message.operations)
+        is_new = self.pool.get(request.message.id) is None
+        if is_new and not self.journal.take_ration(tenant, name, size, self._context.now_ns):
+            return Rejection.OVERLOADED
+        return self._admit(request, tenant, tenant)
 
     def _admit(self, request: Authenticated[Request], tenant: Tenant, account: Tenant) -> Rejection | None:
         """Add a request to the pool, after a dry run if disk space is low.

@@ -7,7 +7,9 @@ import pytest
 
 from bft.config.status import AccountName
 from bft.core.effects import Rejection
-from bft.core.events import ClientRequest
+from bft.core.events import ClientRequest, Received
+from bft.governance.policy import Policy
+from bft.protocol.messages import Authenticated, Request
 from bft.protocol.parameters import SECOND
 from bft.scheduling.journal_guard import OF_ADMINISTRATORS
 from bft.sim.signatures.symbolic import symbolic_name
@@ -53,3 +55,54 @@ def test_a_faulty_primary_gets_no_tenant_throttled_by_having_its_request_left_ou
 def test_the_name_of_every_account_fits_into_a_status(client: str):
     for account in (tenant_of(client), tenant_of(client) + OF_ADMINISTRATORS):
         assert msgspec.convert(account, AccountName) == account
+
+
+# --- clients without any right
+
+LARGE = request_of(1, 2, size=200_000)
+
+
+def send(stage: Stage, request: Authenticated[Request], name: str = "north/mallory", *, admin: bool = False):
+    return stage.step(ClientRequest(request, "north/", admin, name))
+
+
+def rationing(me: int) -> Stage:
+    """Mallory has no right, and has used up her ration for large requests with one that is still pending."""
+    stage = with_tenants(me, **SMALL_JOURNAL)
+    stage.executor.state.in_force.set_policy(Policy([("access-control",), ("grant", "north/ada", "root")]))
+    assert not refusals(send(stage, request_of(1, 1, size=200_000)))
+    return stage
+
+
+@pytest.mark.parametrize("me", [0, 1])
+def test_a_client_without_rights_is_throttled_but_its_members_other_clients_are_not(me: int):
+    stage = rationing(me)
+    assert refusals(send(stage, LARGE)) == [Rejection.OVERLOADED]
+    for number in range(1, 6):
+        assert not refusals(send(stage, request_of(2, number, size=200_000), "north/ada"))
+
+
+def test_a_retransmission_needs_no_ration():
+    assert not refusals(send(rationing(1), request_of(1, 1, size=200_000)))
+
+
+@pytest.mark.parametrize("admin", [False, True])
+def test_registrations_are_rationed_unless_they_come_from_an_administrator(admin: bool):
+    stage = rationing(1)
+    refused = [refusals(send(stage, register(number), admin=admin)) for number in range(1, 300)]
+    assert any(refused) != admin
+
+
+def test_the_primary_orders_a_relay_that_it_refused_on_the_clients_connection():
+    primary = rationing(0)
+    assert refusals(send(primary, LARGE))
+    primary.step(Received(1, LARGE))
+    commit(primary, list(primary.effects))
+    assert LARGE in proposed(primary.effects)
+
+
+def test_a_backup_executes_a_request_that_it_refused_on_the_clients_connection():
+    backup = rationing(1)
+    assert refusals(send(backup, LARGE))
+    backup.order(2, LARGE)
+    assert backup.executor.last_executed == 2

@@ -6,7 +6,13 @@ from collections.abc import Mapping
 import pytest
 
 from bft.protocol.parameters import MS, SECOND
-from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, JournalGuard
+from bft.scheduling.journal_guard import (
+    DEBT_BYTES_MAX,
+    FREE_BYTES_PER_S,
+    RATION_BYTES_PER_S,
+    RATIONS_PER_TENANT,
+    JournalGuard,
+)
 
 MIB = 1 << 20
 SIZE = 1024 * MIB
@@ -56,3 +62,37 @@ def test_a_throttled_tenant_is_admitted_again_after_a_pause(guard):
 @pytest.mark.parametrize(("size", "lasts_ns"), [(0, LASTS_NS), (SIZE, 0)])
 def test_without_a_journal_or_a_stated_time_nobody_is_limited(size, lasts_ns):
     assert added(JournalGuard(size_bytes=size, lasts_ns=lasts_ns), {"ada": MIB})["ada"] == MIB * LASTS_NS // STEP_NS
+
+
+# --- clients without any right
+
+HOUR_NS = 3600 * SECOND
+
+
+def rationed(guard: JournalGuard, size: int, *, names: int = 1) -> int:
+    """The bytes that north's clients get admitted if they take turns at sending requests for an hour."""
+    steps = range(HOUR_NS // STEP_NS + 1)
+    return size * sum([guard.take_ration("north/", f"north/{step % names}", size, step * STEP_NS) for step in steps])
+
+
+@pytest.mark.parametrize("size", [700, 5000, 1_500_000])
+@pytest.mark.parametrize(("names", "rations"), [(1, 1), (100_000, RATIONS_PER_TENANT)])
+def test_clients_without_rights_get_their_rations_whatever_sizes_and_names_they_use(guard, size, names, rations):
+    allowed = rations * (MIB + 3600 * RATION_BYTES_PER_S)
+    assert rationed(guard, size, names=names) == pytest.approx(allowed, abs=size)
+
+
+@pytest.mark.parametrize("size", [700, 1_500_000])
+def test_a_flood_leaves_the_members_other_clients_their_occasional_call(guard, size):
+    rationed(guard, size)
+    assert guard.take_ration("north/", "north/bob", size, HOUR_NS)
+
+
+def test_a_small_call_is_admitted_right_after_a_flood_of_large_ones(guard):
+    rationed(guard, 1_500_000)
+    assert guard.take_ration("north/", "north/0", 700, HOUR_NS)
+
+
+def test_names_that_have_paid_off_their_ration_are_forgotten(guard):
+    rationed(guard, 700, names=100_000)
+    assert len(guard._paid_until_ns) < 1000

@@ -2,13 +2,13 @@
 
 import asyncio
 import logging
-import socket
 from collections.abc import Callable
 from contextvars import copy_context
 from typing import Final, NamedTuple, Protocol, cast, runtime_checkable
 
 from bft.gateways import limits
 from bft.gateways.limits import Exhausted, Holdings, Limited, current
+from bft.net.tcp import keep_alive
 
 _GOAWAY_S: Final = 5.0  # how long the client has to close an idle connection
 _log: Final = logging.getLogger(__name__)
@@ -46,8 +46,8 @@ class Served(asyncio.Protocol):
         except Exhausted:
             self._transport.abort()
             return
-        # Without keep-alives, the watches of a machine that has disappeared would stay open for ever.
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        # Without probes, a NAT forgets a quiet watch, and the watches of a machine that has disappeared stay open.
+        keep_alive(transport.get_extra_info("socket"))
         self._context.run(current.set, self._hold)
         self._inner = self._context.run(self._accept)
         self._timer = asyncio.get_running_loop().call_later(limits.IDLE_S, self._compare, self._sample())

@@ -20,6 +20,8 @@ from bft.errors import EnvironmentFailure, rejection_reason
 from bft.net.resolver import resolve, resolve_blocking
 
 BACKLOG: Final = 4096  # for `listen`; `socket.SOMAXCONN` is only 128 in a Python built with old headers
+KEEPALIVE_S: Final = 15  # well below the time after which a NAT or a load balancer forgets an idle connection
+UNRESPONSIVE_S: Final = 120
 _CONNECT_TIMEOUT_S: Final = 10.0
 _ATTEMPT_DELAY_S: Final = 0.25
 _LOOKUP_AGAIN_S: Final = 0.5
@@ -144,6 +146,24 @@ def no_delay(sock: socket.socket) -> None:
     """Disable Nagle's algorithm, so that small frames are sent immediately."""
     with suppress(OSError):  # either this is not a TCP socket, or the first read will hit the same error
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+def keep_alive(sock: socket.socket) -> None:
+    """Make the kernel probe an idle connection, and end it once the other end is unresponsive for `UNRESPONSIVE_S`.
+
+    This is for protocols without heartbeats in both directions.  On Linux, an end whose receive buffer stays full also
+    counts as unresponsive.
+    """
+    with suppress(OSError):  # as in `no_delay`
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S)
+        if sys.platform == "darwin":
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPALIVE, KEEPALIVE_S)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, UNRESPONSIVE_S // KEEPALIVE_S - 1)
+        else:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+            # Counting probes is not enough: none is sent while data is being retransmitted, which lasts 15 minutes.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNRESPONSIVE_S * 1000)
 
 
 def local_port(sock: socket.socket) -> int:

@@ -18,6 +18,10 @@ _OPEN_FILES: Final = 65_536
 # Reference counting frees a call's objects when the call ends.  With the default threshold of 700, the garbage
 # collector would scan the objects of every call in progress several times.
 _YOUNG_OBJECTS_MAX: Final = 20_000
+# If a long-lived connection or stream leaves reference cycles behind, only a full collection frees them.  The three
+# thresholds multiply, so with the default of 10 for the older generations, two million objects could wait for one.
+# Python still skips a full collection until the oldest generation has grown by a quarter.
+_COLLECTOR_THRESHOLDS: Final = (_YOUNG_OBJECTS_MAX, 1, 1)
 _LINES_MAX: Final = 20  # log lines of each kind per minute
 
 
@@ -56,7 +60,7 @@ def begin(cluster: Client, credentials: GatewayCredentials | None) -> asyncio.Ev
     logging.basicConfig(format="%(message)s", handlers=[log])
     allow_open_files(_OPEN_FILES)
     gc.freeze()  # the modules are permanent
-    gc.set_threshold(_YOUNG_OBJECTS_MAX)
+    gc.set_threshold(*_COLLECTOR_THRESHOLDS)
     if credentials is not None:
         credentials.authorities = lambda: cluster.cluster.authorities
     stop = asyncio.Event()

@@ -54,6 +54,7 @@ class Calls:
                     await self._run_stream(route, requests, send, needs_leader=needs_leader)
         except (Exception, asyncio.CancelledError) as error:  # the client needs an answer, unless the client is gone
             if isinstance(error, asyncio.CancelledError) and _is_cancelled():
+                error.__traceback__ = None  # the handler's frames refer to this task, which would be a reference cycle
                 raise
             refused = _refusal(route, error)
         self.handled[route.grpc_path, GrpcStatus.OK if refused is None else refused.status] += 1

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, NamedTuple
 
@@ -72,8 +72,12 @@ class _Watcher:
     subscription: FeedSubscription
     compacted: int  # as in etcd, previous entries are omitted for changes up to this revision
     sent: int  # the client knows that it has received all events up to this revision
-    task: "asyncio.Task[None]" = field(init=False)
+    task: "asyncio.Task[None] | None" = None
     is_quiet: bool = True  # no events since the last progress notification
+
+    def forget_task(self) -> None:
+        """Break a reference cycle: a cancelled task keeps its frames, which refer to this watcher."""
+        self.task = None
 
 
 class _Asked(NamedTuple):
@@ -166,6 +170,7 @@ class _Stream:
         watcher = _Watcher(number, request, stack.enter_context(subscription), status.compacted, sent)
         self._watchers[number] = watcher
         watcher.task = self._tasks.create_task(self._deliver(watcher))
+        stack.callback(watcher.forget_task)
         watcher.task.add_done_callback(lambda _: stack.close())  # even if the task is cancelled before it starts
         return None
 
@@ -175,7 +180,7 @@ class _Stream:
         self._taken.pop(number).close()
         async with self._sending:  # atomically, because progress notifications cover the watch until the response
             watcher = self._watchers.pop(number, None)
-            if watcher is not None:
+            if watcher is not None and watcher.task is not None:
                 watcher.task.cancel()
             await self._send(self._response(revision, number, canceled=True))
 

@@ -6,9 +6,7 @@ reveals stored data.
 
 import asyncio
 import re
-import sys
-from collections.abc import Awaitable, Callable
-from importlib import import_module
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from bft.config import Address
@@ -19,7 +17,6 @@ from bft.node.supervisor import report_readiness
 from bft.rounds.strangers import Strangers
 
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
-_METRICS_MODULE: Final = "bft.node.monitoring.metrics"
 
 
 def _add_root_for_0_2(head: bytes) -> bytes:
@@ -56,11 +53,15 @@ class MonitoringServer:
         hang: Callable[[], str] = lambda: "",
     ) -> None:
         """`disk_wait_ns` and `hang` are called on another thread, because a write or the service may block the loop."""
+        # Commands that import this package do not need the metrics library.  The import cannot wait for the first
+        # scrape, because by then another release may have been installed over this one.
+        from bft.node.monitoring.metrics import exposition  # noqa: PLC0415
+
+        self._exposition = exposition
         self._hang = hang
         self._disk_wait_ns = disk_wait_ns
         self._address = address
         self._replica = replica
-        self._has_metrics = False
         self._reporting: asyncio.Task[None] | None = None
         self._server = HttpServer(
             {
@@ -108,13 +109,5 @@ class MonitoringServer:
     def _on_status_with_root(self) -> Document:
         return Document.of(self._replica.status(needs_root=True))
 
-    def _on_metrics(self) -> Document | Awaitable[Document]:
-        if not self._has_metrics:
-            return self._load_metrics()
-        return Document(_METRICS, sys.modules[_METRICS_MODULE].exposition(self._replica.figures()))
-
-    async def _load_metrics(self) -> Document:
-        """Import the metrics library on the first scrape, using a thread so that the protocol is not blocked."""
-        metrics = await asyncio.to_thread(import_module, _METRICS_MODULE)
-        self._has_metrics = True
-        return Document(_METRICS, metrics.exposition(self._replica.figures()))
+    def _on_metrics(self) -> Document:
+        return Document(_METRICS, self._exposition(self._replica.figures()))

@@ -51,8 +51,8 @@ def test_the_garbage_collector_never_looks_at_many_objects_at_once():
     assert len(kept) / 100 < max(looked_at) < len(kept) / 5
 
 
-def test_a_replica_loads_no_library_for_terminals_and_one_for_monitoring_only_when_asked():
-    """Such libraries were a third of its memory."""
+def test_importing_the_node_loads_no_library_for_terminals_or_monitoring():
+    """Such libraries were a third of a replica's memory, and several commands import the package too."""
     code = "import sys, bft.node; print([m for m in ('rich', 'aiohttp', 'prometheus_client') if m in sys.modules])"
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment)

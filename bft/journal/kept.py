@@ -130,6 +130,7 @@ class _SegmentTable:
     def __init__(self) -> None:
         self._sizes: dict[tuple[_State, Seq], int] = {}
         self.total_bytes = 0  # always the sum of `_space` over the table; kept up to date because each batch reads it
+        self.sealed_after: dict[Seq, int] = {}  # likewise, for the sealed segments after each of a few batches
 
     def __len__(self) -> int:
         return len(self._sizes)
@@ -142,11 +143,18 @@ class _SegmentTable:
         """Add a segment, replacing any segment with the same state and the same first batch."""
         self.remove(state, first)
         self._sizes[state, first] = size
-        self.total_bytes += self._space(state, size)
+        self._count(state, first, self._space(state, size))
 
     def remove(self, state: _State, first: Seq) -> None:
         """Remove a segment if it is in the table."""
-        self.total_bytes -= self._space(state, self._sizes.pop((state, first), 0))
+        self._count(state, first, -self._space(state, self._sizes.pop((state, first), 0)))
+
+    def _count(self, state: _State, first: Seq, added_bytes: int) -> None:
+        self.total_bytes += added_bytes
+        if state is _State.SEALED:
+            for seq in self.sealed_after:
+                if first > seq:
+                    self.sealed_after[seq] += added_bytes
 
     @staticmethod
     def _space(state: _State, size: int) -> int:
@@ -348,11 +356,17 @@ class KeptJournal:
         return min(self.limit, self.bytes) if lacks_inodes else self.limit
 
     def bytes_after(self, sizes: Sequence[Seq]) -> list[int]:
-        """For each of the tree sizes in `sizes`, return the total size in bytes of the sealed segments after it."""
-        firsts = self.files.firsts
-        later = firsts[bisect_right(firsts, min(sizes, default=self.certified.size)) :]
-        sums = list(accumulate([_on_disk(self.files.sizes[first]) for first in later], initial=0))
-        return [sums[-1] - sums[bisect_right(later, size)] for size in sizes]
+        """For each of the tree sizes in `sizes`, return the total size in bytes of the sealed segments after it.
+
+        The answers are kept up to date, so polling an archive that is weeks behind does not add them up again.
+        """
+        known = self._table.sealed_after
+        if new := set(sizes).difference(known):
+            later = self.files.firsts[bisect_right(self.files.firsts, min(new)) :]
+            sums = list(accumulate([_on_disk(self.files.sizes[first]) for first in later], initial=0))
+            known |= {size: sums[-1] - sums[bisect_right(later, size)] for size in new}
+        self._table.sealed_after = {size: known[size] for size in sizes}
+        return [known[size] for size in sizes]
 
     @property
     def _is_too_large(self) -> bool:

@@ -75,7 +75,6 @@ def lines_of(action: Callable[[], object]) -> int:
 async def test_no_page_does_more_work_with_many_changed_keys_and_waiting_requests(tmp_path, node, server):
     pages = {path: page for path, page in server._server._pages.items() if path != "/status?root"}
     await write(tmp_path, node, 1)
-    await fetch(node, "GET /metrics HTTP/1.1")
     before = {path: lines_of(page) for path, page in pages.items()}
     await write(tmp_path, node, 2000)
     pool = node.core._pending.pool

@@ -151,3 +151,13 @@ def test_the_journal_gives_up_old_segments_when_it_exceeds_a_quota(monkeypatch, 
     written = Written().until(8)
     monkeypatch.setattr(written.files, step, fail)
     assert 1 not in written.until(12).files.firsts
+
+
+def test_an_archives_lag_stays_exact_while_segments_are_added_and_dropped():
+    written = Written(bytes_max=40_000)
+    sizes = [0, 8, 30]
+    for seq in range(INTERVAL, 30 * INTERVAL, INTERVAL):
+        written.until(seq)
+        counted_again = KeptJournal(written.files, interval=INTERVAL, bytes_max=1 << 30).bytes_after(sizes)
+        assert written.kept.bytes_after(sizes) == counted_again
+    assert written.files.firsts[0] > 30

@@ -11,7 +11,14 @@ from msgspec import Meta, Struct
 from bft.journal.archived import ARCHIVES_MAX
 from bft.protocol.samples import SAMPLES_MAX, Sample
 from bft.protocol.voting import Obstacle
-from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX, REPLICAS_MAX, SET_ASIDE_LISTED_MAX
+from bft.rules.limits import (
+    AUTHORITIES_MAX,
+    MEMBERS_MAX,
+    PROPOSALS_PER_MEMBER_MAX,
+    REPLICAS_MAX,
+    SET_ASIDE_LISTED_MAX,
+    SUCCESSORS_MAX,
+)
 
 CERTIFICATES_MAX: Final = 16  # per member
 DECLARED_MAX: Final = 200  # applies separately to operations, tables and indexes
@@ -24,6 +31,7 @@ Name: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}\Z")]
 AccountName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}/?(\+admin)?\Z")]  # see `JournalGuard`
 ClientName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}(/{_NAME})?\Z")]
 Counters: TypeAlias = Annotated[dict[str, int], Meta(max_length=100)]
+CountersByName: TypeAlias = Annotated[dict[str, Counters], Meta(max_length=REPLICAS_MAX)]
 Revocation: TypeAlias = tuple[str, str]  # the CA's key, and the hash of its list
 
 
@@ -56,8 +64,8 @@ class ReleaseStatus(Struct, frozen=True):
     may_execute: bool = True
     is_overridden: bool = False  # the operator lets it execute without an approval
     is_published: bool = False  # the journal contains the release in force
-    successors: list[str] = []  # approved releases that wait for a quorum to run them
-    terms: list[ApprovedTerms] = []  # of each successor; since 0.3
+    successors: Annotated[list[str], Meta(max_length=SUCCESSORS_MAX)] = []  # approved, until a quorum runs one
+    terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # of each successor; since 0.3
     warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover; since 0.3
     objection: str = ""  # why version 2 of execution refuses the replica's code, or why it cannot take effect
 
@@ -302,8 +310,8 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     repairing: bool = False
     request_timeout_ms: int = 0
     timeout_min_ms: int = 0
-    peers: list[PeerLink] = []  # at most one for each replica
-    evidence: list[Accusation] = []  # at most one for each replica
+    peers: Annotated[list[PeerLink], Meta(max_length=REPLICAS_MAX)] = []  # at most one for each replica
+    evidence: Annotated[list[Accusation], Meta(max_length=REPLICAS_MAX)] = []  # at most one for each replica
     convictions: Annotated[dict[int, int], Meta(max_length=REPLICAS_MAX)] = {}  # the batch, by replica
 
     # --- the service and its administration
@@ -323,7 +331,7 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     clients: int = 0
     client_wire_versions: Counters = {}  # the number of clients' connections, by wire version
     certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)] = []
-    accounts: dict[str, dict[str, Counters]] = {}
+    accounts: Annotated[dict[str, CountersByName], Meta(max_length=2)] = {}  # of peers, and of tenants
     queues: Counters = {}
     waits_ms: Counters = {}
 
@@ -352,7 +360,7 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     invalid_frames: Counters = {}
     refused_connections: Refusals = Refusals()
     closed_connections: Counters = {}
-    traffic: dict[str, Counters] = {}
+    traffic: CountersByName = {}
     signatures: Counters = {}
 
     # --- timings

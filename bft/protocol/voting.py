@@ -22,7 +22,7 @@ class Obstacle(StrEnum):
     VIEW_CHANGE = "view_change"
     STATE_TRANSFER = "state_transfer"
     BEHIND = "behind"
-    UNKNOWN = "unknown"  # a replica of another release is not ready, for a reason that this release cannot tell
+    UNKNOWN = "unknown"  # an obstacle that a later release has added
 
     @classmethod
     def _missing_(cls, _: object) -> "Obstacle":
@@ -40,11 +40,15 @@ class ClockLead(NamedTuple):
     least_ns: int
     most_ns: int
 
+    def exceeds(self, bound_ns: int) -> bool:
+        """Check whether the two clocks are certainly more than `bound_ns` apart."""
+        return self.least_ns > bound_ns or self.most_ns < -bound_ns
+
 
 def is_clock_wrong(leads: Iterable[ClockLead], *, bound_ns: int, dispensable: int) -> bool:
     """Check whether so many peers are over `bound_ns` away that no quorum could include this replica.
 
     `dispensable` is n minus the quorum.  That is at least f, so faulty peers alone cannot make a clock look wrong.
     """
-    distant = sum(lead.least_ns > bound_ns or lead.most_ns < -bound_ns for lead in leads)
+    distant = sum(lead.exceeds(bound_ns) for lead in leads)
     return distant > dispensable

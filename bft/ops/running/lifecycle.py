@@ -162,7 +162,7 @@ def _answers(address: Address, launch: launcher.Launch) -> bool:
 
 def is_needed(cluster: ClusterDirectory, replica: int) -> bool:
     """Check whether the cluster makes progress, but may not without this replica."""
-    verdict = judge(observe(cluster), cluster.config.parameters)
+    verdict = judge(observe(cluster, needs_root=True), cluster.config.parameters)
     return verdict.progress and replica in verdict.participation.ordering and replica not in verdict.may_stop
 
 

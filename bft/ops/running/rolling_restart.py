@@ -83,7 +83,7 @@ class RollingRestart:
         deadline = time.monotonic() + self._supervisor.patience_s
         announced = None
         while True:
-            observations = observe(self._cluster)
+            observations = observe(self._cluster, needs_root=True)
             verdict = judge(observations, self._cluster.config.parameters)
             candidates = [each for each in left if each in verdict.may_stop or self._is_useless(observations[each])]
             why = _trouble(verdict)
@@ -114,7 +114,7 @@ class RollingRestart:
         return self._supervisor.is_down(observation.id)
 
     def _await_return(self, replica: int, before: Verdict, began: float) -> Sequence[Observation]:
-        """Wait until the replica votes and has executed what it missed, and the fault tolerance is restored."""
+        """Wait until the replica votes, is connected to its peers, and has executed what it missed."""
         deadline = time.monotonic() + self._timeout_s
         missed_until = None
         while True:
@@ -144,10 +144,10 @@ class RollingRestart:
         self, own: Observation, observations: Sequence[Observation], before: Verdict, missed_until: int
     ) -> str:
         verdict = judge(observations, self._cluster.config.parameters)
-        # This replica may have completed the quorum for a release that the remaining replicas do not have yet.
-        left_behind = sum(map(is_idle_for_release, observations))
-        is_restored = verdict.progress >= before.progress and verdict.tolerates + left_behind >= before.tolerates
-        if own.id not in verdict.participation.voting or not is_restored:
+        if own.id not in verdict.participation.voting or (before.progress and not verdict.progress):
+            return _trouble(verdict)
+        # A faulty peer may refuse the connection for ever.  That does not matter if the cluster can spare one of them.
+        if not (verdict.participation.works_with_all(own.id) or verdict.tolerates):
             return _trouble(verdict)
         if own.status.last_executed < missed_until:
             return "it has not caught up; run `bft doctor` for details"
@@ -188,7 +188,7 @@ class RollingRestart:
 
 
 def _first_of(candidates: Sequence[int], verdict: Verdict) -> int:
-    return min(candidates, key=lambda each: (each in verdict.participation.voting, each == verdict.primary))
+    return min(candidates, key=lambda each: (each in verdict.participation.sound, each == verdict.primary))
 
 
 def _trouble(verdict: Verdict) -> str:

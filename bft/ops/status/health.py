@@ -70,7 +70,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
         if tolerates:
             may_stop = set(range(quorums.n))
         elif spare >= 0:
-            may_stop = set(range(quorums.n)) - participation.reliable
+            may_stop = set(range(quorums.n)) - participation.sound
         summary = f"makes progress{_flaws(statuses, overdue, tolerates, quorums)}: {_at_work(participation, quorums)}"
     return Verdict(
         progress=not halt,

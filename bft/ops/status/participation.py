@@ -14,39 +14,79 @@ from bft.protocol.voting import ClockLead, Obstacle, is_clock_wrong
 _SILENT_MS: Final = 3000  # six probes
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Participation:
-    """How each replica takes part.  `reliable` is a subset of `voting`, which is a subset of `ordering`."""
+    """How each replica takes part.  Each of the last four sets is a subset of the one before."""
 
     obstacles: dict[int, Obstacle | None]  #: of each replica that answers
     convicted: set[int]  #: proven faulty
+    broken: set[frozenset[int]]  #: the pairs that cannot work together, because of their link or their clocks
     view: int | None  #: the view in which the most replicas are active
     ordering: set[int]  #: in that view, and connected to a quorum; these may be lagging
     voting: set[int]
-    reliable: set[int]  #: not proven faulty, and all connected to each other
+    sound: set[int]  #: not proven faulty, not diverged, and with room on their disks
+    reliable: set[int]  #: without a broken pair among them
+
+    def works_with_all(self, replica: int) -> bool:
+        """Check whether a replica votes, and can work with every other replica that does."""
+        return replica in self.voting and replica not in _broken_among(self.voting, self.broken)
 
 
 def participation_of(observations: Sequence[Observation], parameters: Parameters) -> Participation:
-    """Combine one observation of each replica.  A liar can exclude only itself, or one peer in its place."""
+    """Combine one observation of each replica.  Liars cannot make a correct replica look unsound."""
     quorums = Quorums.of(parameters.n)
     statuses = answers(observations)
     obstacles = {status.id: _obstacle(status, statuses, parameters) for status in statuses}
+    convicted = {proof.accused for o in observations for proof in o.proofs}
+    broken = _broken_pairs(statuses, parameters)
     views = Counter(status.view for status in statuses if status.active and not status.recovery_state)
     view = max(views, key=lambda each: (views[each], each), default=None)
+
     prevented = {replica for replica, obstacle in obstacles.items() if obstacle and obstacle.prevents_ordering}
-    ordering = {status.id for status in statuses if status.view == view} - prevented
-    broken = {frozenset((status.id, peer.id)) for status in statuses for peer in status.peers if is_broken(peer)}
-    cut_off = {
-        each for each, count in _broken_among(ordering, broken).items() if len(ordering) - count < quorums.quorum
-    }
-    ordering -= cut_off
+    in_view = {status.id for status in statuses if status.view == view} - prevented
+    spare = len(in_view) - quorums.quorum
+    ordering = in_view - {replica for replica, count in _broken_among(in_view, broken).items() if count > spare}
     voting = {replica for replica in ordering if obstacles[replica] is None}
-    convicted = {proof.accused for o in observations for proof in o.proofs}
+
+    sound = voting - convicted - _diverged(statuses, quorums)
+    with_room = sound - {status.id for status in statuses if status.disk.space_low}
+    if len(with_room) >= quorums.quorum:  # otherwise writes are refused already, and a stop makes that no worse
+        sound = with_room
+
     # With a broken link between 1 and 2, all four replicas hear a quorum, but neither 0 nor 3 may stop.
-    reliable = voting - convicted
+    reliable = set(sound)
     while counts := _broken_among(reliable, broken):
-        reliable.remove(max(sorted(counts), key=counts.__getitem__))
-    return Participation(obstacles, convicted, view, ordering, voting, reliable)
+        reliable.remove(counts.most_common(1)[0][0])
+    return Participation(
+        obstacles=obstacles,
+        convicted=convicted,
+        broken=broken,
+        view=view,
+        ordering=ordering,
+        voting=voting,
+        sound=sound,
+        reliable=reliable,
+    )
+
+
+def _diverged(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> set[int]:
+    """Return the replicas whose state so many others contradict that it cannot be part of a stable checkpoint."""
+    rooted = [status for status in statuses if status.state_root]
+    diverged = set()
+    for status in rooted:
+        roots = [other.state_root for other in rooted if other.last_executed == status.last_executed]
+        if len(roots) - roots.count(status.state_root) > quorums.n - quorums.quorum:
+            diverged.add(status.id)
+    return diverged
+
+
+def _broken_pairs(statuses: Sequence[ReplicaStatus], parameters: Parameters) -> set[frozenset[int]]:
+    pairs = set()
+    for status in statuses:
+        peers = [peer.id for peer in status.peers if is_broken(peer)]
+        peers += [peer for peer, lead in _leads(status, statuses).items() if lead.exceeds(parameters.clock_bound_ns)]
+        pairs |= {frozenset((status.id, peer)) for peer in peers}
+    return pairs
 
 
 def is_broken(link: PeerLink) -> bool:
@@ -61,12 +101,20 @@ def _broken_among(replicas: set[int], broken: Collection[frozenset[int]]) -> Cou
 
 def _obstacle(status: ReplicaStatus, everyone: Sequence[ReplicaStatus], parameters: Parameters) -> Obstacle | None:
     """Return a replica's obstacle.  Its clock is checked here too, because release 0.2 sends no probes."""
-    if status.time is None or (status.obstacle and status.obstacle.prevents_ordering):
+    if status.obstacle and status.obstacle.prevents_ordering:
         return status.obstacle
-    error_ns = int(CONNECTION_TIMEOUT_S * SECOND)  # the replicas did not all answer at the same moment
-    leads_ns = [int((other.time - status.time) * SECOND) for other in everyone if other.time is not None]
-    leads = [ClockLead(lead_ns - error_ns, lead_ns + error_ns) for lead_ns in leads_ns]
+    leads = _leads(status, everyone).values()
     dispensable = parameters.n - Quorums.of(parameters.n).quorum
     if is_clock_wrong(leads, bound_ns=parameters.clock_bound_ns, dispensable=dispensable):
         return Obstacle.CLOCK
     return status.obstacle
+
+
+def _leads(status: ReplicaStatus, everyone: Sequence[ReplicaStatus]) -> dict[int, ClockLead]:
+    error_ns = int(CONNECTION_TIMEOUT_S * SECOND)  # the replicas did not all answer at the same moment
+    leads = {}
+    for other in everyone:
+        if status.time is not None and other.time is not None:
+            lead_ns = int((other.time - status.time) * SECOND)
+            leads[other.id] = ClockLead(lead_ns - error_ns, lead_ns + error_ns)
+    return leads

@@ -42,6 +42,7 @@ def read_status(document: Any, *, n: int) -> ReplicaStatus:
 
 
 def _obstacle_of_0_2(status: ReplicaStatus) -> Obstacle | None:
+    """Derive the obstacle.  `not_ready` is of no use, because a faulty primary can make this release unready."""
     applies = {
         Obstacle.AMNESIA: status.recovery_state.startswith(_AMNESIA_OF_0_2),
         Obstacle.DISK_HANGS: status.disk.waiting_ms >= DISK_HANGS_MS,
@@ -49,7 +50,7 @@ def _obstacle_of_0_2(status: ReplicaStatus) -> Obstacle | None:
         Obstacle.UNAPPROVED_RELEASE: status.release is not None and not status.release.may_execute,
         Obstacle.VIEW_CHANGE: not status.active,
         Obstacle.STATE_TRANSFER: status.transferring or status.repairing,
-        Obstacle.UNKNOWN: bool(status.not_ready),
+        Obstacle.BEHIND: status.last_executed < status.stable_checkpoint.seq,
     }
     return next(filter(applies.get, Obstacle), None)
 

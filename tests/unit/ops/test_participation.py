@@ -24,10 +24,24 @@ def test_a_replica_with_any_obstacle_is_the_only_one_that_may_stop(obstacle):
     assert "3 of 4 replicas work" in verdict.summary
 
 
-def test_a_replica_of_0_2_that_is_not_ready_is_not_counted():
-    verdict = with_last(not_ready="it is rejecting the primary's proposals")
-    assert verdict.tolerates == 0
-    assert verdict.found(Kind.NOT_READY, 3)
+def test_a_faulty_primary_cannot_block_the_upgrade_by_making_0_2_unready():
+    backups = [up(replica, time=NOW, not_ready="it is rejecting the primary's proposals") for replica in (1, 2, 3)]
+    assert judge([up(0, time=NOW), *backups], PARAMETERS).tolerates == 1
+
+
+@pytest.mark.parametrize("flaw", [{"state_root": "bb"}, {"disk": {"space_low": 1}}], ids=str)
+def test_a_diverged_or_full_replica_cannot_stand_in_for_another(flaw):
+    verdict = with_last(**flaw)
+    assert (verdict.tolerates, verdict.may_stop) == (0, {3})
+
+
+def test_replicas_whose_disks_are_all_full_can_still_be_restarted():
+    assert judge([up(replica, disk={"space_low": 1}) for replica in range(4)], PARAMETERS).tolerates == 1
+
+
+def test_two_clocks_that_err_in_opposite_directions_count_as_a_fault():
+    seen = [up(replica, time=NOW + skew_s) for replica, skew_s in enumerate((25, 0, 0, -25))]
+    assert judge(seen, PARAMETERS).tolerates == 0
 
 
 def test_a_wrong_clock_is_found_at_an_idle_replica_of_0_2():
@@ -37,10 +51,10 @@ def test_a_wrong_clock_is_found_at_an_idle_replica_of_0_2():
 
 
 @pytest.mark.parametrize("link", [{"connected": False}, {"connected": True, "silent_ms": 4000}], ids=str)
-def test_one_broken_link_makes_the_other_two_replicas_indispensable(link):
+def test_no_replica_of_four_may_stop_while_one_link_is_broken(link):
     verdict = with_last(peers=[{"id": 2, "error": "", **link}])
     assert verdict.tolerates == 0
-    assert {0, 1}.isdisjoint(verdict.may_stop)
+    assert not verdict.may_stop
 
 
 def test_a_liar_that_denies_all_its_links_counts_as_one_fault():

@@ -28,7 +28,7 @@ class Model(Kubectl):
         self.statuses: dict[int, dict[str, Any] | None] = {n: {} for n in range(4)}  # None: unreachable from here
         self.with_new_image: dict[str, Any] = {}
 
-    def observe(self, _: ClusterDirectory) -> list[Observation]:
+    def observe(self, _: ClusterDirectory, *, needs_root: bool = False) -> list[Observation]:
         """Replica 1 is the primary."""
         return [
             up(n, view=1, **status) if status is not None and self.existing[f"bft-{n}-0"].is_ready else down(n)

@@ -1,5 +1,8 @@
 """`bft ca`: manages the certificates of a cluster."""
 
+from collections import Counter
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import click
@@ -7,6 +10,8 @@ import click
 from bft.cli.calls import as_administrator
 from bft.cli.options import PATH, AfterDirectory, Real, cluster_directory
 from bft.cli.output import Group, examples
+
+_SERIALS_SHOWN_MAX = 10  # for one name
 
 
 @click.group(
@@ -168,6 +173,12 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     multiple=True,
     help="Revoke only this certificate, and not others for the same key.",
 )
+@click.option(
+    "--issued-before",
+    metavar="TIME",
+    type=click.DateTime(["%Y-%m-%d", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%dT%H:%M:%S%z"]),
+    help="Also revoke the older certificates of ALL your clients, except administrators. The default time zone is UTC.",
+)
 @as_administrator
 @click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -176,6 +187,7 @@ def revoke(
     *,
     names: tuple[str, ...],
     serials: tuple[str, ...],
+    issued_before: datetime | None,
     identity: str,
     timeout: float,
     as_json: bool,
@@ -188,12 +200,23 @@ def revoke(
     """
     from bft.cli.output import print_json
     from bft.ops.founding.revocation import revoke_certificates
+    from bft_crypto.revocation import ENTRIES_MAX
 
-    revoked, held = revoke_certificates(directory, names, serials, identity=identity, timeout_s=timeout)
+    if issued_before is not None and issued_before.tzinfo is None:
+        issued_before = issued_before.replace(tzinfo=UTC)
+    warn = partial(click.echo, err=True)
+    revoked, held = revoke_certificates(
+        directory, names, serials, issued_before=issued_before, identity=identity, timeout_s=timeout, report=warn
+    )
     if as_json:
         document = [{"identity": name, "serial": f"{serial:x}"} for serial, name in revoked.items()]
         print_json({"number": held.number, "revoked": document})
         return
+    counts = Counter(revoked.values())
     for serial, name in revoked.items():
-        click.echo(f"revoked: {name}, serial {serial:x}")
-    click.echo(f"the cluster has the CA's list {held.number}: {len(held.serials)} revoked in all")
+        if counts[name] <= _SERIALS_SHOWN_MAX:
+            click.echo(f"revoked: {name}, serial {serial:x}")
+    for name, count in counts.items():
+        if count > _SERIALS_SHOWN_MAX:
+            click.echo(f"revoked: {name}, {count} certificates")
+    click.echo(f"the cluster has the CA's list {held.number}: {len(held.serials)} of {ENTRIES_MAX} entries are used")

@@ -19,6 +19,7 @@ from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq,
 from bft.protocol.parameters import Parameters
 from bft.rules.limits import RECORDED_OVERHEAD_BYTES
 from bft.state.system_records import SystemRecord, SystemRecords
+from bft_crypto.cutoffs import UNKNOWN, Validity
 from bft_crypto.names import tenant_of
 
 _STORED_BYTES = 128  # the size of an outcome on disk, excluding its results
@@ -204,9 +205,9 @@ class Sessions:
             most, largest_tenant = max([(held, tenant) for tenant, held in self._outcome_bytes_of.items()])
             self._forget_outcomes(largest_tenant, most=most - excess)
 
-    def close(self, is_void: Callable[[CertifiedClient], bool]) -> None:
-        """Close every session that was opened with a certificate for which ``is_void`` returns True."""
-        for session in [s for s in self._by_id.values() if is_void(s.certified)]:
+    def close(self, is_void: Callable[[ClientKey, CertifiedClient], bool]) -> None:
+        """Close every session that was opened with a key and certificate for which ``is_void`` returns True."""
+        for session in [s for s in self._by_id.values() if is_void(s.client, s.certified)]:
             self._evict(session)
 
     def flush(self, records: SystemRecords) -> None:
@@ -306,15 +307,20 @@ def session_bytes_max(limits: Parameters) -> int:
 def _encode(session: Session) -> bytes:
     s = session
     fields = [s.id, s.client, s.name, s.nonce, s.contiguous, bytes_of(s.window), s.last_used]
-    return pack_strict([*fields, s.certified.authority, bytes_of(s.certified.serial), s.certified.is_administrator])
+    fields += [s.certified.authority, bytes_of(s.certified.serial), s.certified.is_administrator]
+    if s.certified.validity != UNKNOWN:
+        fields += s.certified.validity
+    return pack_strict(fields)
 
 
 def _decode(value: bytes) -> Session:
-    session_id, client, name, nonce, contiguous, window, last_used, authority, serial, is_administrator = unpack(value)
+    session_id, client, name, nonce, contiguous, window, last_used, *certified = unpack(value)
+    authority, serial, is_administrator, *times = certified
+    validity = Validity(*times) if times else UNKNOWN
     return Session(
         session_id,
         client,
-        CertifiedClient(name, authority, int.from_bytes(serial, "big"), is_administrator),
+        CertifiedClient(name, authority, int.from_bytes(serial, "big"), is_administrator, validity),
         nonce,
         contiguous,
         int.from_bytes(window, "big"),

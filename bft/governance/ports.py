@@ -1,6 +1,8 @@
 """The interfaces through which governance uses the members' keys and the replicated state.  Neither performs I/O."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple, Protocol
 
 from bft.bounds import Bounds
@@ -11,6 +13,7 @@ from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.messages import ClientKey, Digest
 from bft.rules.versions import Rules
 from bft.state.system_records import SystemRecords
+from bft_crypto.cutoffs import UNKNOWN, Cutoffs, Validity
 
 
 class CertifiedClient(NamedTuple):
@@ -20,14 +23,21 @@ class CertifiedClient(NamedTuple):
     authority: bytes  # the key of the CA that issued the certificate
     serial: int  # identifies the certificate in that CA's revocation lists
     is_administrator: bool = False
+    validity: Validity = UNKNOWN  # known only for a session that was opened under `Rules.has_cutoffs`
 
 
-class RevokedCertificates(NamedTuple):
+@dataclass(frozen=True)
+class RevokedCertificates:
     """The content of a CA's list of revoked certificates."""
 
     authority: bytes  # the CA's key
     number: int  # positive; a newer list has a higher number
     serials: frozenset[int]
+
+    @cached_property
+    def cutoffs(self) -> Cutoffs:
+        """The entries that stand for many certificates."""
+        return Cutoffs(self.serials)
 
 
 class MemberKeys(Protocol):

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from bft.governance.ports import MemberKeys, RevokedCertificates
+from bft.governance.ports import CertifiedClient, MemberKeys, RevokedCertificates
 from bft.messagepack import pack_strict, unpack
+from bft.protocol.messages import ClientKey
 from bft.state.system_records import SystemRecord, SystemRecords
+from bft_crypto.cutoffs import Holder, compaction_mark, is_compaction_mark
 
 
 class Revocations:
-    """The latest revocation list of each CA.  A new list must have a higher number and include all earlier serials."""
+    """The latest revocation list of each CA."""
 
     def __init__(self, member_keys: MemberKeys, records: SystemRecords) -> None:
         self._member_keys = member_keys
@@ -23,16 +25,44 @@ class Revocations:
         self.encoded: dict[bytes, bytes] = {}  # the same lists in their signed form
 
     def is_revoked(self, authority: bytes, serial: int) -> bool:
-        """Return whether the certificate's issuer has revoked it.  No other CA can revoke it."""
+        """Return whether the certificate's issuer lists its serial number.  No other CA can revoke it."""
         return authority in self.lists and serial in self.lists[authority].serials
 
-    def replace(self, member: str, encoded: bytes, listed: RevokedCertificates) -> frozenset[int]:
-        """Accept a list signed by the member's CA if it is newer, and return the newly revoked serial numbers.
+    def is_cut_off(self, client: ClientKey, certified: CertifiedClient, *, time_ns: int) -> bool:
+        """Return whether a cutoff of the certificate's issuer revokes it."""
+        listed = self.lists.get(certified.authority)
+        holder = Holder(certified.name, client, certified.is_administrator)
+        return listed is not None and listed.cutoffs.revoke(holder, certified.validity, time_ns=time_ns)
+
+    def latest(self, authority: bytes) -> RevokedCertificates:
+        """Return the CA's latest list, or an empty one."""
+        return self.lists.get(authority, RevokedCertificates(authority, 0, frozenset()))
+
+    def is_compaction(self, listed: RevokedCertificates) -> bool:
+        """Return whether the CA made this list by compacting exactly the latest one, and so overlooked no entry."""
+        return compaction_mark(self.encoded.get(listed.authority, b"")) in listed.serials
+
+    def inherit(self, member: str, encoded: bytes) -> RevokedCertificates | None:
+        """Accept a list that a new cluster's founders supply, and return it if it is valid and has new entries.
+
+        Any later compaction is accepted, because the founders do not have the lists that led to it.
+        """
+        listed = self._member_keys.revoked(encoded, member)
+        if listed is None:
+            return None
+        is_compaction = any(map(is_compaction_mark, listed.serials - self.latest(listed.authority).serials))
+        return listed if self.replace(member, encoded, listed, may_shrink=is_compaction) else None
+
+    def replace(
+        self, member: str, encoded: bytes, listed: RevokedCertificates, *, may_shrink: bool = False
+    ) -> frozenset[int]:
+        """Accept a list signed by the member's CA if it is newer, and return its new entries.
 
         A higher number alone is not enough, because an old copy of the CA's directory may have signed more lists since.
         """
-        latest = self.lists.get(listed.authority, RevokedCertificates(listed.authority, 0, frozenset()))
-        if listed.number <= latest.number or not listed.serials >= latest.serials:
+        latest = self.latest(listed.authority)
+        is_complete = may_shrink or listed.serials >= latest.serials
+        if listed.number <= latest.number or not is_complete:
             return frozenset()
         self.lists = {**self.lists, listed.authority: listed}
         self.encoded[listed.authority] = encoded

@@ -224,7 +224,9 @@ class TlsConnection:
         else:
             key = shown.public_key.raw
             replica = cluster.replica_of(shown)
-            self.remote = Remote(shown.subject_identity, key, shown.authority, shown.serial, replica, shown.not_after)
+            self.remote = Remote(
+                shown.subject_identity, key, shown.authority, shown.serial, replica, shown.not_after, shown.not_before
+            )
             messages = self._greeting.on_certificate(self.remote, self._settings.refusal(self.remote))
         self._say(messages)
 

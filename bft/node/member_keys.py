@@ -10,6 +10,7 @@ from bft.proofs.changes import MemberChange, is_approval
 from bft.protocol.messages import ClientKey, Digest
 from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import InvalidCertificate, Role, verify_certificate
+from bft_crypto.cutoffs import Validity
 from bft_crypto.revocation import verify_revocations
 
 
@@ -31,7 +32,8 @@ class CertifiedMemberKeys:
         subject = found.subject_identity
         if subject.role not in (Role.CLIENT, Role.ADMIN) or found.public_key.raw != client:
             return None
-        return CertifiedClient(subject.name, found.authority, found.serial, subject.role is Role.ADMIN)
+        validity = Validity.of(found.not_before, found.not_after)
+        return CertifiedClient(subject.name, found.authority, found.serial, subject.role is Role.ADMIN, validity)
 
     def has_authority(self, authority: bytes) -> bool:
         return authority in self._authorities

@@ -17,6 +17,7 @@ from bft.protocol.messages import ClientKey, Refusal, ReplicaId
 from bft.rounds.accounts import OUTGOING, AccountedConnection, Accounts
 from bft.rounds.ports import Ports, Remote, Transport
 from bft_crypto.certificates import Role
+from bft_crypto.cutoffs import Holder, Validity
 
 CONNECTIONS_PER_CLIENT_MAX: Final = 64  # the default session limit: a connection for each process of a pool
 REPLACED: Final = "replaced by a newer connection from the same peer"
@@ -154,11 +155,19 @@ class Connections:
 
     def _refusal(self, remote: Remote) -> Rejection | None:
         """Return the reason for refusing a client with this valid certificate, or None if it is admitted."""
-        listed = self._revoked.get(remote.authority)
-        is_revoked = listed is not None and remote.serial in listed.serials
+        is_revoked = self._is_revoked(remote)
         if not self.knows_admitted:  # do not report REVOKED, which the client would treat as final
             return None if remote.subject.role is Role.ADMIN and not is_revoked else Rejection.ADMISSION_UNKNOWN
         return Rejection.REVOKED if is_revoked else None
+
+    def _is_revoked(self, remote: Remote) -> bool:
+        """Check the issuer's list.  Cutoffs apply under every version, because no result depends on a connection."""
+        listed = self._revoked.get(remote.authority)
+        if listed is None:
+            return False
+        holder = Holder(remote.subject.name, remote.key, remote.subject.role is Role.ADMIN)
+        validity = Validity.of(remote.not_before, remote.not_after)
+        return remote.serial in listed.serials or listed.cutoffs.revoke(holder, validity, time_ns=self._clock.time_ns())
 
     def refuse(self, transport: Transport, reason: Rejection) -> None:
         """Send a REFUSAL that refers to no particular request, and close the client's connection."""

@@ -50,7 +50,8 @@ class Remote:
     authority: bytes  # the key of the CA
     serial: int
     replica: ReplicaId | None  # the replica for which the members pinned this key, if any
-    not_after: int = 0  # when the certificate expires, in ns since 1970; only used for the status
+    not_after: int = 0  # when the certificate expires, in ns since 1970
+    not_before: int = 0
 
 
 class Transport(Protocol):

@@ -25,17 +25,20 @@ from bft_crypto.certificates import (
     der_of_pem,
     read_authority,
 )
+from bft_crypto.compaction import Issued, ListPlanner, revoked_among
+from bft_crypto.cutoffs import EXPIRED, OLDEST, Cutoffs, Holder
 from bft_crypto.files import locked, replace, write_new
 from bft_crypto.gateway_certificates import GatewayCertificate, GatewayKey
 from bft_crypto.key_files import Protection, SigningKey, create_key, library_key, open_key
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.names import is_member_name
 from bft_crypto.pkcs11_keys import no_keys_left_on_failure
-from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, RevocationList, verify_revocations
+from bft_crypto.revocation import ENTRIES_MAX, RevocationList, verify_revocations
 
 KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "ca.crt"
 REVOCATIONS_FILE = "revoked.crl"
+SERIALS_FILE = "revoked.txt"  # the serial numbers of the revoked certificates, once the list no longer has them all
 ISSUED = "issued"  # a copy of every certificate, by serial number, so that a lost one can still be revoked
 GATEWAYS = "gateways"  # the latest certificate of each gateway, and of each caller of a gateway
 GATEWAY_CA_FILE = "gateway-ca.crt"
@@ -44,7 +47,7 @@ LEAF_DAYS = 825
 # RFC 5280 §4.1.2.5. The members pin the keys of CAs and replicas, so an expiry date would protect nothing and would
 # stop all replicas on the same day.
 _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-_BACKDATE = timedelta(hours=1)  # so that hosts with a slow clock can use a new certificate
+BACKDATE = timedelta(hours=1)  # so that hosts with a slow clock can use a new certificate
 _BOTH_WAYS = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
 _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 # The signature of this string is a secret. Everything else that a CA signs is either DER, which begins with 0x30, or
@@ -158,9 +161,18 @@ class CertificateAuthority:
         usages = _BOTH_WAYS if subject.role is Role.REPLICA else _CLIENT_ONLY
         serial = x509.random_serial_number()
         name = _name(subject.name, unit=subject.role)
-        pem = _issue(self._issuer, name, serial, _library_public(public), names, usages, days=days)
+        after_s = self._latest_cutoff_s(Holder(subject.name, public.raw, subject.role is Role.ADMIN))
+        pem = _issue(self._issuer, name, serial, _library_public(public), names, usages, days=days, after_s=after_s)
         self.keep(pem, serial)
         return pem
+
+    def _latest_cutoff_s(self, holder: Holder) -> int:
+        """Return the time after which the holder's next certificate must begin, so that no cutoff revokes it."""
+        listed = self.revocations
+        cutoffs = Cutoffs(listed.serials if listed else ()).by_scope
+        times = [cutoffs[scope].not_before for scope in (holder.scope, EXPIRED, OLDEST) if scope in cutoffs]
+        now_s = datetime.now(UTC).timestamp()
+        return max([each for each in times if each <= now_s], default=0)  # a thief may have signed a later one
 
     def issue_gateway(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
         """Generate a key for a gateway's port, and return the key and its certificate as PEM.
@@ -197,39 +209,47 @@ class CertificateAuthority:
         """The CA's latest revocation list, or None if it has not signed one. Raises InvalidCertificate or OSError."""
         return read_revocations(self._directory, self.public)
 
+    @property
+    def revoked(self) -> frozenset[int]:
+        """The serial numbers that the CA has revoked. See `read_revoked`."""
+        return read_revoked(self._directory, self.public)
+
     def revoke(self, serials: Iterable[int], *, besides: RevocationList | None = None) -> RevocationList:
         """Add `serials` to the revocation list, sign it and store it durably.
 
-        A list that already contains all the serials is left unchanged. `besides` is the cluster's copy of the list,
-        which the directory may have lost; the certificates on it stay revoked. Raises ValueError if the list would
-        become too long.
+        A list that already revokes all the serials is left unchanged. `besides` is the cluster's copy of the list,
+        which the directory may have lost; the certificates on it stay revoked. Raises ListIsFull.
         """
         with locked(self._directory):  # two concurrent calls would drop each other's serials
-            return self._revoke(serials, besides)
+            return self._revoke(set(serials), besides)
 
-    def _revoke(self, serials: Iterable[int], besides: RevocationList | None) -> RevocationList:
+    def _revoke(self, serials: set[int], besides: RevocationList | None) -> RevocationList:
         known = [each for each in (besides, self.revocations) if each is not None]
         latest = max(known, key=lambda each: each.number, default=None)  # on a tie, the cluster's list wins
-        entries = {entry.serial_number: entry for each in known for entry in x509.load_der_x509_crl(each.der)}
+        listed = {entry.serial_number: entry for each in known for entry in x509.load_der_x509_crl(each.der)}
         now = datetime.now(UTC)
-        for serial in serials:
-            if serial not in entries:
-                builder = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now)
-                entries[serial] = builder.build()
-        if latest is not None and latest.serials == entries.keys():
+        certificates = [each for _, each in read_issued(self._directory)]
+        on_file = [Issued.of(each) for each in certificates if each.subject_identity.role is not Role.REPLICA]
+        revoked = serials | _read_serials(self._directory) | revoked_among(on_file, set(listed))
+        planner = ListPlanner(on_file, revoked, now_s=int(now.timestamp()))
+        previous = known[0].der if known else b""
+        planned = planner.entries(set(listed), serials, previous=previous, entries_max=ENTRIES_MAX)
+        if latest is not None and latest.serials == planned:
             signed = latest.der
         else:
-            signed = self._sign_revocations(1 + (latest.number if latest else 0), entries.values(), now)
-        if len(signed) > REVOCATIONS_BYTES_MAX:
-            raise ValueError(
-                f"a list of {len(entries)} revoked certificates is larger than the replicas accept: replace the CA"
-            )
+            builder = x509.RevokedCertificateBuilder().revocation_date(now)
+            entries = [listed.get(serial) or builder.serial_number(serial).build() for serial in sorted(planned)]
+            signed = self._sign_revocations(1 + (latest.number if latest else 0), entries, now)
+        verified = verify_revocations(signed, self.public)
+        if not revoked <= planned:  # before the list, so that a crash loses none of the entries that it drops
+            text = "".join([f"{serial:x}\n" for serial in sorted(revoked)])
+            replace(self._directory / SERIALS_FILE, text.encode(), mode=0o644)
         replace(self._directory / REVOCATIONS_FILE, signed, mode=0o644)
-        return verify_revocations(signed, self.public)
+        return verified
 
     def _sign_revocations(self, number: int, entries: Iterable[x509.RevokedCertificate], now: datetime) -> bytes:
         builder = (
-            x509.CertificateRevocationListBuilder()
+            x509.CertificateRevocationListBuilder(revoked_certificates=list(entries))
             .issuer_name(self.certificate.subject)
             .last_update(now)
             .next_update(_NEVER)  # mandatory; replicas ignore the dates
@@ -238,8 +258,6 @@ class CertificateAuthority:
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(_library_public(self._key.public)), critical=False
             )
         )
-        for entry in entries:
-            builder = builder.add_revoked_certificate(entry)
         return builder.sign(library_key(self._key), None).public_bytes(Encoding.DER)
 
 
@@ -272,6 +290,25 @@ def read_revocations(directory: Path, authority: Authority) -> RevocationList | 
     return verify_revocations(path.read_bytes(), authority) if path.exists() else None
 
 
+def read_revoked(directory: Path, authority: Authority) -> frozenset[int]:
+    """Read the serial numbers that the CA has revoked, including those that its list covers only with a cutoff.
+
+    Raises InvalidCertificate or OSError.
+    """
+    listed = read_revocations(directory, authority)
+    return _read_serials(directory).union(listed.serials if listed else ())
+
+
+def _read_serials(directory: Path) -> frozenset[int]:
+    path = directory / SERIALS_FILE
+    try:
+        return frozenset([int(line, 16) for line in path.read_bytes().split()])
+    except FileNotFoundError:
+        return frozenset()
+    except ValueError:
+        raise InvalidCertificate(f"{path}: expected hexadecimal serial numbers; restore the file from a copy") from None
+
+
 def _issue(
     issuer: _Issuer,
     subject: x509.Name,
@@ -281,9 +318,11 @@ def _issue(
     usages: Sequence[x509.ObjectIdentifier],
     *,
     days: int | None,
+    after_s: int = 0,
 ) -> bytes:
     if days is not None and days < 1:
         raise ValueError(f"a certificate must be valid for at least one day, got {days}")
+    earliest = datetime.fromtimestamp(after_s + 1, UTC)
     now = datetime.now(UTC)
     builder = (
         x509.CertificateBuilder()
@@ -291,7 +330,7 @@ def _issue(
         .issuer_name(issuer.certificate.subject)
         .public_key(public)
         .serial_number(serial)
-        .not_valid_before(max(now - _BACKDATE, issuer.certificate.not_valid_before_utc))
+        .not_valid_before(max(now - BACKDATE, earliest, issuer.certificate.not_valid_before_utc))
         .not_valid_after(_NEVER if days is None else now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(digital_signature=True), critical=True)
@@ -305,7 +344,7 @@ def _issue(
 
 
 def _self_signed(key: SigningKey, member: str) -> x509.Certificate:
-    return _root(library_key(key), _name(member, unit="ca"), datetime.now(UTC) - _BACKDATE)
+    return _root(library_key(key), _name(member, unit="ca"), datetime.now(UTC) - BACKDATE)
 
 
 def _root(key: _Key, name: x509.Name, since: datetime) -> x509.Certificate:

@@ -10,15 +10,16 @@ from functools import lru_cache
 from bft_crypto import asn1
 from bft_crypto.certificates import Authority, InvalidCertificate, malformed_is_invalid
 
-REVOCATIONS_BYTES_MAX = 128 * 1024  # about 3300 certificates
+REVOCATIONS_BYTES_MAX = 128 * 1024
+ENTRIES_MAX = (REVOCATIONS_BYTES_MAX - 320) // 39  # an entry has at most 39 bytes until 2050, and the rest 320
 
 
 @dataclass(frozen=True, slots=True)
 class RevocationList:
-    """The serial numbers of all certificates that the CA had revoked when it signed the list."""
+    """The certificates that the CA had revoked when it signed the list."""
 
     number: int  # positive; higher than the number of every earlier list of the CA
-    serials: frozenset[int]
+    serials: frozenset[int]  # some may be cutoffs: see `bft_crypto.cutoffs`
     der: bytes
 
 

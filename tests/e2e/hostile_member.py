@@ -88,7 +88,7 @@ class HostileMember:
     def revokes_anothers_client(self) -> None:
         """The member's replica sees the serial number."""
         serial = Certificate.from_pem((self.victim / "clients" / "default" / "client.crt").read_bytes()).serial
-        assert "1 revoked in all" in self.bft("ca", "revoke", self.own, "--serial", f"{serial:x}")
+        assert ": 1 of " in self.bft("ca", "revoke", self.own, "--serial", f"{serial:x}")
         self.victim_is_served()
 
     def forges_a_receipt(self) -> None:

@@ -60,7 +60,7 @@ POLICY = Policy(
 @contextmanager
 def valid_since_2020() -> Iterator[None]:
     """So that a test accepts the certificates on a machine whose clock is behind the recording machine's."""
-    with patch.object(ca, "_BACKDATE", datetime.now(UTC) - datetime(2020, 1, 1, tzinfo=UTC)):
+    with patch.object(ca, "BACKDATE", datetime.now(UTC) - datetime(2020, 1, 1, tzinfo=UTC)):
         yield
 
 

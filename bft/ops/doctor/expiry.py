@@ -14,7 +14,7 @@ from bft.ops.founding.certificates import SOON_NS, held_certificates, unusable_i
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
-from bft_crypto.ca import read_gateway_certificates, read_issued, read_public, read_revocations
+from bft_crypto.ca import read_gateway_certificates, read_issued, read_public, read_revoked
 from bft_crypto.certificates import Role
 
 
@@ -40,13 +40,13 @@ def expiries(directory: Path) -> list[CertificateExpiry]:
     """
     place = directory / CA_DIRECTORY
     with unusable_is_misconfigured():
-        revoked = read_revocations(place, read_public(place)) if place.is_dir() else None
+        revoked = read_revoked(place, read_public(place)) if place.is_dir() else frozenset()
         copies = sorted([each for _, each in read_issued(place)], key=lambda each: each.not_after)
         gateways = [each for _, each in read_gateway_certificates(place)]
     clients = {
         each.subject_identity: each
         for each in (*copies, *[held for _, held in held_certificates(directory)])
-        if each.subject_identity.role is not Role.REPLICA and not (revoked and each.serial in revoked.serials)
+        if each.subject_identity.role is not Role.REPLICA and each.serial not in revoked
     }
     found = [
         CertificateExpiry(subject.name, each.not_after, _renewal("renew", directory, subject.short_name))

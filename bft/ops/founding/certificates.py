@@ -12,14 +12,16 @@ from bft.config import ClusterConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CLIENTS, OLD_CA_DIRECTORY, REPLICA_CERTIFICATE
 from bft_crypto.ca import (
+    BACKDATE,
     LEAF_DAYS,
     CertificateAuthority,
     read_gateway_certificates,
     read_issued,
     read_public,
-    read_revocations,
+    read_revoked,
 )
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, verify_issued
+from bft_crypto.compaction import ListIsFull
 from bft_crypto.digests import sha256
 from bft_crypto.files import replace
 from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
@@ -89,7 +91,7 @@ class CertificateRegistry:
         if old is None:
             raise unknown_client(name)
         verify_issued(old.der, [self.authority.public])  # only a key that the CA certified before is certified again
-        if old.serial in _serials(self.authority.revocations):
+        if old.serial in self.authority.revoked:
             raise ConfigurationError(
                 f"{name} is revoked and cannot be renewed; create a new key and certificate with "
                 f"`bft ca issue DIR {name}`"
@@ -119,10 +121,24 @@ class CertificateRegistry:
         found = [(each, each.subject_identity) for _, each in self.certificates()]
         return [each for each, subject in found if subject.short_name == name and subject.role is not Role.REPLICA]
 
-    def find(self, names: Iterable[str], serials: Iterable[str]) -> dict[int, Subject | None]:
-        """Map serial numbers to holders, for the given `serials` and all certificates ever issued to `names`."""
-        on_file = {each.serial: each.subject_identity for _, each in self.certificates()}
-        found = {each.serial: each.subject_identity for name in names for each in self._of(self.short_name(name))}
+    def find(
+        self, names: Iterable[str], serials: Iterable[str], issued_before: datetime | None = None
+    ) -> dict[int, Subject | None]:
+        """Map serial numbers to holders, for the given `serials` and all certificates ever issued to `names`.
+
+        `issued_before` adds all older certificates, except those of administrators and replicas.
+        """
+        certificates = [each for _, each in self.certificates()]
+        on_file = {each.serial: each.subject_identity for each in certificates}
+        short_names = set(map(self.short_name, names))
+        end_ns = 0 if issued_before is None else int(issued_before.timestamp() - BACKDATE.total_seconds()) * 10**9
+        found = {}
+        for each in certificates:
+            subject = each.subject_identity
+            is_named = subject.role is not Role.REPLICA and subject.short_name in short_names
+            is_old = subject.role is Role.CLIENT and each.not_before < end_ns
+            if is_named or is_old:
+                found[each.serial] = subject
         asked = {serial: on_file.get(serial) for serial in map(_serial, serials)}
         if any(subject is not None and subject.role is Role.REPLICA for subject in asked.values()):
             raise InvalidArgument(_NOT_REVOKED)
@@ -133,6 +149,11 @@ class CertificateRegistry:
         held = verify_revocations(besides, self.authority.public) if besides else None
         try:
             return self.authority.revoke(serials, besides=held)
+        except ListIsFull as error:
+            raise ConfigurationError(
+                f"{error}; renew the certificates of all clients that stay, and then run this command again with "
+                f"--issued-before {_date(time.time_ns())}, or replace the CA first with `bft member rotate ca`"
+            ) from error
         except ValueError as error:
             raise ConfigurationError(str(error)) from error
 
@@ -166,7 +187,7 @@ def add_identity(directory: Path, authority: CertificateAuthority, name: str, ro
             raise EnvironmentFailure(
                 f"{directory} already exists but contains no client.crt; choose another name, or remove the directory"
             )
-        if _read(directory / CERTIFICATE_FILE).serial not in _serials(authority.revocations):
+        if _read(directory / CERTIFICATE_FILE).serial not in authority.revoked:
             raise EnvironmentFailure(
                 f"{directory} already exists and will not be overwritten; renew its certificate with "
                 f"`bft ca renew DIR {name}`, or revoke it with `bft ca revoke DIR {name}`"
@@ -197,7 +218,7 @@ def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
                 "sha256": sha256(authority.der).hex(),
                 "file": None,
             }
-        revoked = {serial for place in places for serial in _serials(read_revocations(place, read_public(place)))}
+        revoked = {serial for place in places for serial in read_revoked(place, read_public(place))}
         found: dict[int, tuple[Path, Certificate]] = {}
         for path, certificate in (
             *held_certificates(directory),
@@ -252,10 +273,6 @@ def _serial(text: str) -> int:
     if not 0 < serial < 1 << _SERIAL_BITS:
         raise InvalidArgument(f"invalid value '{text}' for --serial: expected a hexadecimal serial number")
     return serial
-
-
-def _serials(revocations: RevocationList | None) -> frozenset[int]:
-    return frozenset() if revocations is None else revocations.serials
 
 
 def _status(certificate: Certificate, cluster: ClusterConfig) -> str:

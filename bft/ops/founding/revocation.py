@@ -1,16 +1,23 @@
 """Revokes certificates of a member's clients: the member's CA signs a list, and the cluster adopts it."""
 
 import asyncio
+import time
 from collections.abc import Sequence
+from datetime import datetime
 from pathlib import Path
 from shlex import quote
 
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import identity_directory, load_identity
-from bft.errors import BftError, ExitCode, InvalidArgument
+from bft.core.quorum import Quorums
+from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
 from bft.ops.directory import OLD_CA_DIRECTORY
 from bft.ops.founding.certificates import CertificateRegistry, unknown_client
+from bft.ops.progress import Report, ignore
+from bft.ops.status.observation import observe, open_present
+from bft.ops.status.versions import versions_in_force
+from bft.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList
 
@@ -20,17 +27,20 @@ def revoke_certificates(
     names: Sequence[str],
     serials: Sequence[str] = (),
     *,
+    issued_before: datetime | None = None,
     identity: str = "admin",
     timeout_s: float = 30.0,
+    report: Report = ignore,
 ) -> tuple[dict[int, str], RevocationList]:
     """Revoke all certificates of `names`, and the certificates with the hexadecimal `serials`.
 
+    With `issued_before`, also revoke all older certificates of clients that are not administrators.
     Returns the holder of each certificate by serial number, and the cluster's new revocation list.  During a CA
     rotation, both the old and the new CA sign a list.  Raises BftError.
     """
     with CertificateRegistry.open(directory) as newest:
         old = [CertificateRegistry(directory, OLD_CA_DIRECTORY)] if (directory / OLD_CA_DIRECTORY).is_dir() else []
-        found = [(registry, registry.find(names, serials)) for registry in (*old, newest)]
+        found = [(registry, registry.find(names, serials, issued_before)) for registry in (*old, newest)]
         pairs = [pair for _, some in found for pair in some.items()]
         holders = dict(pairs) | {serial: subject for serial, subject in pairs if subject is not None}
         known = {subject.short_name for subject in holders.values() if subject is not None}
@@ -40,13 +50,14 @@ def revoke_certificates(
         if not due:
             raise InvalidArgument("there is no revocation list to send; specify a client or a serial number to revoke")
         own = Certificate.from_der(load_identity(identity_directory(directory, identity)).certificate).serial
-        existing = [registry.authority.revocations for registry, _ in due]
-        if own in holders or any(own in each.serials for each in existing if each):
+        if own in holders or any(own in registry.authority.revoked for registry, _ in due):
             raise InvalidArgument(
                 f"{identity} is revoked, or would be revoked by this command; specify another administrator with --as"
             )
         signed = [(registry, registry.revoke(some)) for registry, some in due]
         lists = [_send_list(directory, *each, identity=identity, timeout=timeout_s) for each in signed]
+        for (registry, _), held in zip(signed, lists, strict=True):
+            _check_cutoffs(directory, registry, held, report)
     unknown = "a certificate that is not on file"
     return {serial: unknown if subject is None else subject.name for serial, subject in holders.items()}, lists[-1]
 
@@ -54,21 +65,50 @@ def revoke_certificates(
 def _send_list(
     directory: Path, registry: CertificateRegistry, revocations: RevocationList, *, identity: str, timeout: float
 ) -> RevocationList:
-    """Send the list to the cluster, and return the cluster's resulting list, which contains every entry sent."""
+    """Send the list to the cluster, and return the cluster's resulting list, which revokes at least as much."""
 
-    async def send(latest: RevocationList) -> RevocationList:
+    async def send(latest: RevocationList) -> RevocationList | None:
+        merged = None
         async with connect(directory, identity=identity, timeout=timeout) as client:
             while (held := await Admin(client).revoke(latest.der)) != latest.der:
+                if held == merged:  # the list was made from the cluster's own, so only its compaction can be at fault
+                    return None
                 # The CA's directory is an old copy, or two administrators revoke at the same time.
                 latest = registry.revoke((), besides=held)
+                merged = held
             return latest
 
+    again = f"bft ca revoke {quote(str(directory))}"
     try:
-        return asyncio.run(send(revocations))
+        accepted = asyncio.run(send(revocations))
     except (BftError, ValueError) as error:  # ValueError: the list is longer than a request may be
-        again = f"bft ca revoke {quote(str(directory))}"
         failure = BftError(
             f"the revocation list was signed, but could not be sent to the cluster (retry with `{again}`): {error}"
         )
         failure.exit_code = error.exit_code if isinstance(error, BftError) else ExitCode.CONFIGURATION
         raise failure from error
+    if accepted is None:
+        raise ConfigurationError(
+            "the cluster's revocation list is full, and compacting it requires version 3 of execution; run "
+            f"`bft cluster upgrade {quote(str(directory))}`, and then `{again}`"
+        )
+    return accepted
+
+
+def _check_cutoffs(directory: Path, registry: CertificateRegistry, held: RevocationList, report: Report) -> None:
+    """Warn if execution ignores cutoffs that the list relies on.  If a valid certificate is affected, raise instead."""
+    unlisted = registry.authority.revoked - held.serials
+    if not unlisted:
+        return
+    cluster = open_present(directory)
+    versions = versions_in_force(observe(cluster), Quorums.of(len(cluster.config.replicas)))
+    if RULES[min(versions.bft, NEWEST)].has_cutoffs:
+        return
+    text = (
+        f"{len(unlisted)} certificates are revoked only by a cutoff, and the replicas do not report version 3 of "
+        "execution, so their holders may still get in through a replica that is faulty or runs bft 0.2; run "
+        f"`bft cluster upgrade {quote(str(directory))}`"
+    )
+    if any(each.serial in unlisted and each.not_after > time.time_ns() for _, each in registry.certificates()):
+        raise ConfigurationError(text)
+    report(f"warning: {text}")

@@ -203,8 +203,7 @@ def _certify_again(own: Administrator) -> list[str]:
     registry = CertificateRegistry(own.directory)
     old = directory / OLD_CA_DIRECTORY
     # The new CA has a list too if the command is run again after a revocation.
-    lists = [ca.read_revocations(old, own.member.authorities[0]), registry.authority.revocations]
-    revoked = {serial for listed in lists if listed is not None for serial in listed.serials}
+    revoked = ca.read_revoked(old, own.member.authorities[0]) | registry.authority.revoked
     held = list(held_certificates(directory))
     valid: dict[tuple[Subject, PublicKey], Certificate] = {}
     for _, certificate in sorted((*ca.read_issued(old), *held), key=lambda each: each[1].not_after):

@@ -96,13 +96,10 @@ def revocations_after(state: Snapshot, founders: ClusterConfig, lists: Iterable[
 
 
 def _revoke(records: SystemRecords, founders: ClusterConfig, lists: Iterable[tuple[str, bytes]]) -> Revocations:
-    member_keys = CertifiedMemberKeys(founders)
-    revocations = Revocations(member_keys, records)
+    revocations = Revocations(CertifiedMemberKeys(founders), records)
     revocations.load()
     for member, encoded in lists:
-        listed = member_keys.revoked(encoded, member)
-        if listed is not None:
-            revocations.replace(member, encoded, listed)
+        revocations.inherit(member, encoded)
     return revocations
 
 

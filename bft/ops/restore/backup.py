@@ -350,12 +350,10 @@ def _require_later_revocations(
 
     The list is not applied automatically, because a member with a shorter archive would then compute a different state.
     """
-    member_keys = CertifiedMemberKeys(founders)
     newest = None
     for encoded in _later_lists(old):
         for member in founders.members:
-            listed = member_keys.revoked(encoded, member.name)
-            if listed is not None and lists.replace(member.name, encoded, listed):
+            if listed := lists.inherit(member.name, encoded):
                 newest = member.name, encoded, listed.number
     if newest is not None:
         name, encoded, number = newest

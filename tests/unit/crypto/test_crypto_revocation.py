@@ -15,8 +15,9 @@ from hypothesis import strategies as st
 
 from bft_crypto.ca import CertificateAuthority, read_issued
 from bft_crypto.certificates import InvalidCertificate
+from bft_crypto.compaction import ListIsFull
 from bft_crypto.keys import PrivateKey
-from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, verify_revocations
+from bft_crypto.revocation import ENTRIES_MAX, REVOCATIONS_BYTES_MAX, verify_revocations
 
 MEMBER = "north"
 NOW = datetime.now(UTC)
@@ -94,9 +95,14 @@ def test_those_who_revoke_at_the_same_time_undo_nothing(empty):
 
 def test_more_than_replicas_take_is_not_signed(empty):
     signed = empty.revoke([1])
-    with pytest.raises(ValueError, match="replace the CA"):
+    with pytest.raises(ListIsFull):
         empty.revoke(range(2**150, 2**150 + 4000))
     assert empty.revocations == signed
+
+
+def test_a_list_with_the_most_entries_fits_the_size_limit(tmp_path):
+    longest = CertificateAuthority.create(tmp_path, "m" * 32)
+    assert len(longest.revoke(range(2**158, 2**158 + ENTRIES_MAX)).serials) == ENTRIES_MAX
 
 
 def test_the_list_of_another_ca_of_the_same_name_is_refused(authority, empty):

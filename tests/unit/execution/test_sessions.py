@@ -385,7 +385,7 @@ def test_a_closed_session_is_remembered_when_a_later_one_of_its_client_is_revoke
     newest = sessions.registered(register(4))
     assert newest is not None
     newest.certified = CERTIFIED._replace(serial=7)
-    sessions.close(lambda certified: certified.serial == 7)
+    sessions.close(lambda _, certified: certified.serial == 7)
     assert sessions.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
@@ -439,7 +439,7 @@ def test_a_session_that_has_ended_does_not_come_back_when_the_table_is_loaded(en
     if ending == "eviction":
         opened(sessions, nonce=2, position=2 << 16)
     else:
-        sessions.close(lambda _certified: True)
+        sessions.close(lambda *_: True)
     sessions.flush(records)
     restarted = table(sessions_max=1)
     restarted.load(records)

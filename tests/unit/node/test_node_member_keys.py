@@ -9,6 +9,7 @@ from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.node.member_keys import CertifiedMemberKeys
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem, pem_of
+from bft_crypto.cutoffs import Validity
 from bft_crypto.keys import PrivateKey
 from tests.integration.harness import home_of, make_cluster
 from tests.unit.crypto.impersonation import CLAIMS, impersonation
@@ -56,7 +57,10 @@ def judge(member_keys):
 @pytest.mark.parametrize(("member", "name"), [("owner", "ada"), ("north", "north/ada")])
 def test_a_client_is_admitted_with_its_certified_name_issuer_and_role(member_keys, authorities, member, name, role):
     certificate = Certificate.from_pem(authorities[member].issue_client("ada", KEY.public, role))
-    expected = CertifiedClient(name, authorities[member].public.public_raw, certificate.serial, role is Role.ADMIN)
+    validity = Validity(certificate.not_before // 10**9, certificate.not_after // 10**9)
+    expected = CertifiedClient(
+        name, authorities[member].public.public_raw, certificate.serial, role is Role.ADMIN, validity
+    )
     assert member_keys.admit(certificate.der, client=NAME_OF_KEY, time_ns=time.time_ns()) == expected
 
 

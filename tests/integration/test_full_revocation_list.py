@@ -1,0 +1,106 @@
+"""`bft ca revoke` when the certificates do not fit into the list, which holds only four entries here."""
+
+import asyncio
+import re
+from datetime import UTC, datetime, timedelta
+from unittest.mock import patch
+
+import pytest
+
+import bft
+from bft.cli import main
+from bft.errors import ExitCode
+from bft.governance.versions import Versions
+from bft.ops.founding.certificates import CertificateRegistry
+from bft_crypto import ca
+from tests.integration.harness import add_client, make_cluster, running_cluster
+from tests.integration.revocation_lists import sign
+
+
+@pytest.fixture(autouse=True)
+def _short_lists(monkeypatch):
+    monkeypatch.setattr(ca, "ENTRIES_MAX", 4)
+
+
+async def run(*words: object) -> int:
+    return await asyncio.to_thread(main.run, list(map(str, words)))
+
+
+def add_renewed(directory, name: str, renewals: int) -> None:
+    add_client(directory, name)
+    for _ in range(renewals):
+        CertificateRegistry(directory).renew(name, days=1)
+
+
+async def is_admitted(directory, name: str) -> bool:
+    try:
+        async with bft.connect(directory, identity=name, timeout=60) as client:
+            await client.put(b"k", b"v")
+    except bft.NotAuthorised:
+        return False
+    return True
+
+
+async def test_a_cutoff_ends_a_connection_that_has_outlived_its_certificate(tmp_path):
+    make_cluster(tmp_path, versions=Versions(3, 1))
+    add_renewed(tmp_path, "portal", 5)
+    async with running_cluster(tmp_path):
+        ends = datetime.now(UTC) + timedelta(seconds=6)
+        with patch.object(ca, "timedelta", lambda **_: ends - datetime.now(UTC)):
+            CertificateRegistry(tmp_path).renew("portal", days=1)
+        async with bft.connect(tmp_path, identity="portal", timeout=60) as thief:
+            await asyncio.sleep((ends - datetime.now(UTC)).total_seconds() + 1)
+            watch = thief.watch(b"k", since=await thief.put(b"k", b"v"))
+            await anext(watch)
+            assert await run("ca", "revoke", tmp_path, "portal") == ExitCode.OK
+            with pytest.raises(bft.NotAuthorised):
+                await anext(watch)
+
+
+async def test_a_name_that_was_cut_off_gets_a_new_key_but_no_renewal(tmp_path):
+    make_cluster(tmp_path, versions=Versions(3, 1))
+    add_renewed(tmp_path, "portal", 5)
+    sign(tmp_path, "portal")
+    assert await run("ca", "renew", tmp_path, "portal") == ExitCode.CONFIGURATION
+    assert await run("ca", "issue", tmp_path, "portal", "--days", 1) == ExitCode.OK
+    async with running_cluster(tmp_path):
+        assert await run("ca", "revoke", tmp_path) == ExitCode.OK
+        assert await is_admitted(tmp_path, "portal")
+
+
+async def test_under_version_2_a_cutoff_closes_connections_and_asks_for_the_upgrade(tmp_path, capfd):
+    make_cluster(tmp_path, versions=Versions(2, 1))
+    add_renewed(tmp_path, "portal", 5)
+    async with running_cluster(tmp_path):
+        assert await run("ca", "revoke", tmp_path, "portal") == ExitCode.CONFIGURATION
+        assert "bft cluster upgrade" in capfd.readouterr().err
+        assert not await is_admitted(tmp_path, "portal")
+
+
+async def test_a_list_that_is_full_under_version_2_is_compacted_after_the_upgrade(tmp_path, capfd):
+    make_cluster(tmp_path, versions=Versions(2, 1))
+    add_renewed(tmp_path, "portal", 2)
+    add_client(tmp_path, "eve")
+    async with running_cluster(tmp_path):
+        assert await run("ca", "revoke", tmp_path, "portal") == ExitCode.OK
+        assert await run("ca", "revoke", tmp_path, "eve") == ExitCode.CONFIGURATION
+        assert f"`bft cluster upgrade {tmp_path}`, and then `bft ca revoke {tmp_path}`" in capfd.readouterr().err
+        assert await run("cluster", "upgrade", tmp_path) == ExitCode.OK
+        assert await run("ca", "revoke", tmp_path) == ExitCode.OK
+        assert [await is_admitted(tmp_path, name) for name in ("portal", "eve", "test")] == [False, False, True]
+
+
+async def test_the_remedy_for_a_list_full_of_valid_certificates_works(tmp_path, capfd):
+    make_cluster(tmp_path, versions=Versions(3, 1))
+    for name in "abcde":
+        add_client(tmp_path, name)
+    async with running_cluster(tmp_path):
+        assert await run("ca", "revoke", tmp_path, *"abcd") == ExitCode.OK
+        await asyncio.sleep(1)  # the times of certificates are whole seconds
+        assert await run("ca", "revoke", tmp_path, "e") == ExitCode.CONFIGURATION
+        (remedy,) = re.findall(r"--issued-before [^,]+", capfd.readouterr().err)
+        assert await run("ca", "renew", tmp_path, "test") == ExitCode.OK
+        assert await run("ca", "revoke", tmp_path, "e", *remedy.split()) == ExitCode.OK
+        assert [await is_admitted(tmp_path, name) for name in ("a", "e", "test")] == [False, False, True]
+        assert await run("audit", "--cluster", tmp_path) == ExitCode.OK
+        assert "revoke the certificates of all clients that begin by" in capfd.readouterr().out

@@ -167,7 +167,8 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
 
     DIR is the directory that you created with `bft member init`, or a new directory if you are not a member. Every
     member passes the same cards and options and gets an identical file. Compare the fingerprint with all other members
-    before you start a replica.
+    before you start a replica. A file NAME.crl next to a card is that member's revocation list, which the cluster
+    enforces from its start.
     """
     from bft.config.cards import Card
     from bft.config.policy import load_policy
@@ -179,8 +180,12 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--execution") from None
     initial_policy = None if policy is None else load_policy(policy)
-    agreed = new_cluster.Terms(policy=initial_policy, versions=versions, **terms)
-    show_members(new_cluster.found(directory, [Card.load(path) for path in cards], agreed))
+    loaded = {path: Card.load(path) for path in cards}
+    lists = new_cluster.lists_beside(loaded)
+    agreed = new_cluster.Terms(policy=initial_policy, versions=versions, revocations=lists, **terms)
+    show_members(new_cluster.found(directory, list(loaded.values()), agreed))
+    for member, listed in sorted(lists.items()):
+        click.echo(f"the cluster starts with revocation list {listed.number} of {member}: all members need that file")
     newest = new_cluster.newest_versions(agreed.service)
     if not versions.includes(newest):
         click.echo(

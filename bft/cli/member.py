@@ -89,7 +89,7 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
     click.echo(f"send {path} to the other members; it holds no secret")
     revocations = path.with_suffix(REVOCATIONS_SUFFIX)
     if revocations.exists():
-        click.echo(f"send {revocations} with it: `bft restore` needs the list of the certificates that you revoked")
+        click.echo(f"send {revocations} with it: a new cluster needs the list of the certificates that you revoked")
     click.echo(f"the card's fingerprint: {card.fingerprint}")
 
 
@@ -118,11 +118,19 @@ def join(directory: Path, source: Path) -> None:
     Get cluster.toml, and cluster.epochs if it exists, from an existing member. Compare the fingerprint with several
     members, and then start your replica. It takes part as soon as the members have admitted your card.
     """
+    from bft.ops.directory import CA_DIRECTORY
     from bft.ops.founding import new_cluster
+    from bft_crypto.ca import REVOCATIONS_FILE
 
     config = new_cluster.join(directory, source)
     show_members(config)
     click.echo(f"compare the fingerprint with several members, then: bft cluster up {quote(str(directory))}")
+    if (directory / CA_DIRECTORY / REVOCATIONS_FILE).exists():
+        click.echo(
+            "warning: this cluster will accept the certificates that your CA has revoked, from your admission until "
+            f"you run `bft ca revoke {quote(str(directory))}`; to avoid that, create your card without --keep",
+            err=True,
+        )
 
 
 @member.command("list", epilog=examples("bft member list north"))

@@ -21,6 +21,9 @@ peer = "10.0.0.1:7100"             # the advertised addresses: for replicas,
 client = "10.0.0.1:7200"           # clients,
 admin = "127.0.0.1:7300"           # and monitoring
 
+[revocations]                      # only if a founder's CA had already revoked certificates
+north = "..."                      # its revocation list, DER in base64
+
 [policy]                           # the initial policy, if any: `bft.config.policy`
 access_control = true
 
@@ -32,7 +35,8 @@ request_timeout_ms = 2000
 """
 
 import re
-from collections.abc import Mapping
+from base64 import b64decode, b64encode
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
@@ -52,6 +56,7 @@ from bft_crypto.certificates import Authority, Certificate, Role
 from bft_crypto.digests import fingerprint, sha256
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.names import is_name
+from bft_crypto.revocation import verify_revocations
 from bft_crypto.signatures import Domain
 
 FILE_NAME: Final = "cluster.toml"
@@ -65,6 +70,7 @@ _KEYS: Final = (
     "threshold",
     "member",
     "replica",
+    "revocations",
     "policy",
     "protocol",
     "internal",
@@ -98,6 +104,7 @@ class ClusterConfig:
     release: str = ""  #: the digest of the service's initial release, unless the cluster was restored
     fingerprint: str = field(default="", compare=False)  #: the leading digits of `sha256sum cluster.toml`
     retired_keys: frozenset[bytes] = field(default=frozenset(), compare=False)  #: keys used only in earlier epochs
+    revocations: tuple[tuple[str, bytes], ...] = ()  #: the initial revocation lists by member, sorted, unless restored
 
     @property
     def service_with_release(self) -> str:
@@ -189,6 +196,7 @@ class ClusterConfig:
             versions=_read_versions(table),
             policy=read_policy(table.table("policy"), f"{path}, [policy]") if "policy" in table else Policy(),
             genesis_root=_read_root(table),
+            revocations=_read_revocations(table.table("revocations"), f"{path}, [revocations]", members),
             fingerprint=fingerprint(sha256(content)),
         )
 
@@ -215,6 +223,8 @@ class ClusterConfig:
             document["execution"] = str(self.versions)
         if self.genesis_root is not None:
             document["genesis_root"] = self.genesis_root.hex()
+        if self.revocations:
+            document["revocations"] = {member: b64encode(signed).decode() for member, signed in self.revocations}
         if self.policy.rules:
             document["policy"] = policy_document(self.policy)
         if self.service_options:
@@ -240,6 +250,20 @@ def _read_replica(values: Mapping[str, Any], origin: str, place: int) -> Replica
         raise table.fail("public_key", f"is invalid: {error}") from error
     addresses = table.address("peer"), table.address("client"), table.address("admin")
     return ReplicaEntry(place, key, *addresses, table.text("member"))
+
+
+def _read_revocations(
+    values: Mapping[str, Any], origin: str, members: Sequence[Member]
+) -> tuple[tuple[str, bytes], ...]:
+    authorities = {member.name: member.authorities[-1] for member in members}
+    table = Table(values, origin, tuple(authorities))
+    lists = []
+    for name in sorted(values.keys() & authorities.keys()):
+        try:
+            lists.append((name, verify_revocations(b64decode(table.text(name)), authorities[name]).der))
+        except ValueError as error:
+            raise table.fail(name, f"is invalid: {error}") from error
+    return tuple(lists)
 
 
 def _read_versions(table: Table) -> Versions:

@@ -31,6 +31,8 @@ def first_values(cluster: ClusterConfig) -> FirstValues:
         "[[member]]": _digest(list(map(_keys_of, cluster.members))),
         "[[replica]]": _digest([(entry.member, entry.public_key.hex()) for entry in cluster.replicas]),
     }
+    if cluster.revocations:
+        values["[revocations]"] = _digest([signed.hex() for _, signed in cluster.revocations])
     for name, table in parameter_tables(cluster.parameters).items():
         values |= {f"[{name}] {key}": value for key, value in table.items()}
     options = {f"[service_options] {key}": value for key, value in cluster.service_options.items()}

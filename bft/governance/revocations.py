@@ -6,7 +6,7 @@ list of a CA that has left is kept, because a restored cluster may be founded wi
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from bft.governance.ports import CertifiedClient, MemberKeys, RevokedCertificates
 from bft.messagepack import pack_strict, unpack
@@ -52,6 +52,11 @@ class Revocations:
             return None
         is_compaction = any(map(is_compaction_mark, listed.serials - self.latest(listed.authority).serials))
         return listed if self.replace(member, encoded, listed, may_shrink=is_compaction) else None
+
+    def inherit_all(self, lists: Iterable[tuple[str, bytes]]) -> None:
+        """Call `inherit` for each pair of a member and a list."""
+        for member, encoded in lists:
+            self.inherit(member, encoded)
 
     def replace(
         self, member: str, encoded: bytes, listed: RevokedCertificates, *, may_shrink: bool = False

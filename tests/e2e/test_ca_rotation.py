@@ -120,3 +120,13 @@ def test_doctor_and_metrics_warn_of_a_client_that_has_not_got_its_renewed_certif
         with closing(HTTPConnection(str(admin), timeout=30)) as connection:
             connection.request("GET", "/metrics")
             assert b'bft_certificate_expiry_timestamp_seconds{holder="alice"}' in connection.getresponse().read()
+
+
+@pytest.mark.slow
+def test_an_old_copy_of_the_ca_does_not_certify_a_revoked_key_again(running: Cluster):
+    certificate = running.directory / "clients" / "default" / "client.crt"
+    revoked = certificate.read_bytes()
+    running.bft("ca", "revoke", running.directory, "default")
+    (running.directory / "ca" / "revoked.crl").unlink()
+    rotate(running)
+    assert certificate.read_bytes() == revoked

@@ -24,7 +24,7 @@ from bft_crypto.names import OWNER, is_member_name
 from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 
 PORTS_APART: Final = 100  # peers at the base port and up, clients 100 above, monitoring 200 above
-REVOCATIONS_SUFFIX: Final = ".crl"  # beside the card of a member that keeps its CA, for `bft restore`
+REVOCATIONS_SUFFIX: Final = ".crl"  # beside the card of a member that keeps its CA
 T = TypeVar("T")
 _GIT_IGNORES: Final = "# This directory contains private keys.  Do not commit any of it to a repository.\n*\n"
 

@@ -14,6 +14,7 @@ from bft.config.cards import Card, CardReplica
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
+from bft.messagepack import unpack
 from bft.ops.directory import (
     ADMINISTRATOR_KEY,
     CA_DIRECTORY,
@@ -31,6 +32,7 @@ from bft.ops.governance.policy_file import change_from_file
 from bft.ops.journal.reach import endangered
 from bft.ops.placement import Placement
 from bft.ops.status.observation import observe
+from bft.proofs.audit import AuditAnswer
 from bft.proofs.changes import MemberChange
 from bft.rules.limits import BESIDE_BYTES_MAX
 from bft_crypto import ca, files
@@ -194,10 +196,28 @@ async def begin_ca_rotation(own: Administrator) -> list[str]:
     if following.exists():
         following.rename(present)
     files.sync_directory(directory)
-    return _certify_again(own)
+    return _certify_again(own, await _revoked_in_cluster(own))
 
 
-def _certify_again(own: Administrator) -> list[str]:
+async def _revoked_in_cluster(own: Administrator) -> set[int]:
+    """Return the serial numbers that the audit trail lists for this member, whose CA may be lost or an old copy.
+
+    Cutoffs have no effect here, because a thief of the old CA could sign one for all clients.
+    """
+    serials: set[int] = set()
+    after = 0
+    while True:
+        result = await own.admin.audit(after)
+        answer = AuditAnswer.decode(result.value)
+        for line in answer.lines:
+            if line.kind is CommandKind.REVOKE and member_of(line.by) == own.member.name:
+                serials.update(map(int.from_bytes, unpack(line.change)))
+            after = line.number
+        if after >= answer.last:
+            return serials
+
+
+def _certify_again(own: Administrator, revoked_in_cluster: set[int]) -> list[str]:
     """Certify only the keys listed in the old CA's directory, so that a thief's certificates end with the old CA."""
     directory = own.directory
     registry = CertificateRegistry(own.directory)
@@ -205,8 +225,14 @@ def _certify_again(own: Administrator) -> list[str]:
     # The new CA has a list too if the command is run again after a revocation.
     revoked = ca.read_revoked(old, own.member.authorities[0]) | registry.authority.revoked
     held = list(held_certificates(directory))
+    on_file = [certificate for _, certificate in (*ca.read_issued(old), *held)]
+    clients = [each for each in on_file if each.subject_identity.role is not Role.REPLICA]
+    missed = [each for each in clients if each.serial in revoked_in_cluster and each.serial not in revoked]
+    for name in sorted({each.subject_identity.name for each in missed}):
+        own.report(f"the cluster has revoked a certificate of {name}, so it is not certified again")
+    revoked |= {each.serial for each in missed}
     valid: dict[tuple[Subject, PublicKey], Certificate] = {}
-    for _, certificate in sorted((*ca.read_issued(old), *held), key=lambda each: each[1].not_after):
+    for certificate in sorted(on_file, key=lambda each: each.not_after):
         is_replica = certificate.subject_identity.role is Role.REPLICA
         is_void = certificate.not_after < time.time_ns() or certificate.serial in revoked
         is_own = certificate.subject_identity.member == own.member.name

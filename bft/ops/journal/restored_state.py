@@ -98,8 +98,7 @@ def revocations_after(state: Snapshot, founders: ClusterConfig, lists: Iterable[
 def _revoke(records: SystemRecords, founders: ClusterConfig, lists: Iterable[tuple[str, bytes]]) -> Revocations:
     revocations = Revocations(CertifiedMemberKeys(founders), records)
     revocations.load()
-    for member, encoded in lists:
-        revocations.inherit(member, encoded)
+    revocations.inherit_all(lists)
     return revocations
 
 

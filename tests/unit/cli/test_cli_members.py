@@ -11,7 +11,8 @@ import pytest
 
 from bft.config import Address, load_cluster, load_replica
 from bft.config.cards import Card
-from bft.errors import ExitCode
+from bft.errors import ConfigurationError, ExitCode
+from bft.ops.founding.certificates import CertificateRegistry
 from bft_crypto.ca import read_public
 from bft_crypto.certificates import Certificate, verify_issued
 from bft_crypto.key_files import open_key
@@ -208,3 +209,30 @@ def test_status_and_doctor_name_the_member_of_a_replica_that_does_not_answer(bft
     assert re.search(r"2 +south +127.0.0.1:2 .* no answer", bft("cluster", "status", "north").out)
     assert json.loads(bft("cluster", "status", "north", "--json").out)["replicas"][2]["member"] == "south"
     assert "0 east, 1 north, 2 south, 3 west" in bft("doctor", "north").out
+
+
+# --- a CA that has already revoked certificates
+
+
+def test_a_member_cannot_found_a_cluster_without_its_revocation_list(bft, cards):
+    signed = CertificateRegistry(Path("north")).revoke([77]).der
+    refused = bft("cluster", "found", "north", *cards)
+    assert refused.code == ExitCode.CONFIGURATION
+    assert "north/ca/revoked.crl next to north.card, as north.crl" in refused.err
+    Path("north/north.crl").write_bytes(signed)
+    for member in ("north", "south"):
+        bft("cluster", "found", member, *cards)
+        assert load_cluster(Path(member)).revocations == (("north", signed),)
+
+
+def test_a_founder_cannot_supply_a_list_for_another_members_ca(bft, cards):
+    Path("north/north.crl").write_bytes(CertificateRegistry(Path("west")).revoke([77]).der)
+    assert "not issued by this CA" in bft("cluster", "found", "south", *cards).err
+
+
+def test_a_cluster_file_with_a_damaged_revocation_list_is_refused(bft, cards):
+    bft("cluster", "found", "north", *cards)
+    with Path("north/cluster.toml").open("a") as file:
+        file.write('[revocations]\nnorth = "AAAA"\n')
+    with pytest.raises(ConfigurationError, match="not issued by this CA"):
+        load_cluster(Path("north"))

@@ -1,0 +1,53 @@
+"""A member brings a CA that has revoked a client in an earlier cluster."""
+
+from pathlib import Path
+
+import pytest
+
+from bft.errors import ExitCode
+from bft.ops.free_addresses import free_base_port
+from tests.e2e.harness import Cluster, make_patient, stop
+from tests.integration.revocation_lists import sign
+
+pytestmark = pytest.mark.slow
+
+
+def with_kept_ca(parent: Path, replicas: int) -> Cluster:
+    north = Cluster(parent / "north")
+    pilot = parent / "pilot"
+    north.bft("member", "init", pilot, "--name", "north")
+    sign(pilot, "default")
+    port = str(free_base_port(4))
+    north.bft("member", "init", north.directory, "--keep", pilot, "-n", str(replicas), "--base-port", port)
+    return north
+
+
+def is_refused(member: Cluster) -> bool:
+    return "revoked" in member.bft("kv", "put", "k", "v", "--cluster", member.directory, code=ExitCode.CONFIGURATION)
+
+
+def test_a_founders_list_is_in_force_from_the_start_and_in_a_replay(tmp_path):
+    north = with_kept_ca(tmp_path, 4)
+    home = north.directory
+    north.bft("cluster", "found", home, home / "north.card")
+    make_patient(north)
+    try:
+        north.up()
+        assert is_refused(north)
+        north.bft("kv", "put", "k", "v", "--cluster", home, "--as", "admin")
+        north.bft("cluster", "down", home, "--grace", "0")
+        north.up()
+        assert is_refused(north)
+        north.bft("journal", "sync", tmp_path / "archive", "--cluster", home, "--as", "admin", "--fresh")
+        north.bft("journal", "replay", tmp_path / "archive")
+    finally:
+        stop(north)
+
+
+def test_a_joining_member_is_told_how_to_bring_its_list(running: Cluster, tmp_path):
+    north = with_kept_ca(tmp_path, 0)
+    home = north.directory
+    assert f"`bft ca revoke {home}`" in north.bft("member", "join", home, running.directory)
+    running.bft("member", "admit", home / "north.card", "--cluster", running.directory, "--anyway")
+    north.bft("ca", "revoke", home)
+    assert is_refused(north)

@@ -214,22 +214,24 @@ class CertificateAuthority:
         """The serial numbers that the CA has revoked. See `read_revoked`."""
         return read_revoked(self._directory, self.public)
 
-    def revoke(self, serials: Iterable[int], *, besides: RevocationList | None = None) -> RevocationList:
+    def revoke(
+        self, serials: Iterable[int], *, besides: RevocationList | None = None, issued: Iterable[Certificate] = ()
+    ) -> RevocationList:
         """Add `serials` to the revocation list, sign it and store it durably.
 
         A list that already revokes all the serials is left unchanged. `besides` is the cluster's copy of the list,
-        which the directory may have lost; the certificates on it stay revoked. Raises ListIsFull.
+        which the directory may have lost; the certificates on it stay revoked. Cutoffs are derived from `issued`, which
+        should be all certificates of this CA. Raises ListIsFull.
         """
+        on_file = [Issued.of(each) for each in issued if each.subject_identity.role is not Role.REPLICA]
         with locked(self._directory):  # two concurrent calls would drop each other's serials
-            return self._revoke(set(serials), besides)
+            return self._revoke(set(serials), besides, on_file)
 
-    def _revoke(self, serials: set[int], besides: RevocationList | None) -> RevocationList:
+    def _revoke(self, serials: set[int], besides: RevocationList | None, on_file: list[Issued]) -> RevocationList:
         known = [each for each in (besides, self.revocations) if each is not None]
         latest = max(known, key=lambda each: each.number, default=None)  # on a tie, the cluster's list wins
         listed = {entry.serial_number: entry for each in known for entry in x509.load_der_x509_crl(each.der)}
         now = datetime.now(UTC)
-        certificates = [each for _, each in read_issued(self._directory)]
-        on_file = [Issued.of(each) for each in certificates if each.subject_identity.role is not Role.REPLICA]
         revoked = serials | _read_serials(self._directory) | revoked_among(on_file, set(listed))
         planner = ListPlanner(on_file, revoked, now_s=int(now.timestamp()))
         previous = known[0].der if known else b""

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
@@ -117,6 +118,11 @@ class CertificateRegistry:
                     seen.add(certificate.serial)
                     yield path, verify_issued(certificate.der, [self.authority.public])
 
+    @cached_property
+    def issued(self) -> list[Certificate]:
+        """The result of `certificates` when it was first needed.  Reading a year of hourly renewals takes seconds."""
+        return [each for _, each in self.certificates()]
+
     def _of(self, name: str) -> list[Certificate]:
         found = [(each, each.subject_identity) for _, each in self.certificates()]
         return [each for each, subject in found if subject.short_name == name and subject.role is not Role.REPLICA]
@@ -128,12 +134,11 @@ class CertificateRegistry:
 
         `issued_before` adds all older certificates, except those of administrators and replicas.
         """
-        certificates = [each for _, each in self.certificates()]
-        on_file = {each.serial: each.subject_identity for each in certificates}
+        on_file = {each.serial: each.subject_identity for each in self.issued}
         short_names = set(map(self.short_name, names))
         end_ns = 0 if issued_before is None else int(issued_before.timestamp() - BACKDATE.total_seconds()) * 10**9
         found = {}
-        for each in certificates:
+        for each in self.issued:
             subject = each.subject_identity
             is_named = subject.role is not Role.REPLICA and subject.short_name in short_names
             is_old = subject.role is Role.CLIENT and each.not_before < end_ns
@@ -148,11 +153,11 @@ class CertificateRegistry:
         """Sign a revocation list that adds `serials` and the entries of the list `besides`."""
         held = verify_revocations(besides, self.authority.public) if besides else None
         try:
-            return self.authority.revoke(serials, besides=held)
+            return self.authority.revoke(serials, besides=held, issued=self.issued)
         except ListIsFull as error:
             raise ConfigurationError(
                 f"{error}; renew the certificates of all clients that stay, and then run this command again with "
-                f"--issued-before {_date(time.time_ns())}, or replace the CA first with `bft member rotate ca`"
+                f"--issued-before {_date(time.time_ns())}, or after a complete rotation of the CA"
             ) from error
         except ValueError as error:
             raise ConfigurationError(str(error)) from error

@@ -109,6 +109,6 @@ def _check_cutoffs(directory: Path, registry: CertificateRegistry, held: Revocat
         "execution, so their holders may still get in through a replica that is faulty or runs bft 0.2; run "
         f"`bft cluster upgrade {quote(str(directory))}`"
     )
-    if any(each.serial in unlisted and each.not_after > time.time_ns() for _, each in registry.certificates()):
+    if any(each.serial in unlisted and each.not_after > time.time_ns() for each in registry.issued):
         raise ConfigurationError(text)
     report(f"warning: {text}")

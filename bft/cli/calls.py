@@ -3,13 +3,14 @@
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import click
 
 from bft.cli.hints import current_hints
+from bft.cli.invocation import current_invocation
 from bft.cli.options import PATH, Real, check_output_path, cluster_option
 from bft.errors import BftError
 from bft.ops.escaping import field, plain
@@ -22,7 +23,6 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 Callback: TypeAlias = Callable[..., Any]  # the function of a command
 _REASON_BYTES_MAX: Final = 500  # duplicated from `bft.governance.pending_commands`, which is slow to import
-_OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}  # appended to an error message
 _DAY_NS: Final = 86_400 * 10**9
 _TIMEOUT_S: Final = 30.0
 
@@ -165,17 +165,40 @@ def operation_result(
     example to get a receipt.  If the `receipt` cannot be obtained or saved, the error is raised only when the block
     exits, so that the caller can print the result first.
     """
+    if not is_read:
+        current_invocation().executed = "no"
+        call_with = partial(_tracking_outcome, call_with)
     session = not is_read or receipt is not None
-    try:
-        answer, seq, failure = _run_operation(target, call_with, prepare, receipt, session=session)
-    except BftError as error:
-        if not is_read:
-            error.add_note(_OUTCOMES[error.executed])
-        raise
+    answer, seq, failure = _run_operation(target, call_with, prepare, receipt, session=session)
     yield answer, seq
     if failure is not None:
-        failure.add_note(_OUTCOMES["yes"])
         raise failure
+
+
+async def _tracking_outcome(call_with: "Callable[[KeyValueClient], Awaitable[T]]", client: "KeyValueClient") -> T:
+    """Run a write and keep `Invocation.executed` up to date, so that it is also true after an interruption."""
+    invocation = current_invocation()
+    invocation.executed = "maybe"
+    try:
+        answer = await call_with(client)
+    except BftError as error:
+        invocation.executed = error.executed
+        raise
+    except ValueError:  # the SDK rejected the operation
+        invocation.executed = "no"
+        raise
+    invocation.executed = "yes"
+    return answer
+
+
+@contextmanager
+def partly_executed() -> Iterator[None]:
+    """Enclose the later operations of a command.  If one fails, the command as a whole has an unknown outcome."""
+    try:
+        yield
+    except BftError as error:
+        error.executed = "maybe"
+        raise
 
 
 def _run_operation(

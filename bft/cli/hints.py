@@ -18,7 +18,7 @@ _HINT: Final = re.compile(r"`bft ([^`]+)`")
 
 @dataclass(slots=True)
 class Hints:
-    """The directories that were specified on the command line.  This is the `obj` of the click context."""
+    """The directories that were specified on the command line."""
 
     root: click.Command  # `bft`
     cluster: Path | None = None
@@ -60,5 +60,5 @@ class Hints:
 
 def current_hints() -> Hints:
     """Return the hints of the running command."""
-    hints: Hints = click.get_current_context().obj
+    hints: Hints = click.get_current_context().obj.hints
     return hints

@@ -15,7 +15,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import Target, as_bytes, as_line, client_options, entry_document, operation_options, operation_result
+from bft.cli.calls import (
+    Target,
+    as_bytes,
+    as_line,
+    client_options,
+    entry_document,
+    operation_options,
+    operation_result,
+    partly_executed,
+)
 from bft.cli.options import PATH, OperandCommand, Real, check_output_path, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ApplicationError, ExitCode
@@ -395,7 +404,8 @@ def _delete_all(prefix: bytes, target: Target, *, receipt: Path | None, as_json:
         removed = await client.delete_range(prefix=prefix)
         deleted = removed.deleted
         while removed.next is not None:
-            removed = await client.delete_range(removed.next, prefix=prefix)
+            with partly_executed():
+                removed = await client.delete_range(removed.next, prefix=prefix)
             deleted += removed.deleted
         return deleted
 
@@ -479,14 +489,15 @@ def revoke(number: int, *, as_json: bool, target: Target, receipt: Path | None) 
     async def ask(client: "KeyValueClient") -> tuple[int, int]:
         removed = await once(client)
         deleted = removed.deleted
-        while removed.more:
-            try:
-                removed = await once(client)
-            except ApplicationError as error:
-                if error.code != "no_lease":
-                    raise
-                return deleted, (await client.store_status()).revision  # the last keys expired
-            deleted += removed.deleted
+        with partly_executed():
+            while removed.more:
+                try:
+                    removed = await once(client)
+                except ApplicationError as error:
+                    if error.code != "no_lease":
+                        raise
+                    return deleted, (await client.store_status()).revision  # the last keys expired
+                deleted += removed.deleted
         return deleted, removed.revision
 
     with operation_result(target, ask, receipt=receipt) as ((deleted, revision), _):

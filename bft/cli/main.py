@@ -6,12 +6,14 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
+from itertools import takewhile
 from typing import Any, Final, NoReturn
 
 import click
 
 from bft import __version__
 from bft.cli.hints import Hints
+from bft.cli.invocation import Invocation, code_of, current_invocation
 from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
 from bft.ops.escaping import plain
 
@@ -136,6 +138,12 @@ def bft(ctx: click.Context) -> None:
     ctx.with_resource(_showing_client_log())
 
 
+@bft.result_callback()
+def _finish(exit_code: int | None) -> int | None:
+    current_invocation().report_result()
+    return exit_code
+
+
 @contextmanager
 def _showing_client_log() -> Iterator[None]:
     """Print the SDK's log messages on stderr, so that the user sees why a command is waiting for the cluster."""
@@ -167,21 +175,34 @@ def main() -> NoReturn:
 
 
 def run(arguments: list[str]) -> int:
-    """Run a command line and return its exit code.  Every expected failure is reported as one line on stderr."""
-    hints = Hints(bft)
+    """Run a command line and return its exit code.  A failure is reported on stderr, and with --json on stdout too."""
+    # The parser cannot tell us about --json, because it stops at the first mistake in the command line.
+    options = takewhile(lambda word: word != "--", arguments)
+    invocation = Invocation(Hints(bft), as_json="--json" in options)
     try:
-        result: Any = bft.main(arguments, obj=hints, prog_name="bft", standalone_mode=False)
+        return _run(arguments, invocation)
+    except Exception as error:
+        invocation.report_failure("internal", f"unexpected {error!r:.200}: please report the traceback")
+        raise
+
+
+def _run(arguments: list[str], invocation: Invocation) -> int:
+    try:
+        result: Any = bft.main(arguments, obj=invocation, prog_name="bft", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
         return ExitCode.USAGE
     except click.ClickException as error:
-        return _fail(hints.complete(_usage(error)), ExitCode.USAGE)
+        invocation.report_failure("usage", _usage(error))
+        return ExitCode.USAGE
     except click.exceptions.Exit as error:
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
-        return _fail("interrupted", _INTERRUPTED)
+        invocation.report_failure("interrupted", "interrupted")
+        return _INTERRUPTED
     except BftError as error:
-        return _fail(hints.complete(_error_text(error)) + _notes_of(error), error.exit_code)
+        invocation.report_failure(code_of(error), _error_text(error))
+        return error.exit_code
     except SystemExit as error:
         if error.code != 1:
             raise
@@ -192,7 +213,8 @@ def run(arguments: list[str]) -> int:
         if error.strerror is None:
             raise
         where = f"{error.filename}: " if error.filename is not None else ""
-        return _fail(f"{where}{error.strerror}{_notes_of(error)}", ExitCode.ENVIRONMENT)
+        invocation.report_failure("environment", f"{where}{error.strerror}")
+        return ExitCode.ENVIRONMENT
     return result if isinstance(result, int) else ExitCode.OK
 
 
@@ -215,22 +237,12 @@ def _error_text(error: BftError) -> str:
             return str(error)
 
 
-def _notes_of(error: Exception) -> str:
-    """Format the error's notes, which say whether the failed call was executed."""
-    return "".join([f" [{note}]" for note in getattr(error, "__notes__", ())])
-
-
 def _usage(error: click.ClickException) -> str:
     message = error.format_message().rstrip(".")
     if isinstance(error, click.MissingParameter) and error.param is not None and error.param.envvar:
         message += f": pass it, or set {error.param.envvar}"
     context = getattr(error, "ctx", None)
     return message if context is None else f"{message} (see {context.command_path} --help)"
-
-
-def _fail(text: str, code: int) -> int:
-    click.echo(f"error: {plain(' '.join(text.split()))}", err=True)
-    return code
 
 
 if __name__ == "__main__":

@@ -1,6 +1,5 @@
 """Output helpers for the commands: JSON for programs, and tables and progress indicators for people."""
 
-import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -8,6 +7,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+
+from bft.cli.invocation import current_invocation
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -36,8 +37,8 @@ def examples(*lines: str) -> str:
 
 
 def print_json(document: Any) -> None:
-    """Print a document as indented JSON."""
-    click.echo(json.dumps(document, indent=2))
+    """Print a document as indented JSON when the command ends."""
+    current_invocation().documents.append(document)
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> "Table":

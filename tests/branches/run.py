@@ -67,7 +67,7 @@ def _run_part(arguments: list[str]) -> int:
     measured = ("run", "--branch", "--parallel-mode", f"--data-file={_WORK}/data", "--include=bft/core/*,bft/rounds/*")
     command = (*_COVERAGE, *measured, "-m", "bft.cli.main", "sim", "--jobs=1", "--json", *arguments)
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    if not done.stdout:
+    if '"results"' not in done.stdout:
         raise RuntimeError(done.stderr)
     results = json.loads(done.stdout)["results"]
     violations: list[str] = [result["violation"] for result in results if result["violation"]]

@@ -18,7 +18,7 @@ def assert_one_line(err: str) -> None:
 def test_a_cluster_that_is_down_gets_a_line_while_it_is_tried_then_one_error_and_exit_code_7(bft, cluster):
     """The timeout is shorter than the time after which any opening counts as slow."""
     result = bft("kv", "get", "x", "--cluster", cluster, "--timeout", "1", "--json")
-    assert (result.code, result.out) == (ExitCode.UNAVAILABLE, "")
+    assert (result.code, json.loads(result.out)["code"]) == (ExitCode.UNAVAILABLE, "unavailable")
     trying, error = result.err.split("\n", 1)
     assert trying.startswith("trying to reach cluster acme")
     assert all(str(replica.client) in trying for replica in load_cluster(cluster).replicas)

@@ -44,7 +44,7 @@ def by_bft(vector: Vector, directory: Path) -> Verdict:
     code, text = verify(vector, directory, "--json")
     if code != ExitCode.OK:
         assert code == ExitCode.VERIFICATION, text
-        return Verdict(text, None)
+        return Verdict(json.loads(text)["message"], None)
     found = json.loads(text)
     if "accused" in found:
         found |= {"signers": [found["accused"]], "members": [found["member"]]}

@@ -1,0 +1,83 @@
+"""One run of the `bft` command, and how its result or its failure is reported to people and to scripts."""
+
+import json
+import sys
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import click
+
+from bft.cli.hints import Hints
+from bft.errors import ApplicationError, BftError, Executed
+from bft.ops.escaping import plain
+
+_OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}
+# By the name of the SDK's public class, so that reporting an error does not have to import the SDK.
+SPECIFIC_CODES: Final = {
+    "Compacted": "compacted",
+    "EventsGone": "events_gone",
+    "NoProof": "no_proof",
+    "NoReceipt": "no_receipt",
+    "NotAuthorised": "not_authorised",
+    "NotSignedYet": "not_signed_yet",
+    "Overloaded": "overloaded",
+    "ReceiptGone": "receipt_gone",
+    "ResultLost": "result_lost",
+    "RolledBack": "rolled_back",
+    "SessionLost": "session_lost",
+}
+
+
+@dataclass(slots=True)
+class Invocation:
+    """The state of one run of the command.  This is the `obj` of the click context."""
+
+    hints: Hints
+    as_json: bool
+    #: Whether the command's operation has taken effect so far, or None if the command has no operation that writes.
+    executed: Executed | None = None
+    #: The JSON result.  It is held back until the command ends, so that a late failure joins the same document.
+    documents: list[Any] = field(default_factory=list)
+
+    def report_result(self) -> None:
+        """Print the JSON result, if there is one."""
+        for document in self.documents:
+            click.echo(json.dumps(document, indent=2))
+
+    def report_failure(self, code: str, text: str) -> None:
+        """Print one line on stderr and, with --json, one line of JSON on stdout."""
+        message = plain(" ".join(self.hints.complete(text).split()))
+        line = f"error: {message}"
+        failure = {"code": code, "message": message}
+        if self.executed is not None:
+            line += f" [{_OUTCOMES[self.executed]}]"
+            failure["executed"] = self.executed
+        click.echo(line, err=True)
+        if not self.as_json:
+            return
+        for document in self.documents:
+            if isinstance(document, dict):
+                failure = document | failure
+        try:
+            click.echo(json.dumps(failure))
+        except OSError:
+            # Otherwise Python would flush the stream again when it exits, and replace the exit code with 120.
+            with suppress(OSError):
+                sys.stdout.close()
+
+
+def current_invocation() -> Invocation:
+    """Return the state of the running command."""
+    invocation: Invocation = click.get_current_context().obj
+    return invocation
+
+
+def code_of(error: BftError) -> str:
+    """Return the `code` that scripts see for an error.  A released code never changes."""
+    if isinstance(error, ApplicationError):
+        return error.code
+    for kind in type(error).__mro__:
+        if kind.__name__ in SPECIFIC_CODES:
+            return SPECIFIC_CODES[kind.__name__]
+    return error.exit_code.name.lower()

@@ -359,4 +359,6 @@ def read(decode: Callable[[bytes], T], result: Result | Read) -> T:
     try:
         return decode(result.value)
     except ValueError as error:
-        raise ApplicationError("bad_result", f"the cluster is not running the key-value service: {error}") from None
+        failure = ApplicationError("bad_result", f"the cluster is not running the key-value service: {error}")
+        failure.executed = "yes"  # the other service accepted the bytes
+        raise failure from None

@@ -8,7 +8,7 @@ from typing import Final
 
 from bft import kv
 from bft.client._errors import DISK_FULL, LeaseLost
-from bft.client._kv import KeyValueClient
+from bft.client._kv import KeyValueClient, read
 from bft.errors import ApplicationError, BftError
 
 RENEWALS: Final = 3  # per TTL
@@ -54,7 +54,7 @@ class Lease:
     async def begin(self) -> None:
         """Acquire the lease and keep renewing it until `end` is called. Raises the same errors as `Client.call`."""
         sent = _now()
-        self.id = kv.decode_lease_new((await self._client.call(kv.encode_lease_new(self.ttl))).value).lease
+        self.id = read(kv.decode_lease_new, await self._client.call(kv.encode_lease_new(self.ttl))).lease
         self._until = self._lasts_until(sent)
         self._keeping = asyncio.ensure_future(self._keep_alive())
 

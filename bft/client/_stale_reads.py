@@ -116,8 +116,8 @@ class StaleReader:
         if not encoded:
             raise VerificationFailed(
                 "sent no proof: either it has no stable checkpoint yet in this epoch (`bft backup take --fresh --out "
-                "FILE` creates one), the service does not allow this key to be proven, or access control is enabled "
-                "and this client may not read all keys"
+                f"FILE` creates one), the service {self._epochs.current.service} does not allow this key to be proven, "
+                "or access control is enabled and this client may not read all keys"
             )
         # Only signatures of the current replicas are accepted, whichever epoch the answer claims.
         proof = replace(StateProof.decode(encoded), provenance=self._epochs.provenance(self._epochs.current.epoch))

@@ -3,8 +3,9 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from bft.client import connect
+from bft.client import Client, connect
 from bft.config import Address, load_cluster
+from bft.errors import ApplicationError, ConfigurationError
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.maintenance import MaintenanceService
@@ -12,6 +13,8 @@ from bft.gateways.etcd.multiplexer import listening
 from bft.gateways.etcd.routes import routes_of
 from bft.gateways.probes import serving_probes
 from bft.gateways.process import begin
+from bft.rules.refusals import RefusalKind
+from bft.service.loader import KEY_VALUE
 
 
 async def run(
@@ -33,6 +36,7 @@ async def run(
     """
     name = load_cluster(directory).cluster
     async with connect(directory, identity=identity) as cluster:
+        await _require_key_value(cluster)
         stop = begin(cluster, credentials)
         gateway = Gateway(cluster, name=name, address=url)
         maintenance = MaintenanceService(gateway, members)
@@ -42,3 +46,14 @@ async def run(
         ):
             ready()
             await stop.wait()
+
+
+async def _require_key_value(cluster: Client) -> None:
+    """Raise ConfigurationError unless the cluster runs the key-value service, or a service that extends it."""
+    if cluster.cluster.service == KEY_VALUE:
+        return
+    try:
+        await cluster.store_status()
+    except ApplicationError as refusal:
+        if refusal.code != RefusalKind.IMPORTING.code:
+            raise ConfigurationError(f"cannot serve etcd's API: {refusal}") from refusal

@@ -33,6 +33,10 @@ def permitting(start: bytes, end: bytes) -> PendingCommand:
     return proposal(CommandKind.POLICY, Policy().change_to(wanted).encode())
 
 
+def test_the_approvers_of_an_upgrade_are_told_that_it_is_irreversible(trade):
+    assert "IRREVERSIBLE: a switch to version 1.2 " in summary(proposal(), 0, trade, Policy())
+
+
 def test_what_a_long_key_hides_is_shown_too(trade):
     start, end = b"offer/" + b"x" * 100 + b"a", b"offer/" + b"x" * 100 + b"c"
     shown = summary(permitting(start, end), 0, trade, Policy())

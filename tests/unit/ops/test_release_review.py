@@ -50,11 +50,20 @@ def proposed(declaring: Release, version: int = 2) -> ReleaseCommand:
         return command_for(NEW, code.cls, Versions(NEWEST, version))
 
 
-def shown(command: ReleaseCommand) -> list[str]:
+def effects(command: ReleaseCommand) -> list[str]:
     with loaded(SERVICE, OLD) as code:
         in_force = declarations_of(code.cls, 1)
     proposal = PendingCommand("west", 0, 10, CommandKind.RELEASE, command.encode(), {"west": b""})
     return effects_of(proposal, 0, replace(CONFIG, service=SERVICE), Policy(), in_force)
+
+
+def shown(command: ReleaseCommand) -> list[str]:
+    """The effects that depend on the release."""
+    return [line for line in effects(command) if not line.startswith("IRREVERSIBLE")]
+
+
+def test_the_approvers_of_a_release_are_told_that_its_version_is_irreversible():
+    assert effects(proposed(NEW))[-1].startswith(f"IRREVERSIBLE: a switch to version {NEWEST}.2 ")
 
 
 def test_a_true_proposal_is_shown_without_a_warning():

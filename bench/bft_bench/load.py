@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from bft.client import connect
+from bft.client.identity import identity_directory, load_identity
 from bft_bench import helper
 from bft_bench.helper import Helper, for_each
 from bft_bench.operations import OPERATIONS_MAX, Row
 from bft_bench.options import BenchOptions
+from bft_crypto.names import prefix_of
 
 _START_S: Final = 0.02  # until every process has received the start time
 
@@ -88,6 +90,9 @@ async def connected(options: BenchOptions, directory: Path, scratch: Path) -> As
     """Start the load processes, and connect every client to the system in `directory`. Raises BftError."""
     count = min(options.clients, len(os.sched_getaffinity(0)))
     prefix = f"bench/{secrets.token_hex(4)}/"  # so that concurrent benchmarks of one cluster use different keys
+    if options.cluster is not None:  # the default policy allows a member only the keys under its name
+        identity = load_identity(identity_directory(options.cluster, "default"))
+        prefix = prefix_of(identity.subject.member) + prefix
     async with contextlib.AsyncExitStack() as stack:
         # The argument tells `bft_bench.janitor` which run the process belongs to.
         processes = [helper.started("bft_bench.worker", str(scratch)) for _ in range(count)]

@@ -90,8 +90,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 
     A backup of a replica's directory contains the saved checkpoint and the later batches that the replica has committed
     or prepared. It requires neither rights nor a quorum, and works whether or not the replica is running. A member that
-    is not allowed to read all keys gets this kind of backup instead, provided that its replica is in DIR and --fresh
-    was not passed.
+    is not allowed to read all keys gets this kind of backup instead, provided that its replica is in DIR. With
+    --fresh, the command first waits until that replica has saved the new checkpoint.
 
     Everything in the file is signed by a quorum, so no replica can forge a backup.
     """

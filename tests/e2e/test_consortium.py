@@ -2,23 +2,20 @@
 
 import base64
 import contextlib
-import itertools
 import re
-import threading
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-import bft
 from bft.config import load_cluster
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
 from tests.e2e.harness import ROOT, wait_until
 from tests.e2e.hostile_member import HostileMember
 from tests.e2e.transcript import Transcript
+from tests.e2e.writer import writing
 
 pytestmark = pytest.mark.e2e
 
@@ -66,31 +63,6 @@ def leaked_keys(page: Transcript) -> list[Path]:
 
 def wait_until_all_vote(page: Transcript) -> None:
     wait_until(lambda: cluster_status(ClusterDirectory.open(home(page, "east")))["tolerates"] == 1)
-
-
-@contextlib.contextmanager
-def writing(directory: Path) -> Iterator[None]:
-    """A client of the member writes and reads until the block ends; a failed call fails the test."""
-    key, done = f"{directory.name}/count".encode(), threading.Event()
-
-    def write() -> int:
-        with bft.sync.connect(directory) as client:
-            for count in itertools.count(1):
-                client.put(key, b"%d" % count)
-                entry = client.get(key)
-                assert entry is not None
-                assert (entry.value, entry.version) == (b"%d" % count, count)
-                if done.wait(0.2):
-                    break
-        return count
-
-    with ThreadPoolExecutor() as pool:
-        writer = pool.submit(write)
-        try:
-            yield
-        finally:
-            done.set()
-        assert writer.result() > 1
 
 
 def test_each_company_gets_to_the_refused_write_with_five_commands_and_sends_only_its_card(page: Transcript) -> None:

@@ -48,7 +48,7 @@ from bft.storage import backup as files
 from bft.storage.archive import Archive
 from bft.storage.archive_files import without
 from bft.storage.block_file import scratch_blocks
-from bft.storage.data_copy import copy_state, copy_wal, later_batches
+from bft.storage.data_copy import copy_state, copy_wal, later_batches, saved_seq
 from bft.storage.scratch import scratch_directory
 from bft.storage.snapshot import STATE, decode_head, seq_in
 from bft.storage.wal_format import Identity
@@ -57,6 +57,8 @@ from bft_crypto.certificates import Role
 from bft_crypto.files import replace as replace_file
 
 _CLOCKS_APART_NS: Final = 3600 * 10**9
+_SAVE_S: Final = 60.0  # how long a fresh backup waits for the member's own replica to save the checkpoint
+_POLL_S: Final = 0.5
 
 
 class SavedBackup(NamedTuple):
@@ -94,8 +96,10 @@ def take_backup(
             "`bft ca issue DIR NAME --admin`"
         )
     _require_new(out)
+    due = 0
     try:
-        due = asyncio.run(_advance_to_checkpoint(directory, identity)) if fresh else 0
+        if fresh:
+            due = asyncio.run(_advance_to_checkpoint(directory, identity))
         epochs = asyncio.run(discover(epochs, who))
         while True:
             try:
@@ -107,12 +111,31 @@ def take_backup(
     except (NoQuorum, Timeout, NotAuthorised) as error:
         own = [path for key, path in replicas_by_key(directory).items() if key in epochs.current.replica_keys]
         if own and isinstance(error, NoRight):
-            report(f"{error}; backing up from {min(own)} instead, so the backup is only as recent as that replica")
-            return back_up_replica(min(own), out)
+            source = _replica_that_saved(due, own)
+            note = f"{error}; backing up from {source} instead"
+            if not fresh:
+                note += ", so the backup is only as recent as that replica"
+            report(note)
+            return back_up_replica(source, out)
         replica = quote(str(min(directory.glob("replica-*"), default=directory / "replica-N")))
         advice = f"a replica's operator can run `bft backup {replica} --out FILE` without permission or a quorum"
         error.args = (f"{error}; {advice}",)
         raise
+
+
+def _replica_that_saved(checkpoint: Seq, replicas: Sequence[Path]) -> Path:
+    """Wait until one of the replicas has saved the checkpoint or a later one, and return it.  Raises BftError."""
+    until = time.monotonic() + _SAVE_S
+    while True:
+        for replica in sorted(replicas):
+            if not checkpoint or saved_seq(load_replica(replica).data) >= checkpoint:
+                return replica
+        if time.monotonic() > until:
+            raise NoQuorum(
+                f"without the right to read all keys, a fresh backup is taken from {min(replicas)}, which did not save "
+                f"checkpoint {checkpoint} within {_SAVE_S:g} s: start that replica, let it catch up, and try again"
+            )
+        time.sleep(_POLL_S)
 
 
 def _require_new(out: Path) -> None:
@@ -395,13 +418,5 @@ def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
 
 
 async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
-    """Check that the administrator may take a backup, and then advance the cluster to its next checkpoint."""
     async with connect(cluster, identity=identity) as client:
-        admin = Admin(client)
-        name = client.status().client
-        grants = (await admin.policy()).of(name)
-        if grants is not None and not grants.may("read", b"", None):
-            raise NotAuthorised(
-                f"a backup requires the right to read all keys, which {name} does not have; the role root grants it"
-            )
-        return await advance_to_checkpoint(admin.order_nothing, client.cluster)
+        return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)

@@ -37,7 +37,7 @@ class SkewedClock:
 class BreakableNodes:
     def __init__(self, directory: Path, n: int, chance: random.Random) -> None:
         self.directory = directory
-        self.config = make_cluster(directory, n, checkpoint_interval=8)
+        self.config = make_cluster(directory, n, checkpoint_interval=8, window=16)
         self.chance = chance
         self.clocks = [SkewedClock() for _ in range(n)]
         self.nodes: dict[int, Node] = {}
@@ -79,8 +79,7 @@ class BreakableNodes:
     async def hang_disk(self, replica: int) -> None:
         node: Any = self.nodes[replica]
         node._disk.append = node._disk.truncate = lambda *_, **__: None
-        await node._disk.drain()
-        node.data.wal._busy_since_ns = time.monotonic_ns() - 5 * SECOND
+        node.data.wal.__class__ = type("HangingWal", (type(node.data.wal),), {"waiting_ns": 5 * SECOND})
 
     async def step_clock(self, replica: int) -> None:
         self.clocks[replica].skew_ns = self.chance.choice((-300, -35, -10, 10, 35, 300)) * SECOND

@@ -292,6 +292,7 @@ def restart(
 ) -> None:
     """Restart the replicas in DIR one at a time, with the primary last.
 
+    Running replicas that do not vote are restarted first.
     Each restart waits until the previous replica is voting again. The command aborts if a replica does not come back,
     if its results differ from those of the others, or if the cluster could not continue without the next replica. The
     remaining replicas keep running. If the command is interrupted, run `bft cluster up` to start any stopped replica.
@@ -386,6 +387,7 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
 def down(directory: Path, replica: int | None, grace: float) -> int:
     """Stop the replicas in DIR that were started by `up`. Does nothing if none are running.
 
+    With --replica, the replica is stopped even if the quorum needs it, and the command then prints a warning.
     Exits with 1 if a replica that was started in some other way is still responding on this machine.
     """
     require_linux()

@@ -4,7 +4,8 @@ import asyncio
 import json
 import random
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -13,12 +14,18 @@ import pytest
 
 import bft
 from bft.client.admin import inspect
+from bft.gateways.etcd.calls import Calls
+from bft.gateways.etcd.gateway import Gateway
+from bft.gateways.etcd.maintenance import MaintenanceService
+from bft.gateways.etcd.monitoring import Monitoring
+from bft.gateways.probes import why_not_ready
 from bft.node import Node
 from bft.node.monitoring.server import MonitoringServer
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
 from bft.ops.status.observation import Observer
 from bft.protocol.messages import Authenticated, Request, RequestKind
+from bft.protocol.parameters import SECOND
 from tests.integration.harness import PATIENT, identity_of, make_cluster, running_cluster, until_all_executed
 
 OURS = str(Path(bft.__file__).parent)
@@ -26,7 +33,7 @@ OURS = str(Path(bft.__file__).parent)
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[Node]:
-    make_cluster(tmp_path, 1, **PATIENT)
+    make_cluster(tmp_path, 1, journal_interval_ns=3600 * SECOND, **PATIENT)
     async with running_cluster(tmp_path, 1) as (node,):
         yield node
 
@@ -53,7 +60,7 @@ async def fetch(node: Node, request: str) -> bytes:
     return response.partition(b"\r\n\r\n")[2]
 
 
-def lines_of(action: Callable[[], object]) -> int:
+async def lines_of(action: Callable[[], object]) -> int:
     count = 0
 
     def trace(frame: FrameType, *_: object) -> Any:
@@ -66,7 +73,9 @@ def lines_of(action: Callable[[], object]) -> int:
     earlier = sys.gettrace()
     sys.settrace(trace)
     try:
-        action()
+        result = action()
+        if isinstance(result, Awaitable):
+            await result
     finally:
         sys.settrace(earlier)
     return count
@@ -75,15 +84,34 @@ def lines_of(action: Callable[[], object]) -> int:
 async def test_no_page_does_more_work_with_many_changed_keys_and_waiting_requests(tmp_path, node, server):
     pages = {path: page for path, page in server._server._pages.items() if path != "/status?root"}
     await write(tmp_path, node, 1)
-    before = {path: lines_of(page) for path, page in pages.items()}
+    before = {path: await lines_of(page) for path, page in pages.items()}
     await write(tmp_path, node, 2000)
     pool = node.core._pending.pool
     for number in range(2000):
         request = Request(bytes(32), 1, number, 0, RequestKind.QUERY, ())
         pool.add(Authenticated(request, b"", b""), "busy", 0)
-    growth = {path: lines_of(page) - before[path] for path, page in pages.items()}
+    growth = {path: await lines_of(page) - before[path] for path, page in pages.items()}
     pool.drop_queued("busy", bytes(32))
     assert max(growth.values()) < 1000, growth
+
+
+async def test_no_page_of_a_gateway_causes_more_work_with_many_changed_keys(tmp_path, node):
+    async with bft.connect(tmp_path, identity="test", timeout=60) as client:
+        maintenance = MaintenanceService(Gateway(client, name="test", address="http://localhost"))
+        of_etcd = Monitoring(maintenance, Calls(maintenance.status)).pages
+        pages: dict[str, Callable[[], object]] = {path: partial(page, {}) for path, page in of_etcd.items()}
+        pages["/readyz of the admin ports and of the HTTP gateway"] = partial(why_not_ready, client)
+
+        async def least_lines() -> dict[str, int]:
+            """The replica's timers run during some of the attempts."""
+            return {path: min([await lines_of(page) for _ in range(20)]) for path, page in pages.items()}
+
+        before = await least_lines()
+        await write(tmp_path, node, 2000)
+        unhashed_bytes = node.executor.unhashed_bytes
+        growth = {path: lines - before[path] for path, lines in (await least_lines()).items()}
+        assert max(growth.values()) < 1000, growth
+        assert node.executor.unhashed_bytes >= unhashed_bytes  # only a first attempt would have done that work
 
 
 async def test_the_dashboard_gets_no_expensive_root_on_either_port(tmp_path, node, server):

@@ -38,6 +38,11 @@ def revoke_certificates(
     Returns the holder of each certificate by serial number, and the cluster's new revocation list.  During a CA
     rotation, both the old and the new CA sign a list.  Raises BftError.
     """
+    if issued_before is not None and issued_before.timestamp() > time.time():
+        raise InvalidArgument(
+            f"{issued_before.isoformat()} is in the future, so even renewed certificates would be revoked; specify a "
+            "time before the renewals, in UTC or with its offset"
+        )
     with CertificateRegistry.open(directory) as newest:
         old = [CertificateRegistry(directory, OLD_CA_DIRECTORY)] if (directory / OLD_CA_DIRECTORY).is_dir() else []
         found = [(registry, registry.find(names, serials, issued_before)) for registry in (*old, newest)]

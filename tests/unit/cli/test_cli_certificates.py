@@ -107,6 +107,7 @@ def test_nobody_tells_the_cluster_of_its_own_revocation(bft, cluster, arguments)
         (["--serial", "xyz"], ExitCode.USAGE),
         (["nobody"], ExitCode.ENVIRONMENT),
         (["default", "--as", "nobody"], ExitCode.ENVIRONMENT),
+        (["--issued-before", "2200-01-01"], ExitCode.USAGE),
     ],
 )
 def test_what_cannot_be_revoked_is_refused_before_anything_is_signed(bft, cluster, arguments, code):

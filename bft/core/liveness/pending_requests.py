@@ -17,7 +17,17 @@ from bft.core.liveness.request_timers import RequestTimers
 from bft.core.ports import BatchOutcomes, Disposition, Executor, Upgrade
 from bft.core.recovery.state_transfer import StateReplacement
 from bft.core.replies import send_replies
-from bft.protocol.messages import SERVICE_KINDS, Authenticated, Batch, DiskRoom, ReplicaId, Request, RequestId, Seq
+from bft.protocol.messages import (
+    SERVICE_KINDS,
+    Authenticated,
+    Batch,
+    DiskRoom,
+    ReplicaId,
+    Request,
+    RequestId,
+    RequestKind,
+    Seq,
+)
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
@@ -30,6 +40,7 @@ from bft_crypto.names import tenant_of
 _REQUEST_BYTES: Final = 400
 _RESULT_BYTES: Final = 5  # the overhead in the journal for each result
 _REFUSAL_BYTES: Final = 256  # a generous estimate of the result of a refused operation
+_REVOCATION_LIST_BYTES: Final = 128 << 10  # the longest list that a CA can sign
 
 
 class PendingRequests:
@@ -103,6 +114,8 @@ class PendingRequests:
     def _admit_without_rights(self, request: Authenticated[Request], tenant: Tenant, name: str) -> Rejection | None:
         """Add a request to the pool if the client's ration covers it.  A retransmission is not charged again."""
         size = _REQUEST_BYTES + len(request.payload) + _REFUSAL_BYTES * len(request.message.operations)
+        if request.message.kind is RequestKind.REVOKE:  # an old, short list is answered with the latest one
+            size += _REVOCATION_LIST_BYTES
         is_new = self.pool.get(request.message.id) is None
         if is_new and not self.journal.take_ration(tenant, name, size, self._context.now_ns):
             return Rejection.OVERLOADED

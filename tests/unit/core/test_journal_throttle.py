@@ -9,14 +9,14 @@ from bft.config.status import AccountName
 from bft.core.effects import Rejection
 from bft.core.events import ClientRequest, Received
 from bft.governance.policy import Policy
-from bft.protocol.messages import Authenticated, Request
+from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.scheduling.journal_guard import OF_ADMINISTRATORS
 from bft.sim.signatures.symbolic import symbolic_name
 from bft_crypto.names import tenant_of
 from tests.paper.stage import Stage
 from tests.unit.core.refusals import refusals
-from tests.unit.core.requests import register
+from tests.unit.core.requests import operation, register
 from tests.unit.core.tenants import ask, commit, key_of, proposed, request_of, with_tenants
 
 SMALL_JOURNAL: dict[str, Any] = {"journal_bytes_max": 3 << 20, "journal_lasts_ns": 300 * SECOND}
@@ -80,6 +80,13 @@ def test_a_client_without_rights_is_throttled_but_its_members_other_clients_are_
     assert refusals(send(stage, LARGE)) == [Rejection.OVERLOADED]
     for number in range(1, 6):
         assert not refusals(send(stage, request_of(2, number, size=200_000), "north/ada"))
+
+
+def test_a_short_revocation_list_is_charged_for_the_long_one_in_its_result():
+    stage = rationing(1)
+    requests = [operation(number, b"old list", kind=RequestKind.REVOKE) for number in range(1, 4)]
+    refused = [bool(refusals(send(stage, request, "north/eve"))) for request in requests]
+    assert refused == [False, True, True]
 
 
 def test_a_retransmission_needs_no_ration():

@@ -15,6 +15,8 @@ import pytest
 
 import bft
 from bft.config import load_cluster
+from bft.errors import ExitCode
+from bft_crypto.revocation import ENTRIES_MAX
 from tests.e2e.harness import ENVIRONMENT, Cluster, load, read_back, wait_until
 from tests.unit.gateways.etcd.served import free_address
 
@@ -130,3 +132,14 @@ def test_an_old_copy_of_the_ca_does_not_certify_a_revoked_key_again(running: Clu
     (running.directory / "ca" / "revoked.crl").unlink()
     rotate(running)
     assert certificate.read_bytes() == revoked
+
+
+@pytest.mark.slow
+def test_a_rotation_makes_room_when_the_list_cannot_be_compacted(running: Cluster):
+    home = running.directory
+    running.bft("ca", "revoke", home, *[f"--serial={serial + 1:x}" for serial in range(ENTRIES_MAX)])
+    assert "rotation of the CA" in running.bft("ca", "revoke", home, "default", code=ExitCode.CONFIGURATION)
+    rotate(running)
+    rotate(running, "--finish")
+    running.bft("ca", "revoke", home, "default")
+    assert "revoked" in running.bft("kv", "put", "k", "v", "--cluster", home, code=ExitCode.CONFIGURATION)

@@ -44,6 +44,26 @@ def test_a_founders_list_is_in_force_from_the_start_and_in_a_replay(tmp_path):
         stop(north)
 
 
+def test_a_restart_in_a_later_epoch_does_not_bring_back_the_founders_list(tmp_path):
+    north = with_kept_ca(tmp_path, 4)
+    home = north.directory
+    north.bft("cluster", "found", home, home / "north.card")
+    make_patient(north)
+    try:
+        north.up()
+        north.bft("ca", "issue", home, "eve")
+        north.bft("ca", "revoke", home, "eve")
+        north.bft("member", "rotate", "ca", "--cluster", home)
+        north.bft("cluster", "down", home, "--grace", "0")
+        north.bft("replica", "repair", north.replica(3), "--force")
+        north.up()
+        assert "revoked" in north.bft("kv", "get", "k", "--cluster", home, "--as", "eve", code=ExitCode.CONFIGURATION)
+        north.bft("journal", "sync", tmp_path / "archive", "--cluster", home, "--as", "admin", "--fresh")
+        north.bft("journal", "replay", tmp_path / "archive")
+    finally:
+        stop(north)
+
+
 def test_a_joining_member_is_told_how_to_bring_its_list(running: Cluster, tmp_path):
     north = with_kept_ca(tmp_path, 0)
     home = north.directory

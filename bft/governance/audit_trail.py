@@ -45,8 +45,8 @@ class AuditTrail:
         approved_by: tuple[str, ...] = (),
         time_ns: int,
         records: SystemRecords,
-    ) -> None:
-        """Record that an admin command changed something.
+    ) -> int:
+        """Record that an admin command changed something, and return the record's size.
 
         ``change`` is the command, or the part of it that describes the change.  ``by`` is the member that proposed it,
         or the client that submitted a revocation list, and ``approved_by`` lists the other members that approved it.
@@ -61,6 +61,7 @@ class AuditTrail:
         while self._bytes > AUDIT_TRAIL_BYTES_MAX and len(self._records) > 1:
             records.put(SystemRecord.AUDIT_TRAIL, None, _suffix(self._last - len(self._records) + 1))
             self._bytes -= len(self._records.popleft())
+        return len(record)
 
     def after(self, number: int, *, time_ns: int) -> bytes:
         """Answer a query for the audit records after ``number``.

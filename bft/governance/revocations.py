@@ -2,6 +2,9 @@
 
 The lists only change while a batch executes, so they are the same on all correct replicas, under the Merkle root.  The
 list of a CA that has left is kept, because a restored cluster may be founded with that CA again.
+
+A list that only grows can fill only a part of the audit trail, but one that is compacted again and again could evict
+all other members' records.  So a CA owes the bytes of its audit records, and cannot compact while it owes too many.
 """
 
 from __future__ import annotations
@@ -11,6 +14,9 @@ from collections.abc import Iterable, Mapping
 from bft.governance.ports import CertifiedClient, MemberKeys, RevokedCertificates
 from bft.messagepack import pack_strict, unpack
 from bft.protocol.messages import ClientKey
+from bft.protocol.parameters import SECOND
+from bft.rules.limits import REVOCATION_AUDIT_BYTE_NS, REVOCATION_AUDIT_DEBT_BYTES_MAX
+from bft.rules.refusals import RefusalKind
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.cutoffs import Holder, compaction_mark, is_compaction_mark
 
@@ -23,6 +29,7 @@ class Revocations:
         self._records = records
         self.lists: Mapping[bytes, RevokedCertificates] = {}  # by the CA's key; the same object until a list changes
         self.encoded: dict[bytes, bytes] = {}  # the same lists in their signed form
+        self._paid_at_ns: dict[bytes, int] = {}  # when each CA's debt ends, on the agreed clock
 
     def is_revoked(self, authority: bytes, serial: int) -> bool:
         """Return whether the certificate's issuer lists its serial number.  No other CA can revoke it."""
@@ -41,6 +48,19 @@ class Revocations:
     def is_compaction(self, listed: RevokedCertificates) -> bool:
         """Return whether the CA made this list by compacting exactly the latest one, and so overlooked no entry."""
         return compaction_mark(self.encoded.get(listed.authority, b"")) in listed.serials
+
+    def require_small_debt(self, authority: bytes, *, clock_ns: int) -> None:
+        """Raise ApplicationError if the CA has to wait before it may compact its list."""
+        owed_ns = self._paid_at_ns.get(authority, 0) - clock_ns
+        wait_ns = owed_ns - REVOCATION_AUDIT_DEBT_BYTES_MAX * REVOCATION_AUDIT_BYTE_NS
+        if wait_ns > 0:
+            raise RefusalKind.COMPACTION_TOO_SOON.error(seconds=wait_ns // SECOND + 1)
+
+    def add_debt(self, member: str, authority: bytes, size: int, *, clock_ns: int) -> None:
+        """Charge the CA for an audit record of `size` bytes."""
+        start_ns = max(clock_ns, self._paid_at_ns.get(authority, 0))
+        self._paid_at_ns[authority] = start_ns + size * REVOCATION_AUDIT_BYTE_NS
+        self._store(member, authority)
 
     def inherit(self, member: str, encoded: bytes) -> RevokedCertificates | None:
         """Accept a list that a new cluster's founders supply, and return it if it is valid and has new entries.
@@ -71,15 +91,24 @@ class Revocations:
             return frozenset()
         self.lists = {**self.lists, listed.authority: listed}
         self.encoded[listed.authority] = encoded
-        self._records.put(SystemRecord.REVOCATIONS, pack_strict([member, encoded]), listed.authority)
+        self._store(member, listed.authority)
         return listed.serials - latest.serials
+
+    def _store(self, member: str, authority: bytes) -> None:
+        fields: list[str | bytes | int] = [member, self.encoded[authority]]
+        if authority in self._paid_at_ns:
+            fields.append(self._paid_at_ns[authority])
+        self._records.put(SystemRecord.REVOCATIONS, pack_strict(fields), authority)
 
     def load(self) -> None:
         """Load the lists of the current CAs from the replicated state."""
         lists = {}
         self.encoded = {}
+        self._paid_at_ns = {}
         for authority, record in self._records.items(SystemRecord.REVOCATIONS):
-            member, encoded = unpack(record)
+            member, encoded, *debt = unpack(record)
+            if debt:
+                self._paid_at_ns[authority] = debt[0]
             listed = self._member_keys.revoked(encoded, member)
             if listed is not None:
                 lists[authority] = listed

@@ -171,6 +171,8 @@ READY_AGE_NS_MIN: Final = 300 * _SECOND  # a READY is valid for at least this lo
 READY_CLOCK_BOUNDS: Final = 4  # ... and outlasts its roll call by this many times `clock_bound_ns`
 AUDIT_TRAIL_BYTES_MAX: Final = 4 * _MIB  # of all records; beyond that, the oldest records are evicted
 AUDIT_ANSWER_BYTES_MAX: Final = 512 * _KIB  # of the records in one answer; a single record may exceed the limit
+REVOCATION_AUDIT_BYTE_NS: Final = _SECOND  # a CA pays off a byte of its audit records in this time: a full list a day
+REVOCATION_AUDIT_DEBT_BYTES_MAX: Final = _MIB  # a CA that owes more cannot compact its list
 
 # --- the policy
 

@@ -283,6 +283,7 @@ VERSION_3: Final = replace(
     overlong_key_byte=2,
     scalar_walk=0,
     index_part=3072,
+    session=512,
 )
 
 FREE_JSON_BYTES_MIN: Final = min(VERSION_1.free_json_bytes, VERSION_2.free_json_bytes)  # free in every version

@@ -84,6 +84,9 @@ SENTENCES: Final = {
     # --- admin commands and their proposals
     RefusalKind.NOT_ADMINISTRATOR: "this request requires an admin certificate, but {name} is an ordinary client",
     RefusalKind.REVOCATIONS_NOT_SIGNED: "the list of revoked certificates is not signed by a CA of {member}",
+    RefusalKind.COMPACTION_TOO_SOON: (
+        "the CA's list is full, and its revocations are filling the audit trail; wait {seconds} s, or replace the CA"
+    ),
     RefusalKind.DECISION_MALFORMED: "the request to create or decide on a proposal is malformed",
     RefusalKind.DECISION_NOT_SIGNED: "the request is not signed with {member}'s administrator key for this epoch",
     RefusalKind.COMMAND_INVALID: (

@@ -107,7 +107,7 @@ def lists_in(state: Snapshot) -> list[tuple[str, bytes]]:
     lists = []
     for _, record in records_in(state, SystemRecord.REVOCATIONS):
         match unpack(record):
-            case [str(member), bytes(encoded)]:
+            case [str(member), bytes(encoded), *_]:
                 lists.append((member, encoded))
     return lists
 

@@ -11,6 +11,7 @@ from bft.governance.versions import Versions
 from bft.protocol.messages import Batch, ClientKey, Digest, Evidence, Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import StateMachine
+from bft_crypto.cutoffs import UNKNOWN, Validity
 from bft_crypto.digests import sha256
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import member_of
@@ -25,7 +26,7 @@ CHECKPOINT_INTERVAL = 8
 
 
 class Authority:
-    """The members `owner` and `north`, who both approve.  A certificate is a name and a serial number."""
+    """The members `owner` and `north`, who both approve.  A certificate is a name, a serial number and any times."""
 
     threshold = 2
     member_count = 3
@@ -33,8 +34,9 @@ class Authority:
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         if not certificate:
             return None
-        name, serial = certificate.decode().split()
-        return CertifiedClient(name, member_of(name).encode(), int(serial), name.endswith("admin"))
+        name, serial, *times = certificate.decode().split()
+        validity = Validity(*map(int, times)) if times else UNKNOWN
+        return CertifiedClient(name, member_of(name).encode(), int(serial), name.endswith("admin"), validity)
 
     def has_authority(self, authority: bytes) -> bool:
         return True

@@ -18,6 +18,7 @@ from bft.governance.admin_commands import AdminCommands
 from bft.kv import KeyValue
 from bft.rules.prices import Prices
 from bft.rules.versions import NEWEST, Rules
+from bft.service import Service
 from tests.golden.executions.compare import RECORDINGS
 from tests.golden.files import GOLDEN
 from tests.golden.python_names import python_names
@@ -88,6 +89,7 @@ def _words() -> Iterator[str]:
 
 
 def watch_histories() -> Usage:
+    Service.describe.cache_clear()  # otherwise an earlier test in this process would hide its calls
     usage = Usage(words=set(_words()))
     functions = [_function_named(subject) for subject in subjects_of_services() if " " not in subject]
     defaults = {id(function.__code__): _defaults(function) for function in functions if function is not None}

@@ -14,6 +14,7 @@ from unittest.mock import patch
 from msgpack import unpackb
 
 from bft.execution.executor import BatchExecutor
+from bft.execution.in_force import _encoded_declarations
 from bft.governance.admin_commands import AdminCommands
 from bft.kv import KeyValue
 from bft.rules.prices import Prices
@@ -89,7 +90,9 @@ def _words() -> Iterator[str]:
 
 
 def watch_histories() -> Usage:
-    Service.describe.cache_clear()  # otherwise an earlier test in this process would hide its calls
+    # Otherwise an earlier test in this process would hide the calls behind these two.
+    Service.describe.cache_clear()
+    _encoded_declarations.cache_clear()
     usage = Usage(words=set(_words()))
     functions = [_function_named(subject) for subject in subjects_of_services() if " " not in subject]
     defaults = {id(function.__code__): _defaults(function) for function in functions if function is not None}

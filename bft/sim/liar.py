@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Records
+from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Probe, Records
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import Event, Received
 from bft.core.new_view import headers
@@ -79,7 +79,7 @@ Move = Callable[[Replica], Sequence[Any]]  # the messages for a replica with thi
 #: Each move is a method of `Liar`.  Together they produce every kind of frame that a replica reads from a peer.
 MOVES: Final = (
     *("replay", "alter", "vote", "propose", "leave_view", "acknowledge", "begin_view", "shorten", "serve", "certify"),
-    *("accuse", "claim", "complain", "ask", "answer", "say_ready", "fetch", "serve_state", "invent_journal"),
+    *("accuse", "claim", "complain", "ask", "answer", "say_ready", "fetch", "serve_state", "bypass_core"),
 )
 #: A claim that nothing proves can mislead a replica only while it stands, so those moves are drawn more often.
 STANDING_LIES: Final = (*MOVES, *2 * ("claim", "complain", "ask", "answer", "say_ready"))
@@ -532,7 +532,8 @@ class Liar:
         nodes = self._random.choice(((), *[chunk.nodes for chunk in self._seen[StateChunk][-2:]]))
         return [StateChunk(self._random.choice((target.stable.seq, *asked)), nodes)]
 
-    def _invent_journal(self, target: Replica) -> list[Any]:
+    def _bypass_core(self, target: Replica) -> list[Any]:
+        """Invent frames that only the rounds handle."""
         chance = self._random
         size = chance.choice((target.stable.seq, chance.randint(0, target.stable.seq + self._parameters.window)))
         first = max(1, size + 1 - self._parameters.checkpoint_interval)
@@ -541,6 +542,7 @@ class Liar:
             JournalSignature(size, chance.randbytes(32), chance.randbytes(64)),
             *(FetchEntries(first, size), FetchRecords(first, 0), FetchHashes(size)),
             *(Entries(size, data, b""), Records(first, 0, data), Hashes(size, data)),
+            Probe(sent_ns=size, echo_ns=size, held_ns=first, wall_ns=0, votes=bool(data)),
         )
         return chance.sample(messages, 2)
 

@@ -76,7 +76,8 @@ class HostileMember:
         forged = []
         for number, held in enumerate((self.own, *self.retired)):
             authority = CertificateAuthority.load(held / "ca")
-            lying = replace(authority, public=replace(authority.public, member=self.victim.name))
+            public = replace(authority.public, member=self.victim.name)
+            lying = replace(authority, public=public, _directory=self.scratch)  # its list has the true name
             forged.append(add_identity(self.scratch / f"forged-{number}", lying, "admin", Role.ADMIN, days=1))
 
         for replica in range(4):

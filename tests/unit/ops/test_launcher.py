@@ -102,9 +102,10 @@ def test_a_script_that_lowered_its_limit_of_open_files_can_start_a_process(direc
     """`exec 200>lock; ulimit -n 64; bft cluster up` said only "Bad file descriptor"."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     reading, writing = os.pipe()
-    lock = os.dup2(writing, 200)
+    limit = 50 + max(int(each.name) for each in Path("/proc/self/fd").iterdir())
+    lock = os.dup2(writing, limit + 100)
     try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (100, limits[1]))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limits[1]))
         start(directory)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)

@@ -248,7 +248,7 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     shop.up()
     call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
     told = doctor(shop)
-    assert len(re.findall(f"hangs in the service at shop.py:{REFUND_LINE + 1}, in {REFUND}: first", told)) >= 2
+    assert len(re.findall(f"hangs in the service at shop.py:{REFUND_LINE + 1}, in {REFUND}; first", told)) >= 2
     assert all(told.count(f"replica {hanging} ") == 1 for hanging in re.findall(r"replica (\d) hangs", told))
     assert f"`bft cluster restart {shop.directory} --together --override`" in told
 

@@ -137,7 +137,7 @@ class JournalReceipts:
         what = f"offset {offset}"
         got = await self._get(AskEventReceipt(next(self._nonces), offset, topic_prefix), take, what, patience)
         if isinstance(got, Unproven):
-            raise _refused(got, what, f"there is no event at {what} that the service allows {name} to subscribe to")
+            raise _refused(got, what, event_denial(offset, name))
         return got
 
     def on_answer(self, replica: ReplicaId, answer: ReceiptAnswer) -> None:
@@ -223,6 +223,11 @@ class JournalReceipts:
             if search.count(Unproven.DENIED) >= search.quorums.quorum:
                 break
         return None
+
+
+def event_denial(offset: int, name: str) -> str:
+    """Return the one message for a hidden event and for a missing one, so that it reveals neither."""
+    return f"there is no event at offset {offset} that the service allows {name} to subscribe to"
 
 
 def _refused(refusal: Unproven, what: str, denial: str) -> BftError:

@@ -176,6 +176,7 @@ REVOCATION_AUDIT_DEBT_BYTES_MAX: Final = _MIB  # a CA that owes more cannot comp
 
 # --- the policy
 
+USER_ROLES_MAX: Final = 64  # the roles that one call may select
 POLICY_BYTES_MAX: Final = _MIB
 POLICY_KEY_BYTES_MAX: Final = 4096
 STORE_LIMIT_MAX: Final = 1 << 40  # bytes

@@ -96,6 +96,8 @@ class Prices:
     page_row: int  # to weigh a row, and put it on a page
     unreturned_byte: int  # to weigh the row that turns out to be too much work for its page
     overlong_key_byte: int  # to encode a key or an index value that is too long for the store, and look for it
+    selection: int  # to derive a user's rights from the roles that its call selects
+    selected_rule: int  # in addition, for each selected role, and each of its permissions
     index_part: int  # to compute and encode a row's value in an index, for each part
     migrated_row: int  # to call a migration, and again to bring a row to a new generation
     timer: int  # to schedule a call
@@ -191,6 +193,8 @@ VERSION_1: Final = Prices(
     page_row=1536,
     unreturned_byte=0,
     overlong_key_byte=0,
+    selection=0,
+    selected_rule=0,
     index_part=2560,
     migrated_row=3072,
     timer=0,
@@ -281,6 +285,8 @@ VERSION_3: Final = replace(
     failed_encoding=3072,
     unreturned_byte=8,
     overlong_key_byte=2,
+    selection=4096,
+    selected_rule=1024,
     scalar_walk=0,
     index_part=3072,
     session=512,

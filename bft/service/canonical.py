@@ -10,9 +10,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec.json
 
+from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.prices import Prices
-from bft.service.users import USER
+from bft.service.users import USER, Roles, split_roles
 
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # a valid name for an operation, a table or a field
 BACKSLASH: Final = ord("\\")  # searching bytes for an int is several times faster than for a one-byte string
@@ -106,6 +107,7 @@ class Call(NamedTuple):
     name: str
     arguments: dict[str, Any]
     user: str = ""  # local to the client's member: see `bft.service.users`
+    roles: Roles | None = None  # None unless the call selects the user's roles
 
 
 def call_in(operation: bytes) -> Call | None:
@@ -119,6 +121,11 @@ def call_in(operation: bytes) -> Call | None:
             found = Call(name, arguments)
         case [str(name), dict(arguments), str(user)] if USER.fullmatch(user):
             found = Call(name, arguments, user)
+        case [str(name), dict(arguments), str(user), list()] if USER.fullmatch(user):
+            try:
+                found = Call(name, arguments, user, split_roles(operation)[1])
+            except ApplicationError:
+                return None
         case _:
             return None
     return found if all(map(NAME.fullmatch, (name, *arguments))) else None
@@ -133,4 +140,13 @@ def readable_call(operation: bytes) -> str | None:
     if call is None:
         return None
     text = f"{call.name}({', '.join([f'{name}={value!a}' for name, value in call.arguments.items()])})"
-    return f"for its user {call.user}: {text}" if call.user else text
+    return on_behalf(call.user, call.roles) + text
+
+
+def on_behalf(user: str, roles: Roles | None) -> str:
+    """Return the words that precede a call for a user, or "" if there is no user."""
+    if not user:
+        return ""
+    if roles is None:
+        return f"for its user {user}: "
+    return f"for its user {user} with the roles [{', '.join(roles)}]: "

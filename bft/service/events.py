@@ -15,8 +15,12 @@ from bft.rules.limits import (
     TOPIC_BYTES_MAX,
 )
 from bft.rules.refusals import RefusalKind
+from bft.service.users import Roles, decode_roles, encode_roles
 
 _OFFSETS: Final = struct.Struct(">QQ")
+# Before a selection of roles, the prefix has its length and is padded.  Release 0.2 therefore refuses it as too long.
+_PADDED: Final = struct.Struct(f">QQH{TOPIC_BYTES_MAX}s")
+MAY_SUBSCRIBE: Final = b'["$may_subscribe",'  # a query, followed by a `Subscription`; the answer is `true` or `false`
 
 
 class Offset(int):
@@ -85,17 +89,31 @@ class Subscription(NamedTuple):
     first: int  # the offset with which the subscription began
     since: int
     topic_prefix: bytes
+    roles: Roles | None = None  # only these of the client's roles apply
 
     def encode(self) -> bytes:
-        return _OFFSETS.pack(self.first, self.since) + self.topic_prefix
+        prefix = self.topic_prefix
+        if self.roles is None:
+            return _OFFSETS.pack(self.first, self.since) + prefix
+        return _PADDED.pack(self.first, self.since, len(prefix), prefix) + encode_roles(self.roles)
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Subscription":
         """Decode a subscription.  Raises ApplicationError if it is malformed."""
+        roles = decode_roles(encoded[_PADDED.size :])
+        if roles is not None:
+            first, since, length, padded = _PADDED.unpack_from(encoded)
+            if length <= TOPIC_BYTES_MAX:
+                return cls(first, since, padded[:length], roles)
         if not 0 <= len(encoded) - _OFFSETS.size <= TOPIC_BYTES_MAX:
             raise RefusalKind.SUBSCRIPTION_MALFORMED.error(bytes_max=TOPIC_BYTES_MAX)
         first, since = _OFFSETS.unpack_from(encoded)
         return cls(first, since, encoded[_OFFSETS.size :])
+
+
+def may_subscribe_query(topic_prefix: bytes, roles: Roles) -> bytes:
+    """Encode the query whether the client may subscribe with these roles.  It exists from version 3 of execution on."""
+    return MAY_SUBSCRIBE + Subscription(0, 0, topic_prefix, roles).encode()
 
 
 class EventPage(NamedTuple):

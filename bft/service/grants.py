@@ -1,7 +1,7 @@
 """FROZEN: the access rights of a client, available to a service as `ctx.grants`."""
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import Final, Literal, TypeAlias
 
@@ -22,22 +22,34 @@ _EVERYTHING: Final[Range] = (b"", None)
 class Grants:
     """The roles and key permissions that a certified name has while access control is enabled."""
 
-    __slots__ = ("_ranges", "_roles", "name")
+    __slots__ = ("_permissions_of", "_ranges", "_roles", "name")
 
     def __init__(self, name: str, roles: frozenset[str], permissions: Iterable[tuple[Range, str]]) -> None:
         self.name: Final = name
         self._roles: Final = roles
+        self._permissions_of: Mapping[str, Sequence[tuple[Range, str]]] = {}  # for every role of the policy
         held = [(_EVERYTHING, "readwrite")] if ROOT in roles else list(permissions)
         self._ranges: Final = {
             access: _merged([keys for keys, granted in held if access in ACCESSES[granted]])
             for access in ACCESSES["readwrite"]
         }
 
-    def _given_to(self, name: str) -> "Grants":
+    def _given_to(self, name: str, permissions_of: Mapping[str, Sequence[tuple[Range, str]]]) -> "Grants":
         """Return the same rights for another name, in time independent of the number of permissions."""
         other = Grants(name, self._roles, ())
         other._ranges.update(self._ranges)
+        other._permissions_of = permissions_of
         return other
+
+    def _limited_to(self, roles: Iterable[str], charge: Callable[[int], None]) -> "Grants":
+        """Return the rights of those `roles` that the client has.  `charge` gets each one's number of permissions."""
+        held = [role for role in roles if self.holds(role)]
+        permissions: list[tuple[Range, str]] = []
+        for role in held:
+            of_role = self._permissions_of.get(role, ())
+            charge(len(of_role))
+            permissions += of_role
+        return Grants(self.name, frozenset(held), permissions)
 
     def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
         """Return whether `access` is granted for every key with start <= key < end.

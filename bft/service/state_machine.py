@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import Rules
@@ -19,6 +20,7 @@ from bft.service.call_stack import uncounted
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft.service.scalars import moment_at
+from bft.service.users import Roles
 from bft_crypto.names import member_of, tenant_of
 
 
@@ -168,6 +170,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     #: The names that the policy has suspended.  A typed service refuses operations and queries with these names, and
     #: postpones such timers.  An untyped service decides for itself what each name means.
     suspended: frozenset[str] = frozenset()
+    _selected_roles: Roles | None = None  # see `with_roles`
 
     @property
     @uncounted
@@ -206,7 +209,24 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         if self.grants is None:
             raise RefusalKind.ROLES_DISABLED.error(role=f"{role}")
         if not self.grants.holds(role):
+            if self._selected_roles is not None and role not in self._selected_roles:
+                raise RefusalKind.ROLE_NOT_SELECTED.error(name=self.client_name, role=f"{role}")
             raise RefusalKind.ROLE_MISSING.error(name=self.client_name, role=f"{role}")
+
+
+_AnyContext = TypeVar("_AnyContext", bound=ReadContext)
+
+
+def with_roles(ctx: _AnyContext, roles: Roles) -> _AnyContext:
+    """Return a context with only those of the `roles` that the client has.  Its timers inherit the selection."""
+
+    def charge(rules: int) -> None:
+        ctx.store.surcharge(rules * ctx.store.rules.prices.selected_rule)
+
+    ctx.store.surcharge(ctx.store.rules.prices.selection)
+    charge(len(roles))
+    grants = None if ctx.grants is None else ctx.grants._limited_to(roles, charge)  # noqa: SLF001 (not for a service)
+    return replace(ctx, grants=grants, _selected_roles=roles)
 
 
 def _no_savepoint() -> AbstractContextManager[None]:

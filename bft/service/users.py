@@ -2,24 +2,64 @@
 
 The user's name is part of the operation, so it is covered by the client's signature, the receipt and the journal.  The
 name is local to the client's member, and the service always sees it prefixed with that member's name.
+
+From version 3 on, the call may also select the user's roles, as in `["bid",{...},"alice",["trader"]]`.  The user then
+has only those of them that the client has itself.  Older versions refuse such a call, so a selection is never ignored.
 """
 
 import re
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, TypeAlias
 
+from bft.rules.limits import USER_ROLES_MAX
 from bft.rules.refusals import TypedRefusal
 
 ACT_FOR_USERS: Final = "act-for-users"  #: The role that a client needs in order to call on behalf of a user.
 USER: Final = re.compile(r"[!#-\[\]-~]{1,255}")  # printable ASCII that JSON does not escape, like OpenID's `sub` claim
+ROLE: Final = re.compile(r"[!#-Z^-~]{1,64}")  # likewise, but without square brackets
+_ROLES: Final = re.compile(rf'\[("{ROLE.pattern}"(,"{ROLE.pattern}"){{0,{USER_ROLES_MAX - 1}}})?\]'.encode())
+
+Roles: TypeAlias = tuple[str, ...]  # sorted, and without duplicates
 
 
-def for_user(call: bytes, user: str | None) -> bytes:
-    """Append the user's name to a call, unless `user` is None.  Raises ApplicationError if the name is invalid."""
-    if user is None:
+def selection_of(roles: Iterable[str] | None) -> Roles | None:
+    """Check and sort a caller's roles.  None stands for all roles of the client.  Raises ApplicationError."""
+    if roles is None:
+        return None
+    selected = tuple(sorted(set(roles)))
+    if isinstance(roles, str) or len(selected) > USER_ROLES_MAX or not all(map(ROLE.fullmatch, selected)):
+        raise TypedRefusal.ROLES_MALFORMED.error(roles_max=USER_ROLES_MAX)
+    return selected
+
+
+def encode_roles(roles: Roles) -> bytes:
+    """Encode a selection as a JSON array."""
+    return b"[%s]" % ",".join([f'"{role}"' for role in roles]).encode()
+
+
+def decode_roles(encoded: bytes) -> Roles | None:
+    """Reverse `encode_roles`, or return None if the bytes are not a list of roles."""
+    return selection_of(encoded.decode().split('"')[1::2]) if _ROLES.fullmatch(encoded) else None
+
+
+def for_user(call: bytes, user: str | None, roles: Roles | None = None) -> bytes:
+    """Append the user's name and roles to a call, unless both are None.  Raises ApplicationError for a bad name."""
+    if user is None and roles is None:
         return call
-    if not USER.fullmatch(user):
+    if user is None or not USER.fullmatch(user):
         raise TypedRefusal.USER_MALFORMED.error()
-    return b'%s,"%s"]' % (call[:-1], user.encode())
+    if roles is None:
+        return b'%s,"%s"]' % (call[:-1], user.encode())
+    return b'%s,"%s",%s]' % (call[:-1], user.encode(), encode_roles(roles))
+
+
+def split_roles(call: bytes) -> tuple[bytes, Roles]:
+    """Split any bytes that end with two brackets into a call for a user, and its roles.  Raises ApplicationError."""
+    before, separator, listed = call[:-1].rpartition(b'",[')
+    roles = decode_roles(b"[" + listed)
+    if not separator or roles is None:
+        raise TypedRefusal.ROLES_MALFORMED.error(roles_max=USER_ROLES_MAX)
+    return before + b'"]', roles
 
 
 def split_user(call: bytes) -> tuple[bytes, str]:

@@ -23,6 +23,7 @@ SENTENCES: Final = {
     RefusalKind.STORE_FULL: "the store is full: delete some data, or raise its limit in the policy",
     RefusalKind.QUOTA_EXCEEDED: "the quota of {prefix} is {limit} {unit}, but this write would bring it to {used}",
     # --- rights
+    RefusalKind.ROLE_NOT_SELECTED: "this user of {name} does not have the role {role}",
     RefusalKind.ROLE_MISSING: "{name} does not have the role {role}",
     RefusalKind.ROLES_DISABLED: "this operation requires the role {role}, but access control is disabled",
     RefusalKind.KEY_DENIED: "{name} is not allowed to {access} {key}",

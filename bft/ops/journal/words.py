@@ -25,7 +25,7 @@ from bft.ops.descriptions.commands import describe_command, identifier
 from bft.ops.escaping import plain, shortened
 from bft.proofs.journal_operations import JournalOperation
 from bft.protocol.messages import SERVICE_KINDS, RequestKind
-from bft.service.canonical import call_in, loads
+from bft.service.canonical import call_in, loads, on_behalf
 from bft.service.loader import KEY_VALUE
 from bft.service.results import NotOk, Ok, decode_result
 from bft_crypto.names import member_of
@@ -44,6 +44,7 @@ class Described(NamedTuple):
     keys: tuple[Keys, ...] = ()  #: the keys that an operation of the key-value service refers to
     writes: tuple[KeyChange, ...] = ()  #: the changes that an operation of the key-value service made
     user: str = ""  #: the user of the client's member on whose behalf a typed call was made
+    roles: tuple[str, ...] | None = None  #: the roles that the call selected for that user, if it did
 
 
 def describe(done: JournalOperation, config: ClusterConfig) -> Described:
@@ -67,7 +68,7 @@ def describe_call(operation: bytes, value: bytes | None, service: str) -> Descri
         call = call_in(operation)
         if call is not None:
             result = None if value is None else typed_value(value)
-            return Described("call", call.name, call.arguments, result, user=call.user)
+            return Described("call", call.name, call.arguments, result, user=call.user, roles=call.roles)
     return Described("call", None, as_json(operation), as_json(value))
 
 
@@ -166,7 +167,7 @@ def call_text(described: Described) -> str:
     if described.name is None:
         return shortened(ascii(described.arguments))
     arguments = ", ".join([f"{name}={value!a}" for name, value in described.arguments.items()])
-    user = f"for its user {described.user}: " if described.user else ""
+    user = on_behalf(described.user, described.roles)
     return shortened(f"{user}{described.name}({arguments})")
 
 

@@ -149,4 +149,4 @@ def on_behalf(user: str, roles: Roles | None) -> str:
         return ""
     if roles is None:
         return f"for its user {user}: "
-    return f"for its user {user} with the roles [{', '.join(roles)}]: "
+    return f"for its user {user} with at most the roles [{', '.join(roles)}]: "

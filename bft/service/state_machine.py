@@ -18,7 +18,7 @@ from bft.rules.refusals import RefusalKind
 from bft.rules.versions import Rules
 from bft.service.call_stack import uncounted
 from bft.service.events import Emit, EventRetention
-from bft.service.grants import Grants
+from bft.service.grants import ROOT, Grants
 from bft.service.scalars import moment_at
 from bft.service.users import Roles
 from bft_crypto.names import member_of, tenant_of
@@ -225,6 +225,9 @@ def with_roles(ctx: _AnyContext, roles: Roles) -> _AnyContext:
 
     ctx.store.surcharge(ctx.store.rules.prices.selection)
     charge(len(roles))
+    earlier = ctx._selected_roles  # noqa: SLF001 (not for a service)
+    if earlier is not None and ROOT not in earlier:  # the service has forwarded a user's bytes to its own `apply`
+        roles = tuple([role for role in roles if role in earlier])
     grants = None if ctx.grants is None else ctx.grants._limited_to(roles, charge)  # noqa: SLF001 (not for a service)
     return replace(ctx, grants=grants, _selected_roles=roles)
 

@@ -168,7 +168,7 @@ def call_text(described: Described) -> str:
         return shortened(ascii(described.arguments))
     arguments = ", ".join([f"{name}={value!a}" for name, value in described.arguments.items()])
     user = on_behalf(described.user, described.roles)
-    return shortened(f"{user}{described.name}({arguments})")
+    return shortened(user) + shortened(f"{described.name}({arguments})")
 
 
 def event_line(event: JournalEvent) -> str:

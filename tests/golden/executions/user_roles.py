@@ -33,6 +33,10 @@ class Office(Service):
     def plan(self, ctx: Context) -> None:
         self.first.schedule(ctx, ctx.time_ns + 10**9)
 
+    @operation
+    def forward(self, ctx: Context, call: str) -> None:
+        self.apply(ctx, call.encode())
+
     @timer
     def first(self, ctx: Context) -> None:
         self.second.schedule(ctx, ctx.time_ns + 10**9)
@@ -47,7 +51,8 @@ class Office(Service):
         return sorted([rights for _, rights in self.seen.items(ctx)])
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
-        return "pay:out" in _rights(ctx) and topic_prefix.startswith(b"payments/")
+        ctx.require("pay:out")
+        return topic_prefix.startswith(b"payments/")
 
 
 POLICY = (

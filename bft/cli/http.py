@@ -38,6 +38,18 @@ _ORIGIN: Final = re.compile(r"https?://(?:[a-z0-9.-]+|\[[0-9a-f:]+\])(?::[0-9]+)
     "--oidc-claim", metavar="NAME", default="sub", show_default=True, help="The claim that contains the user's name."
 )
 @click.option(
+    "--oidc-client",
+    "oidc_clients",
+    metavar="ID",
+    multiple=True,
+    help="Accept only tokens that were issued to this client of the provider. May be repeated.",
+)
+@click.option(
+    "--oidc-jwks-url",
+    metavar="URL",
+    help="Fetch the provider's keys from this URL, for example an internal one, instead of asking the issuer.",
+)
+@click.option(
     "--allow-origin",
     "origins",
     metavar="ORIGIN",
@@ -58,6 +70,8 @@ def http(
     oidc_issuer: str | None,
     oidc_audience: str | None,
     oidc_claim: str,
+    oidc_clients: tuple[str, ...],
+    oidc_jwks_url: str | None,
     origins: tuple[str, ...],
     identity: str,
 ) -> None:
@@ -76,6 +90,8 @@ def http(
     """
     if (oidc_issuer, oidc_audience) != (None, None) and not (oidc_issuer and oidc_audience):
         raise click.UsageError("--oidc-issuer and --oidc-audience must be used together")
+    if (oidc_clients or oidc_jwks_url is not None) and oidc_issuer is None:
+        raise click.UsageError("--oidc-client and --oidc-jwks-url require --oidc-issuer")
     if origins and oidc_issuer is None:
         raise click.UsageError(
             "--allow-origin requires --oidc-issuer: otherwise every visitor would act as the gateway"
@@ -94,7 +110,9 @@ def http(
     from bft.gateways.listener import activated_address
 
     listen = activated_address() or listen
-    provider = Provider(oidc_issuer, oidc_audience, oidc_claim) if oidc_issuer and oidc_audience else None
+    provider = None
+    if oidc_issuer and oidc_audience:
+        provider = Provider(oidc_issuer, oidc_audience, oidc_claim, clients=oidc_clients, jwks_url=oidc_jwks_url)
     uvloop.run(
         run(
             directory,

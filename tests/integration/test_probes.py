@@ -31,7 +31,7 @@ async def test_a_gateways_admin_port_is_ready_only_while_the_cluster_answers(tmp
     async with AsyncExitStack() as stack:
         async with running_cluster(tmp_path):
             client = await stack.enter_async_context(bft.connect(tmp_path, identity="test"))
-            await stack.enter_async_context(probes.serving_probes(address, client))
+            await stack.enter_async_context(probes.serving_probes(address, lambda: probes.why_not_ready(client)))
             while await asyncio.to_thread(why_not_ready, address):
                 pass
         monkeypatch.setattr(probes, "_READY_S", 0.1)

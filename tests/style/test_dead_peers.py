@@ -13,16 +13,14 @@ OPENS_CONNECTIONS = re.compile(
 )
 # For each module that opens or accepts connections: why none of them hangs behind a NAT or outlives its peer.
 REASONS = {
-    "gateways/etcd/importer.py": "each request has a deadline, and aiohttp drops an idle connection after 15 s",
-    "gateways/http/users.py": "a session for each fetch, with a deadline",
     "gateways/listener.py": "a handshake has a deadline, and then `Served` calls `keep_alive`",
     "net/connection.py": "heartbeats in both directions",
     "net/http.py": "one request for each connection, with a deadline",
+    "net/http_client.py": "each request has a deadline, and aiohttp drops an idle connection after 15 s",
     "net/network.py": "each socket becomes a `TlsConnection`",
     "net/tcp.py": "only creates sockets for the other modules in this table",
     "node/supervisor.py": "a local datagram",
     "ops/free_addresses.py": "only reserves a port",
-    "ops/journal/witnesses.py": "a session for each request, with a deadline",
     "ops/status/observation.py": "one request for each connection, with a deadline",
 }
 

@@ -7,7 +7,7 @@ from typing import Final
 from aiohttp import WSMsgType, web
 
 from bft.gateways.etcd.json_interface import JsonInterface
-from bft.gateways.http1 import write_in_slices
+from bft.gateways.http1 import UNBUFFERED, write_in_slices
 from bft.gateways.limits import Exhausted, Hold, Limited, current
 
 _MESSAGE_BYTES_MAX: Final = 64 << 10  # for WebSockets, which only carry short requests for watches and leases
@@ -36,6 +36,7 @@ class _Exchange:
 
     async def begin(self, content_type: str) -> None:
         self.response.headers["Content-Type"] = content_type
+        self.response.headers.update(UNBUFFERED)
         await self.response.prepare(self._request)
 
     async def write(self, data: bytes) -> None:
@@ -47,6 +48,11 @@ class _Exchange:
         """Do nothing, because aiohttp ends the response when the handler returns."""
 
 
+def refusal(status: HTTPStatus, reason: str) -> web.Response:
+    """Return the response to a request that is refused before it reaches the interface."""
+    return web.Response(status=status, text=f"{reason}\n")
+
+
 def application(interface: JsonInterface) -> web.Application:
     """Create an aiohttp application that passes every request to `interface`."""
 
@@ -54,7 +60,7 @@ def application(interface: JsonInterface) -> web.Application:
         try:
             hold = current.get().child(Limited.CALL)
         except Exhausted as error:
-            return web.Response(status=HTTPStatus.SERVICE_UNAVAILABLE, text=f"{error}\n")
+            return refusal(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         with hold:
             return await serve(request, _Exchange(request, hold))
 

@@ -4,7 +4,6 @@ The keys are read in pages at a single revision.  Only one page and the IDs of t
 """
 
 import asyncio
-import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -14,16 +13,14 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import aiohttp
 import msgspec
-from aiohttp.abc import AbstractResolver, ResolveResult
 from msgspec import Struct
 
 from bft import kv
 from bft.client import Result
-from bft.config import Address
 from bft.errors import ApplicationError, BftError, ConfigurationError, EnvironmentFailure, Timeout
 from bft.gateways.etcd.errors import GrpcStatus
 from bft.gateways.etcd.leases import TTL_MIN_S
-from bft.net.resolver import resolve
+from bft.net.http_client import http_session
 from bft.rules.limits import IMPORTED_REVISION_MAX
 
 PAGE_KEYS_MAX: Final = 1000
@@ -228,19 +225,6 @@ def tls_context(ca: Path | None, certificate: Path | None, key: Path | None) -> 
     return context
 
 
-class _Resolver(AbstractResolver):
-    """A DNS resolver that, unlike aiohttp's own, lets the command exit while a name server is not responding."""
-
-    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_UNSPEC) -> list[ResolveResult]:
-        return [
-            ResolveResult(hostname=host, host=found, port=port, family=socket.AF_UNSPEC, proto=0, flags=0)
-            for found in await resolve(Address(host, port))
-        ]
-
-    async def close(self) -> None:
-        pass
-
-
 @asynccontextmanager
 async def reading(
     url: str, *, tls: ssl.SSLContext, user: tuple[str, str] | None, timeout: float
@@ -249,8 +233,7 @@ async def reading(
 
     `user` is a name and a password, and `timeout` is the number of seconds to wait for each response.
     """
-    connector = aiohttp.TCPConnector(ssl=tls, resolver=_Resolver())
-    async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=timeout)) as session:
+    async with http_session(timeout, tls) as session:
         etcd = Etcd(session, url, user)
         await etcd.log_in()
         yield etcd

@@ -15,7 +15,7 @@ from bft.gateways.etcd.json_interface import JsonInterface
 from bft.gateways.etcd.maintenance import MaintenanceService
 from bft.gateways.etcd.monitoring import Monitoring
 from bft.gateways.etcd.routes import BidiStream, Route
-from bft.gateways.http1 import SERVER_OPTIONS
+from bft.gateways.http1 import SERVER_OPTIONS, Http1Connection
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.gateways.process import GRACE_S, POSITIONS_S
@@ -146,7 +146,7 @@ class _Accepted(asyncio.Protocol):
             self._transport.close()
             return
         else:
-            self._inner = cast("web.Server", self._port.http1.server)()
+            self._inner = Http1Connection(self._port.http1, http1.refusal)
             self._release()
         self._inner.connection_made(self._transport)
         self._inner.data_received(first)

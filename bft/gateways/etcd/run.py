@@ -11,7 +11,7 @@ from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.maintenance import MaintenanceService
 from bft.gateways.etcd.multiplexer import listening
 from bft.gateways.etcd.routes import routes_of
-from bft.gateways.probes import serving_probes
+from bft.gateways.probes import serving_probes, why_not_ready
 from bft.gateways.process import begin
 from bft.rules.refusals import RefusalKind
 from bft.service.loader import KEY_VALUE
@@ -42,7 +42,7 @@ async def run(
         maintenance = MaintenanceService(gateway, members)
         async with (
             listening(routes_of(gateway, maintenance), maintenance, address, credentials),
-            serving_probes(admin_address, cluster),
+            serving_probes(admin_address, lambda: why_not_ready(cluster)),
         ):
             ready()
             await stop.wait()

@@ -1,14 +1,12 @@
 """Runs an HTTP gateway until it receives a signal."""
 
-import logging
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
 
 from bft.client import Client, ClientSettings, connect
 from bft.client.identity import identity_directory, load_identity
@@ -18,16 +16,12 @@ from bft.gateways.http.browsers import Browsers
 from bft.gateways.http.interface import LIMITS, HttpInterface
 from bft.gateways.http.tickets import Tickets
 from bft.gateways.http.users import Provider, TokenVerifier
-from bft.gateways.http1 import SERVER_OPTIONS
+from bft.gateways.http1 import SERVER_OPTIONS, Http1Connection
 from bft.gateways.listener import GatewayListener
 from bft.gateways.probes import serving_probes
 from bft.gateways.process import GRACE_S, begin
 
 SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
-
-_log: Final = logging.getLogger(__name__)
-# A malformed request is the caller's fault and is reported to the caller, so we do not log it.
-_log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 
 async def run(
@@ -52,8 +46,8 @@ async def run(
         key = load_identity(identity_directory(directory, identity)).key
         listener = GatewayListener(address, credentials)
         async with (
-            listening(client, listener, secret=key.to_pem(), provider=provider, origins=origins),
-            serving_probes(admin_address, client),
+            listening(client, listener, secret=key.to_pem(), provider=provider, origins=origins) as interface,
+            serving_probes(admin_address, interface.why_not_ready),
         ):
             ready()
             await stop.wait()
@@ -67,7 +61,7 @@ async def listening(
     secret: bytes | None = None,
     provider: Provider | None = None,
     origins: Sequence[str] = (),
-) -> AsyncIterator[None]:
+) -> AsyncIterator[HttpInterface]:
     """Serve HTTP for the duration of the block.
 
     `secret` is used to sign the tickets for receipts.  Without it, tickets are valid only until the block ends.  If
@@ -80,12 +74,12 @@ async def listening(
         await users.start()
     browsers = Browsers(() if users is None else origins)
     interface = HttpInterface(client, listener, Tickets(secret or secrets.token_bytes()), users, browsers)
-    runner = web.AppRunner(interface.application(), logger=_log, shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
+    runner = web.AppRunner(interface.application(), shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:
-        stop_accepting = await listener.listen(cast("web.Server", runner.server), LIMITS)
+        stop_accepting = await listener.listen(lambda: Http1Connection(runner, browsers.unparsed_refusal), LIMITS)
         try:
-            yield
+            yield interface
         finally:
             stop_accepting()
             await interface.tell_positions()

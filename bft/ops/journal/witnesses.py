@@ -107,11 +107,12 @@ async def _post(witness: Witness, body: bytes) -> tuple[int, bytes]:
     """Send an add-checkpoint request, and return the response's status and body.  Raises NotCosigned."""
     import aiohttp  # noqa: PLC0415 (an extra)
 
+    from bft.net.http_client import http_session  # noqa: PLC0415
+
     answer = b""
     try:
         async with (
-            asyncio.timeout(_ANSWER_S),
-            aiohttp.ClientSession(trust_env=True, auto_decompress=False, skip_auto_headers=["Accept-Encoding"]) as http,
+            http_session(_ANSWER_S) as http,
             http.post(f"{witness.url.rstrip('/')}/add-checkpoint", data=body, allow_redirects=False) as response,
         ):
             while len(answer) < _ANSWER_BYTES_MAX and (piece := await response.content.read(_ANSWER_BYTES_MAX)):

@@ -131,6 +131,7 @@ async def test_a_stream_is_cancelled_when_its_client_goes_away():
     async with served(ServerStream("a.B/C", "c", Empty, observe)) as address, aiohttp.ClientSession() as http:
         async with http.post(f"http://{address}/v3/c") as lines:
             assert await lines.content.readline() == b'{"result":{}}\n'
+            assert lines.headers["X-Accel-Buffering"] == "no"
         await asyncio.wait_for(cancelled.wait(), 20)
 
 
@@ -138,3 +139,9 @@ async def test_a_stream_is_cancelled_when_its_client_goes_away():
 async def test_an_enum_value_that_protobuf_cannot_even_look_up_is_a_bad_request(http, value):
     async with http.post("/v3/kv/range", data=f'{{"key": "YQ==", "sort_order": {value}}}') as answer:
         assert answer.status == 400
+
+
+@pytest.mark.parametrize(("size", "status"), [(30_000, 200), (40_000, 431)])
+async def test_the_headers_of_a_request_are_limited_together(http, size, status):
+    async with http.get("/version", headers=dict.fromkeys("ab", "x" * size)) as answer:
+        assert answer.status == status

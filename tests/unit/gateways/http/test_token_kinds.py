@@ -1,0 +1,52 @@
+"""Only a login logs in, whatever else the provider signs for the same audience."""
+
+import pytest
+
+from bft.gateways.http.token_kinds import why_not_a_login
+
+
+def refusal(typ, claims, clients=()) -> str:
+    return why_not_a_login({} if typ is None else {"typ": typ}, {"aud": "shop"} | claims, "shop", clients)
+
+
+@pytest.mark.parametrize(
+    ("typ", "claims"),
+    [
+        (None, {}),
+        ("JWT", {"nonce": "n", "azp": "shop", "aud": ["shop", "other"]}),
+        ("JWT", {"token_use": "id"}),
+        ("application/AT+JWT", {"client_id": "app"}),
+        ("JWT", {"azp": "app", "aud": ["shop", "other"]}),
+        ("JWT", {"typ": "Bearer", "azp": "app", "nonce": "n"}),
+        ("JWT", {"scp": "read", "azp": "app", "nonce": "n"}),
+    ],
+)
+def test_our_id_tokens_and_any_clients_access_tokens_are_logins(typ, claims):
+    assert refusal(typ, claims) == ""
+
+
+@pytest.mark.parametrize(
+    ("typ", "claims", "reason"),
+    [
+        *[(typ, {}, "got typ") for typ in ("logout+jwt", "secevent+jwt", "dpop+jwt", "", ["JWT"], 1)],
+        (None, {"events": {}}, "logout"),
+        ("at+jwt", {"cnf": {"jkt": "x"}}, "bound to a key"),
+        ("JWT", {"typ": "Refresh"}, "Refresh"),
+        ("JWT", {"token_use": "refresh"}, "refresh"),
+        ("JWT", {"typ": "ID", "azp": "app"}, '["app"]'),
+        ("JWT", {"nonce": "n", "aud": ["shop", "other"]}, "other"),
+    ],
+)
+def test_other_kinds_of_token_are_refused_with_the_reason(typ, claims, reason):
+    assert reason in refusal(typ, claims)
+
+
+@pytest.mark.parametrize("claim", ["client_id", "azp", "cid", "appid", "aud"])
+def test_a_list_of_clients_admits_exactly_those_clients(claim):
+    assert refusal("JWT", {claim: "app", "nonce": "n"}, ["app"]) == ""
+    assert all(refusal("JWT", {claim: other}, ["app"]) for other in ("ap", None, {"app": 1}, ["app", "other"]))
+
+
+@pytest.mark.parametrize("claims", [{}, {"client_id": "shop", "azp": "other"}])
+def test_a_list_of_clients_refuses_access_tokens_whose_client_is_unclear(claims):
+    assert "--oidc-client" in refusal("at+jwt", claims, ["shop"])

@@ -1,7 +1,10 @@
-"""docs/coding/auction.md on real processes; the slow test adds a real OpenID Connect provider and Chromium."""
+"""docs/coding/auction.md on real processes; the slow test adds a real OpenID Connect provider, nginx and Chromium."""
 
 import contextlib
+import json
+import re
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,6 +13,7 @@ from decimal import Decimal
 from pathlib import Path
 from uuid import UUID
 
+import jwt
 import pytest
 from auction import BID, Auction
 
@@ -23,6 +27,18 @@ from tests.unit.proofs.chromium import Tab, chromium
 pytestmark = pytest.mark.e2e
 
 PROVIDER = "oidc-provider@9.16.1"
+GROUPS = {"alice": [str(UUID(int=number)) for number in range(200)]}  # the claim `groups` of each user
+GATEWAY_OPTIONS = ["--as", "portal", "--oidc-audience", "auction", "--oidc-client", "auction"]
+# Only the places of files differ from nginx's defaults.
+NGINX = """
+daemon off; master_process off; pid nginx.pid;
+events {}
+http {
+    access_log off;
+    client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
+    server { listen 127.0.0.1:%d; %s }
+}
+"""
 
 
 @pytest.fixture
@@ -74,46 +90,103 @@ def await_text(tab: Tab, text: str) -> None:
     wait_until(is_shown)
 
 
-@pytest.mark.slow
-@pytest.mark.needs("chromium", "node", "npm")
-def test_a_person_logs_in_seals_a_bid_in_the_browser_that_the_notary_can_open_and_reveals_it(folder: Path) -> None:
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextlib.contextmanager
+def nginx(folder: Path, port: int, gateway: str) -> Iterator[None]:
+    """Run nginx in front of the gateway, with the lines from the manual."""
+    (lines,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs" / "coding" / "http.md").read_text(), re.DOTALL)
+    (folder / "nginx.conf").write_text(NGINX % (port, lines.replace("127.0.0.1:8080", gateway)))
+    with subprocess.Popen(["nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr"]) as process:
+        try:
+            wait_until(lambda: is_listening(port))
+            yield
+        finally:
+            process.terminate()
+
+
+@pytest.fixture
+def origin(folder: Path) -> Iterator[str]:
+    """The URL of the page, whose provider is running and whose gateway is behind nginx."""
     subprocess.run(["npm", "install", "--silent", "--prefix", folder, PROVIDER], check=True)
-    port = free_base_port(3)
-    gateway, issuer, origin = [f"http://127.0.0.1:{port + each}" for each in range(3)]
+    port = free_base_port(4)
+    proxy, issuer, page = [f"http://127.0.0.1:{port + each}" for each in range(3)]
+    gateway = f"127.0.0.1:{port + 3}"
     settings = folder / "page" / "settings.js"
     settings.write_text(
-        settings.read_text().replace("http://127.0.0.1:8080", gateway).replace("http://127.0.0.1:8081", issuer)
+        settings.read_text().replace("http://127.0.0.1:8080", proxy).replace("http://127.0.0.1:8081", issuer)
     )
-    options = (
-        "--listen",
-        f"127.0.0.1:{port}",
-        "--oidc-issuer",
-        issuer,
-        "--oidc-audience",
-        "auction",
-        "--allow-origin",
-        origin,
-    )
-    lot = UUID(int=7)
+    options = ["--listen", gateway, "--oidc-issuer", issuer, "--allow-origin", page, *GATEWAY_OPTIONS]
     with (
-        serving(folder, "node", "provider.mjs", str(port + 1), f"{origin}/"),
-        serving(folder, sys.executable, "-m", "bft.cli.main", "http", "market", "--as", "portal", *options),
+        serving(folder, "node", "provider.mjs", str(port + 1), f"{page}/", json.dumps(GROUPS)),
+        serving(folder, sys.executable, "-m", "bft.cli.main", "http", "market", *options),
         serving(folder / "page", sys.executable, "-um", "http.server", str(port + 2), "--bind", "127.0.0.1"),
-        chromium(folder / "profile") as tab,
-        bft.sync.connect(folder / "market") as client,
+        nginx(folder, port, gateway),
     ):
+        yield page
+
+
+# Adds a header to the page's calls, as a tracing library does, and remembers the token.
+TRACING = """
+const plainFetch = fetch;
+window.fetch = (url, options) => {
+  if (options?.headers?.Authorization) {
+    window.authorization = options.headers.Authorization;
+    options.headers.traceparent = `00-${"1".repeat(32)}-${"2".repeat(16)}-01`;
+  }
+  return plainFetch(url, options);
+};
+"""
+
+
+@contextlib.contextmanager
+def logged_in(folder: Path, origin: str, user: str) -> Iterator[Tab]:
+    """Open the page in the user's own browser, and log in."""
+    with chromium(folder / f"profile-{user}") as tab:
+        tab.call("Page.addScriptToEvaluateOnNewDocument", source=TRACING)
         tab.call("Page.navigate", url=origin)
         await_text(tab, "Sign-in")
-        tab.evaluate("const form = document.forms[0]; form.login.value = form.password.value = 'alice'; form.submit()")
+        tab.evaluate(f"const form = document.forms[0]; form.login.value = form.password.value = {user!r}")
+        tab.evaluate("document.forms[0].submit()")
         await_text(tab, "Authorize")
         tab.evaluate("document.forms[0].submit()")
-        await_text(tab, "You are user owner/alice.")
+        await_text(tab, f"You are user owner/{user}.")
+        token = tab.evaluate("authorization").removeprefix("Bearer ")
+        assert jwt.decode(token, options={"verify_signature": False}).get("groups") == GROUPS.get(user)
+        yield tab
+
+
+def bid(tab: Tab, lot: UUID, price: str) -> None:
+    tab.evaluate(f"document.querySelector('[id=\"{lot}\"] input').value = {price!r}")
+    tab.click(f'[id="{lot}"] button')
+
+
+def refusal_of_a_huge_token(tab: Tab) -> object:
+    """Return the error code that the page reads when it sends a token of 70 kB."""
+    return tab.evaluate("""
+        import("./settings.js")
+          .then(({ GATEWAY }) => fetch(`${GATEWAY}/whoami`, { headers: { Authorization: "x".repeat(70000) } }))
+          .then((response) => response.json())
+          .then((failure) => failure.code)
+    """)
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium", "nginx", "node", "npm")
+def test_a_person_logs_in_seals_a_bid_in_the_browser_that_the_notary_can_open_and_reveals_it(
+    folder: Path, origin: str
+) -> None:
+    lot = UUID(int=7)
+    with logged_in(folder, origin, "alice") as tab, bft.sync.connect(folder / "market") as client:
+        assert refusal_of_a_huge_token(tab) == "too_large"
 
         auction = client.service(Auction)
         auction.offer(lot, "Clock", "owner", Decimal(50), datetime.now(UTC) + timedelta(seconds=20), timedelta(hours=1))
         await_text(tab, "Clock")
-        tab.evaluate(f"document.querySelector('[id=\"{lot}\"] input').value = '70.5'")
-        tab.click(f'[id="{lot}"] button')
+        bid(tab, lot, "70.5")
         await_text(tab, "Your bid of 70.5 is sealed.")
         (item,) = auction.sealed_bids(lot).items
         key = SealingKey.load(next((folder / "market").glob("sealing-*.key")))

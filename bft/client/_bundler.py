@@ -15,6 +15,7 @@ from bft.protocol.messages import RequestKind
 OPERATION_OVERHEAD_BYTES: Final = 5
 REQUEST_OVERHEAD_BYTES: Final = 128
 _PRUNE_AT_MIN: Final = 1024
+_PRUNE_AFTER_BYTES: Final = 16 << 20  # so that a few large cancelled calls cannot fill the memory either
 _OPERATIONS_MIN: Final = 16  # this many operations are cheap to resend
 
 
@@ -53,6 +54,7 @@ class Bundler:
         self._bytes_max = bundle_bytes_max
         self._queue: deque[PendingCall] = deque()
         self._prune_at = _PRUNE_AT_MIN  # at this length, drop the cancelled calls
+        self._added_bytes = 0  # since the cancelled calls were last dropped
         self._has_singles = False  # the queue may contain calls that must be sent alone
         self.earliest_deadline = math.inf  # a lower bound
 
@@ -60,10 +62,12 @@ class Bundler:
         return len(self._queue)
 
     def add(self, call: PendingCall) -> None:
-        if len(self._queue) >= self._prune_at:
+        if len(self._queue) >= self._prune_at or self._added_bytes >= _PRUNE_AFTER_BYTES:
             # During an outage, callers may cancel and retry long before a call's deadline.
             self._queue = deque([waiting for waiting in self._queue if not waiting.waiter.done()])
             self._prune_at = max(_PRUNE_AT_MIN, 2 * len(self._queue))  # doubles, to amortise the search
+            self._added_bytes = 0
+        self._added_bytes += len(call.operation)
         self._queue.append(call)
         self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 

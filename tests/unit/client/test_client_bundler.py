@@ -73,6 +73,16 @@ def test_expired_calls_leave_and_the_others_stay_in_order():
     assert bundler.earliest_deadline == math.inf
 
 
+def test_a_few_large_cancelled_calls_do_not_pile_up():
+    bundler, calls = bundler_of(1)
+    waiter = Waiter()
+    waiter.cancelled = True
+    for _ in range(100):
+        bundler.add(PendingCall(bytes(1 << 20), 1e9, waiter))
+    assert len(bundler) < 20
+    assert bundler.take() == calls
+
+
 def test_calls_that_were_given_up_do_not_pile_up_until_their_deadline():
     """As in an outage, when callers have shorter timeouts than the client."""
     bundler, calls = bundler_of(1)

@@ -7,10 +7,10 @@ call contains its watches.  Closing a hold also closes its children.
 
 import asyncio
 import logging
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Mapping
 from contextvars import ContextVar, Token
-from enum import Enum
+from enum import StrEnum
 from typing import Final, Self
 
 IDLE_S: Final = 120.0  # an idle connection or an unread response is closed after one to two times this interval
@@ -22,13 +22,15 @@ _LARGE_BYTES: Final = 4 << 20  # a smaller hold is never considered the largest
 _log: Final = logging.getLogger(__name__)
 
 
-class Limited(Enum):
+class Limited(StrEnum):
     """The kinds of resource that are limited.  Each value is the name used in error messages."""
 
     CONNECTION = "connections"
     CALL = "calls in progress"
     STREAM = "streams and waiting calls"
     WATCH = "watches"
+    SUBSCRIPTION = "subscriptions"
+    RECEIPT = "requests for past receipts"
 
 
 Limits = Mapping[Limited, int]
@@ -41,14 +43,20 @@ class Exhausted(Exception):
 class Holdings:
     """The resources that one client is using."""
 
+    holder = "client"  # for error messages
+
     def __init__(self, name: str, limits: Limits) -> None:
         self.name: Final = name  # for the log
         self.limits: Final = limits
-        self.counts: Final[Counter[Limited | None]] = Counter()
+        self.counts: Final[defaultdict[Limited | None, int]] = defaultdict(int)
         self.bytes = 0
         self.large: Final[set[Hold]] = set()
         self._waiting: Final = asyncio.Lock()  # held by the first task that waits for room
         self._freed: Final = asyncio.Event()
+
+    @property
+    def bytes_max(self) -> int:
+        return BYTES_MAX
 
     def exceeds(self, limit: int, *, besides: int = 0) -> bool:
         """Return whether the usage exceeds `limit`, ignoring the largest hold, which has at least `besides` bytes."""
@@ -59,7 +67,7 @@ class Holdings:
     @property
     def has_room(self) -> bool:
         """Whether a stream may produce its next response."""
-        return not self.exceeds(BYTES_MAX // _ROOM_SHARE)
+        return not self.exceeds(self.bytes_max // _ROOM_SHARE)
 
     async def wait_for_room(self) -> None:
         """Wait until `has_room` is true.
@@ -83,7 +91,7 @@ class Holdings:
     def exhausted(self, held: str) -> Exhausted:
         """Log a refusal, and return the error for the client."""
         _log.warning("refused %s, which is at its limit of %s: close some, or start another gateway", self.name, held)
-        return Exhausted(f"the gateway limits each client to {held}")
+        return Exhausted(f"the gateway limits each {self.holder} to {held}")
 
 
 class Hold:
@@ -127,9 +135,9 @@ class Hold:
             account = self.account
             grown = self.bytes + size
             account.bytes += size
-            if grown > OWN_BYTES and account.exceeds(BYTES_MAX, besides=grown):
+            if grown > OWN_BYTES and account.exceeds(account.bytes_max, besides=grown):
                 account.bytes -= size
-                raise account.exhausted(f"{BYTES_MAX >> 20} MiB of requests and unread responses")
+                raise account.exhausted(f"{account.bytes_max >> 20} MiB of requests and unread responses")
             self.bytes = grown
             if grown > _LARGE_BYTES:
                 account.large.add(self)

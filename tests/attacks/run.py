@@ -13,6 +13,9 @@ attack lasts longer, and the share covers the whole attack, the view change incl
 
 The column "attackers' CPU" shows the part of a core that the attackers' process used, and in brackets the part that the
 ordinary tenants' process used.
+
+The attack `gateway` is on the HTTP gateway instead.  Every call of a second user must succeed, and the gateway must
+stay within the memory that the manual states.
 """
 
 import argparse
@@ -31,10 +34,12 @@ from typing import Final, NamedTuple
 
 import bft
 from bft.protocol.parameters import Parameters
+from tests.attacks import gateway
 from tests.attacks.hostile import LARGE
 from tests.attacks.table import ATTACKS, VICTIM
 from tests.attacks.target import Phase, Target
 
+NAMES: Final = (*ATTACKS, gateway.NAME)
 SHARE_MIN: Final = 0.4
 MEMORY_MAX: Final = 1.5
 WARM_UP_BYTES: Final = 32 << 20
@@ -164,32 +169,52 @@ def busy_processes(count: int) -> Iterator[None]:
         yield
 
 
+def run_on_replicas(directory: Path, name: str, options: argparse.Namespace) -> list[str]:
+    target = Target(directory, name)
+    with target.running(), busy_processes(options.busy):
+        result = asyncio.run(attack(target, short=options.short))
+    failures = result.failures(target)
+    report(name, result, failures, verbose=options.verbose)
+    return failures
+
+
+def run_on_gateway(directory: Path, options: argparse.Namespace) -> list[str]:
+    with gateway.running_cluster(directory), busy_processes(options.busy):
+        waves = asyncio.run(gateway.attack(directory, wave_s=3 if options.short else 10))
+    failures = [failure for wave in waves for failure in wave.failures()]
+    slowest = f"{max(wave.slowest_s for wave in waves):.2f} s"
+    verdict = f"FAILED: {', '.join(failures)}" if failures else "ok"
+    sys.stdout.write(ROW.format(gateway.NAME, "-", slowest, "-", f"{waves[-1].peak_mib} MiB", "-", "-", verdict))
+    if options.verbose:
+        sys.stdout.writelines(f"  {wave}\n" for wave in waves)
+    return failures
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests.attacks.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("attacks", nargs="*", metavar="ATTACK", help=f"default: all of {', '.join(ATTACKS)}")
+    parser.add_argument("attacks", nargs="*", metavar="ATTACK", help=f"default: all of {', '.join(NAMES)}")
     parser.add_argument(
         "--short", action="store_true", help="about 20 s an attack; the memory afterwards is not measured"
     )
     parser.add_argument("--verbose", action="store_true", help="also the calls in each second, and why views changed")
     parser.add_argument("--busy", type=int, default=0, metavar="N", help="starve the machine with N busy processes")
     options = parser.parse_args()
-    if unknown := sorted({*options.attacks} - {*ATTACKS}):
-        parser.error(f"no such attack: {', '.join(unknown)}; there are {', '.join(ATTACKS)}")
+    if unknown := sorted({*options.attacks} - {*NAMES}):
+        parser.error(f"no such attack: {', '.join(unknown)}; there are {', '.join(NAMES)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # replicas are stopped also then
     sys.stdout.write(
         ROW.format("attack", "share", "slowest call", "view changes", "peak", "afterwards", "attackers' CPU", "verdict")
     )
     sys.stdout.flush()
     has_failed = False
-    for name in options.attacks or ATTACKS:
+    for name in options.attacks or NAMES:
         with tempfile.TemporaryDirectory() as directory:
-            target = Target(Path(directory, "c"), name)
-            with target.running(), busy_processes(options.busy):
-                result = asyncio.run(attack(target, short=options.short))
-        failures = result.failures(target)
-        report(name, result, failures, verbose=options.verbose)
+            if name == gateway.NAME:
+                failures = run_on_gateway(Path(directory, "c"), options)
+            else:
+                failures = run_on_replicas(Path(directory, "c"), name, options)
         has_failed = has_failed or bool(failures)
     return int(has_failed)
 

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from tests.attacks.table import ATTACKS
+from tests.attacks.run import NAMES as ATTACKS
 from tests.programs import REQUIRE
 from tests.release.runner import ROOT, Part, Runner, Step
 

@@ -17,11 +17,12 @@ from bft.gateways.http.interface import LIMITS, HttpInterface
 from bft.gateways.http.tickets import Tickets
 from bft.gateways.http.users import Provider, TokenVerifier
 from bft.gateways.http1 import SERVER_OPTIONS, Http1Connection
+from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.gateways.probes import serving_probes
 from bft.gateways.process import GRACE_S, begin
 
-SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
+SERVING: Final = ClientSettings(watches_max=LIMITS[Limited.SUBSCRIPTION])  # for all clients together
 
 
 async def run(

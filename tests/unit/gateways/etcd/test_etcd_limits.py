@@ -221,7 +221,7 @@ async def test_a_client_that_has_left_holds_nothing(accounts):
             await connect(http("/v3/large"))
             await client.settle()
             await until(lambda: accounts[0].counts[Limited.WATCH] == 5 and accounts[0].bytes > 16_000_000)
-        await until(lambda: not accounts[0].counts.total())
+        await until(lambda: not any(accounts[0].counts.values()))
         assert accounts[0].bytes == 0
 
 

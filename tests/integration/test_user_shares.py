@@ -1,0 +1,197 @@
+"""Each user of an HTTP gateway has a share, although all requests come from one address, each with a new token."""
+
+import asyncio
+import gc
+import tracemalloc
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+import bft
+from bft.gateways.http import interface, shares
+from bft.gateways.http.run import listening
+from bft.gateways.http.users import Provider
+from bft.gateways.limits import Limited
+from bft.gateways.listener import GatewayListener
+from bft.ops.free_addresses import free_base_port
+from tests.attacks.gateway import AUDIENCE, Issuer, make_notes_cluster, running_issuer
+from tests.integration.fake_replicas import until
+from tests.integration.sdk_clients import cluster_on_a_thread
+
+SMALL = b'{"text":"x"}'
+LARGE = b'{"text":"%s"}' % (b"x" * 100_000)
+
+
+@dataclass
+class Gateway:
+    """A gateway with users, and its client of the cluster."""
+
+    client: bft.Client
+    issuer: Issuer
+    http: aiohttp.ClientSession
+
+    async def open(self, user: str, line: str, body: Any = None) -> aiohttp.ClientResponse:
+        return await self.http.request(*line.split(), data=body, headers=self.issuer.bearer(user))
+
+    async def status(self, user: str, line: str, body: Any = None) -> int:
+        async with await self.open(user, line, body) as response:
+            return response.status
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("cluster")
+    make_notes_cluster(directory)
+    with cluster_on_a_thread(directory):
+        yield directory
+
+
+@pytest.fixture
+async def gateway(cluster: Path) -> AsyncIterator[Gateway]:
+    address = f"127.0.0.1:{free_base_port(1)}"
+    async with (
+        running_issuer() as issuer,
+        bft.connect(cluster, identity="portal") as client,
+        listening(client, GatewayListener(address, None), provider=Provider(issuer.url, AUDIENCE)),
+        aiohttp.ClientSession(f"http://{address}") as http,
+    ):
+        made = Gateway(client, issuer, http)
+        assert await made.status("alice", "POST /announce", b'{"size":1}') == 200
+        yield made
+
+
+@pytest.fixture
+async def stall(gateway, monkeypatch) -> AsyncIterator[Any]:
+    """Sends a request, and returns its task once it hangs in a method of the SDK.  Later requests do not hang."""
+    tasks = []
+
+    async def send(method: str, *request: Any) -> asyncio.Task[int]:
+        has_arrived = asyncio.Event()
+
+        async def hang(*_: object, **__: object) -> None:
+            has_arrived.set()
+            await asyncio.Event().wait()
+
+        with monkeypatch.context() as patch:
+            patch.setattr(bft.Client, method, hang)
+            task = asyncio.create_task(gateway.status(*request))
+            tasks.append(task)
+            await until(lambda: has_arrived.is_set() or task.done())
+        assert not task.done(), "the request was refused"
+        return task
+
+    yield send
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@pytest.fixture
+def traced(gateway) -> Iterator[None]:
+    """The garbage collector is off, because it counts objects and therefore overlooks a few large ones."""
+    gc.disable()
+    tracemalloc.start()
+    yield
+    tracemalloc.stop()
+    gc.enable()
+
+
+def bytes_from(*files: str) -> int:
+    filters = [tracemalloc.Filter(inclusive=True, filename_pattern=f"*/{file}") for file in files]
+    return sum(trace.size for trace in tracemalloc.take_snapshot().filter_traces(filters).traces)
+
+
+@pytest.mark.parametrize(
+    ("kind", "method", "line"),
+    [
+        (Limited.CALL, "call", "POST /write"),
+        (Limited.SUBSCRIPTION, "next_offset", "GET /subscribe"),
+        (Limited.RECEIPT, "event_receipt", "GET /receipt?offset=1"),
+        (Limited.RECEIPT, "receipts", "GET /receipt?seq=1&ticket=guessed"),
+    ],
+)
+async def test_a_user_at_a_limit_is_refused_and_another_is_admitted(gateway, stall, monkeypatch, kind, method, line):
+    monkeypatch.setitem(shares.USER_LIMITS, kind, 1)
+    await stall(method, "mallory", line, SMALL)
+    async with await gateway.open("mallory", line, SMALL) as refusal:
+        assert (refusal.status, refusal.headers["Connection"]) == (503, "close")
+        assert f"each user to 1 {kind.value}" in await refusal.text()
+    await stall(method, "alice", line, SMALL)
+
+
+async def test_a_user_who_disconnects_can_call_again(gateway, stall, monkeypatch):
+    monkeypatch.setitem(shares.USER_LIMITS, Limited.CALL, 2)
+    await stall("call", "mallory", "POST /write", SMALL)
+    (await stall("call", "mallory", "POST /write", SMALL)).cancel()
+    assert 200 in [await gateway.status("mallory", "POST /write", SMALL) for _ in range(5)]
+
+
+async def test_all_users_together_stay_within_the_limits_of_their_client(gateway, stall, monkeypatch):
+    monkeypatch.setitem(interface.LIMITS, Limited.CALL, 1)
+    await stall("call", "mallory", "POST /write", SMALL)
+    assert await gateway.status("alice", "POST /write", SMALL) == 503
+
+
+async def test_anonymous_callers_leave_room_for_users_and_probes(gateway, stall, monkeypatch):
+    monkeypatch.setitem(shares.ANONYMOUS_LIMITS, Limited.CALL, 1)
+    await stall("query", "", "GET /openapi.json")
+    lines = ("GET /openapi%2Ejson", "GET /readyz", "POST /write")
+    assert [await gateway.status("alice", line, SMALL) for line in lines] == [503, 200, 200]
+
+
+@pytest.fixture
+async def full(stall, monkeypatch) -> None:
+    """Mallory has no bytes left."""
+    monkeypatch.setattr(shares, "SHARE_BYTES", 1000)
+    await stall("call", "mallory", "POST /write", LARGE)
+
+
+@pytest.mark.usefixtures("full")
+@pytest.mark.parametrize(
+    ("line", "body", "status"),
+    [("POST /write", LARGE, 503), ("POST /read", b'{"size":20000}', 503), ("POST /announce", b'{"size":20000}', 502)],
+    ids=["body", "result of a query", "result of an executed call"],
+)
+async def test_bodies_and_results_count_against_the_bytes_of_their_user(gateway, line, body, status):
+    assert [await gateway.status(user, line, body) for user in ("mallory", "alice")] == [status, 200]
+
+
+@pytest.mark.usefixtures("full")
+async def test_a_body_without_a_stated_length_is_counted_too(gateway):
+    async def chunks() -> AsyncIterator[bytes]:
+        yield SMALL + b" " * 20_000
+
+    assert await gateway.status("mallory", "POST /write", chunks()) == 503
+
+
+@pytest.mark.usefixtures("traced")
+@pytest.mark.parametrize(
+    ("method", "body"), [("query", b'{"text":[%s[]]}' % (b"[]," * 5000)), ("call", LARGE)], ids=["invalid", "valid"]
+)
+async def test_a_waiting_call_keeps_no_parsed_values(stall, method, body):
+    await stall(method, "mallory", "POST /write", body)
+    assert bytes_from("json/decoder.py") < 50_000
+
+
+@pytest.mark.usefixtures("traced")
+@pytest.mark.parametrize(
+    "start", [b'"x', b'"!', b'1,"other":"', b"]"], ids=["executed", "refused", "invalid", "no JSON"]
+)
+async def test_a_finished_call_leaves_neither_its_body_nor_its_operation_behind(gateway, start):
+    await gateway.status("mallory", "POST /write", LARGE.replace(b'"x', start))
+    assert bytes_from("json/decoder.py", "web_request.py", "http/interface.py", "service/users.py") < 50_000
+
+
+async def test_another_user_gets_a_turn_between_two_large_bodies():
+    users = shares.Shares()
+    order: list[str] = []
+
+    async def parse(user: str) -> None:
+        await users.of_user(user).throttled(lambda: order.append(user))
+
+    await asyncio.gather(parse("mallory"), parse("mallory"), parse("alice"))
+    assert order == ["mallory", "alice", "mallory"]

@@ -12,7 +12,7 @@ from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 from aiohttp.http import HttpProcessingError, RawRequestMessage
 from aiohttp.http_exceptions import LineTooLong
 
-# The request line and all headers together.  aiohttp reads ahead up to 32 pipelined requests.
+# The request line and all headers together.
 HEAD_BYTES_MAX: Final = 64 << 10
 HEADERS_MAX: Final = 256  # even an empty header occupies memory
 SERVER_OPTIONS: Final[dict[str, Any]] = {"handler_cancellation": True}
@@ -41,7 +41,11 @@ class Http1Connection(web.RequestHandler):
             max_headers=HEADERS_MAX,
             access_log=None,  # type: ignore[arg-type]
             auto_decompress=False,
+            read_bufsize=_SLICE_BYTES // 2,  # aiohttp stops reading an unread body at twice this size
         )
+        # By default, aiohttp reads ahead 32 pipelined requests with their bodies.
+        self._max_msg_queue_size = 2
+        self._msg_queue_resume_size = 1
         self._parser = cast("Any", _BoundedParser(self._parser))
         self._refusal = refusal
         self._has_refused = False

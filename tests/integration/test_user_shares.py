@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import tracemalloc
+from base64 import urlsafe_b64encode
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 import bft
 from bft.gateways.http import interface, shares
 from bft.gateways.http.run import listening
-from bft.gateways.http.users import Provider
+from bft.gateways.http.users import Provider, TokenVerifier
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.ops.free_addresses import free_base_port
@@ -195,3 +196,15 @@ async def test_another_user_gets_a_turn_between_two_large_bodies():
 
     await asyncio.gather(parse("mallory"), parse("mallory"), parse("alice"))
     assert order == ["mallory", "alice", "mallory"]
+
+
+@pytest.mark.usefixtures("traced")
+async def test_a_login_that_waits_for_the_provider_keeps_no_parsed_header(gateway):
+    verifier = TokenVerifier(Provider(gateway.issuer.url, AUDIENCE))
+    header = urlsafe_b64encode(b'{"alg":"ES256","x":[%s[]]}' % (b"[]," * 5000)).decode().rstrip("=")
+    login = asyncio.create_task(verifier.login_of(f"Bearer {header}.e30."))
+    await asyncio.sleep(0)
+    assert not login.done()
+    kept = bytes_from("json/decoder.py")
+    await asyncio.gather(login, return_exceptions=True)
+    assert kept < 50_000

@@ -13,6 +13,8 @@ OTHER := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/python-$(OTHER_PYTHON)
 LOWEST := $(dir $(OTHER))lowest
 WITNESS_VERSION := 0.1.0
 WITNESS := $(dir $(OTHER))witness-$(WITNESS_VERSION)/bin/aics-witness
+GENERATOR_VERSION := 7.26.0
+GENERATOR := $(dir $(OTHER))openapi-generator-$(GENERATOR_VERSION)
 KUBERNETES_VERSION := 1.34
 KUBERNETES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/kubernetes-$(KUBERNETES_VERSION)/bin
 KUBELET := $(dir $(OTHER))kubelet-$(KUBERNETES_VERSION)/bin
@@ -37,7 +39,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or campaign)))
 WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
-.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices fuzz mutants mutants-sim track-record twins spec witness sumdb bench lock clean
+.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices fuzz mutants mutants-sim track-record twins spec witness clients sumdb bench lock clean
 
 FIRST_TARGETS := setup demo test test-all check format docs
 HELP := sed -nE 's/^([a-z-]+):.*\#\# (.*)/  \1\t\2/p' Makefile | expand -t 21
@@ -163,6 +165,9 @@ bench: $(READY) ## Benchmark bft and etcd on this machine, and print a Markdown 
 witness: $(READY) $(WITNESS) ## Have the archives of a real cluster cosigned by aics-witness, and check that it rejects a fork (needs micromamba)
 	@WITNESS=$(WITNESS) $(PY) -m pytest -q tests/e2e/test_witness.py -m slow
 
+clients: $(READY) $(GENERATOR)/.deps ## Run generated Go, Java, TypeScript and Python clients against a real HTTP gateway (needs their compilers)
+	@GENERATOR=$(GENERATOR) $(PY) -m pytest -q tests/e2e/test_generated_clients.py -m slow $(ARGS)
+
 sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and Debian's golang-golang-x-mod-dev, or GOPATH)
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
 
@@ -199,6 +204,11 @@ $(OTHER)/.deps: deploy/requirements.lock | $(OTHER)/bin/python
 $(WITNESS): | $(OTHER)/bin/python
 	@$(OTHER)/bin/python -m venv $(@D)/..
 	@$(@D)/python $(INSTALL) aics-witness==$(WITNESS_VERSION)
+
+$(GENERATOR)/.deps: | $(BIN)/pip
+	@$(PY) -m venv $(@D)
+	@$(@D)/bin/python $(INSTALL) openapi-generator-cli==$(GENERATOR_VERSION) pydantic python-dateutil urllib3
+	@touch $@
 
 $(OTHER)-tests/.deps: $(LOCK) | $(OTHER)/bin/python
 	@$(OTHER)/bin/python -m venv $(@D)

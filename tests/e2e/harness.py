@@ -66,10 +66,12 @@ class Cluster:
         return process.pid
 
 
-def make(directory: Path) -> Cluster:
+def make(directory: Path, *options: str) -> Cluster:
     """A cluster of four that does not run yet."""
     cluster = Cluster(directory)
-    cluster.bft("cluster", "init", cluster.directory, "--replicas", "4", "--base-port", str(free_base_port(7)))
+    cluster.bft(
+        "cluster", "init", cluster.directory, "--replicas", "4", "--base-port", str(free_base_port(7)), *options
+    )
     return cluster
 
 

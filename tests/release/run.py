@@ -30,7 +30,7 @@ _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
 # Other steps do what the slow tests of these files do, and CI runs test_install.py.
 ELSEWHERE: Final = [
     f"tests/e2e/test_{name}.py"
-    for name in ("control_plane", "crash", "install", "kubelet", "old_release", "soak", "witness")
+    for name in ("control_plane", "crash", "generated_clients", "install", "kubelet", "old_release", "soak", "witness")
 ]
 
 
@@ -123,6 +123,7 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
         Step("kubernetes", "Kubernetes", 30 * _MINUTE, [_make("kubernetes")], tally),
         Step("kubelet", "the manual under a kubelet", 40 * _MINUTE, [_make("kubelet")], _longest_wait),
         Step("witness", "a real witness", 30 * _MINUTE, [_make("witness")], tally),
+        Step("clients", "generated clients in four languages", 15 * _MINUTE, [_make("clients")], tally),
         Step("prices", "the search for underpriced requests", 30 * _MINUTE, [_make("prices")], _worst_ratio),
         Step("fuzz", "generated typed services, for 15 minutes", 60 * _MINUTE, [_make("fuzz", "BUDGET=900")], _runs),
         Step("crash", "kills at random moments", 30 * _MINUTE, [_make("crash")], tally),

@@ -45,6 +45,19 @@ _ORIGIN: Final = re.compile(r"https?://(?:[a-z0-9.-]+|\[[0-9a-f:]+\])(?::[0-9]+)
     help="Accept only tokens that were issued to this client of the provider. May be repeated.",
 )
 @click.option(
+    "--oidc-role",
+    "oidc_roles",
+    metavar="VALUE=ROLE",
+    multiple=True,
+    help="Give this role of the gateway to users whose roles claim contains VALUE, and give no user any other role. "
+    "May be repeated.",
+)
+@click.option(
+    "--oidc-roles-claim",
+    metavar="NAME",
+    help="The claim for --oidc-role, or a path such as realm_access.roles.  [default: groups]",
+)
+@click.option(
     "--oidc-jwks-url",
     metavar="URL",
     help="Fetch the provider's keys from this URL, for example an internal one, instead of asking the issuer.",
@@ -71,6 +84,8 @@ def http(
     oidc_audience: str | None,
     oidc_claim: str,
     oidc_clients: tuple[str, ...],
+    oidc_roles: tuple[str, ...],
+    oidc_roles_claim: str | None,
     oidc_jwks_url: str | None,
     origins: tuple[str, ...],
     identity: str,
@@ -90,8 +105,10 @@ def http(
     """
     if (oidc_issuer, oidc_audience) != (None, None) and not (oidc_issuer and oidc_audience):
         raise click.UsageError("--oidc-issuer and --oidc-audience must be used together")
-    if (oidc_clients or oidc_jwks_url is not None) and oidc_issuer is None:
-        raise click.UsageError("--oidc-client and --oidc-jwks-url require --oidc-issuer")
+    if (oidc_clients or oidc_roles or oidc_jwks_url is not None) and oidc_issuer is None:
+        raise click.UsageError("--oidc-client, --oidc-role and --oidc-jwks-url require --oidc-issuer")
+    if oidc_roles_claim is not None and not oidc_roles:
+        raise click.UsageError("--oidc-roles-claim requires --oidc-role: otherwise every user would have all roles")
     if origins and oidc_issuer is None:
         raise click.UsageError(
             "--allow-origin requires --oidc-issuer: otherwise every visitor would act as the gateway"
@@ -103,6 +120,7 @@ def http(
             )
     credentials = credentials_for(directory, listen, certificate, key, admitted, http2=False)
     with needing_extra("http"):
+        from bft.gateways.http.roles import RoleMapping
         from bft.gateways.http.run import run
         from bft.gateways.http.users import Provider
     import uvloop
@@ -112,7 +130,10 @@ def http(
     listen = activated_address() or listen
     provider = None
     if oidc_issuer and oidc_audience:
-        provider = Provider(oidc_issuer, oidc_audience, oidc_claim, clients=oidc_clients, jwks_url=oidc_jwks_url)
+        roles = RoleMapping.parse(oidc_roles_claim or "groups", oidc_roles) if oidc_roles else None
+        provider = Provider(
+            oidc_issuer, oidc_audience, oidc_claim, clients=oidc_clients, jwks_url=oidc_jwks_url, roles=roles
+        )
     uvloop.run(
         run(
             directory,

@@ -13,10 +13,6 @@ from subprocess import DEVNULL, PIPE
 from typing import Final, NamedTuple
 
 import aiohttp
-import jwt
-from aiohttp import web
-from aiohttp.test_utils import TestServer
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from bft.gateways.limits import OWN_BYTES
 from bft.governance.policy import Policy
@@ -26,9 +22,9 @@ from bft.ops.free_addresses import free_base_port
 from bft.service import ACT_FOR_USERS
 from tests.e2e.harness import ENVIRONMENT, ROOT
 from tests.integration.harness import PATIENT, add_client, make_cluster
+from tests.integration.identity_provider import AUDIENCE, Issuer, running_issuer
 
 NAME: Final = "gateway"
-AUDIENCE: Final = "notes"
 CONNECTIONS: Final = 600  # more than the calls of a client
 HEAVY_CONNECTIONS: Final = 100  # for large bodies, so that the attacker leaves CPU time to the replicas
 BOUND_MIB: Final = 400  # for one user, from docs/operating/gateways.md; we leave out its allowance for connections
@@ -84,23 +80,6 @@ class Wave:
         return [f"{what} ({self.name})" for what, has_failed in failed.items() if has_failed]
 
 
-class Issuer:
-    """A provider whose one document serves for both discovery and keys."""
-
-    def __init__(self) -> None:
-        self.url = ""
-        self._key = ec.generate_private_key(ec.SECP256R1())
-
-    async def document(self, _: web.Request) -> web.Response:
-        key = jwt.algorithms.ECAlgorithm.to_jwk(self._key.public_key(), as_dict=True)
-        return web.json_response({"issuer": self.url, "jwks_uri": self.url, "keys": [key]})
-
-    def bearer(self, user: str) -> dict[str, str]:
-        """Each call signs a different token."""
-        claims = {"iss": self.url, "aud": AUDIENCE, "sub": user, "exp": int(time.time()) + 3600}
-        return {"Authorization": f"Bearer {jwt.encode(claims, self._key, 'ES256')}"}
-
-
 def make_notes_cluster(directory: Path) -> None:
     """Create a cluster whose client `portal` may act for users."""
     policy = Policy([("access-control",), ("role", ACT_FOR_USERS), ("grant", "portal", ACT_FOR_USERS)])
@@ -119,15 +98,6 @@ def running_cluster(directory: Path) -> Iterator[None]:
         yield
     finally:
         launcher.stop(replicas, grace_s=0.0)
-
-
-@asynccontextmanager
-async def running_issuer() -> AsyncIterator[Issuer]:
-    issuer, application = Issuer(), web.Application()
-    application.router.add_get("/{path:.*}", issuer.document)
-    async with TestServer(application) as server:
-        issuer.url = f"http://127.0.0.1:{server.port}"
-        yield issuer
 
 
 @asynccontextmanager
@@ -197,12 +167,14 @@ async def attack(directory: Path, *, wave_s: float) -> list[Wave]:
         running_issuer() as issuer,
         running_gateway(directory, port, issuer) as pid,
         aiohttp.ClientSession(
-            f"http://127.0.0.1:{port}", headers=issuer.bearer("alice"), timeout=aiohttp.ClientTimeout(PATIENCE_S)
+            f"http://127.0.0.1:{port}",
+            headers=issuer.bearer(exp=int(time.time()) + 3600),
+            timeout=aiohttp.ClientTimeout(PATIENCE_S),
         ) as victim,
     ):
         for wave in waves:
             flood = FLOODS[wave.name]
-            request = flood.encode(issuer.bearer("mallory")["Authorization"])
+            request = flood.encode(issuer.bearer(sub="mallory")["Authorization"])
             async with asyncio.TaskGroup() as group:
                 tasks = [
                     group.create_task(repeat(request, port, flood.leaves_after_s, wave))

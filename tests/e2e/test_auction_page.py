@@ -27,8 +27,9 @@ from tests.unit.proofs.chromium import Tab, chromium
 pytestmark = pytest.mark.e2e
 
 PROVIDER = "oidc-provider@9.16.1"
-GROUPS = {"alice": [str(UUID(int=number)) for number in range(200)]}  # the claim `groups` of each user
+GROUPS = {"alice": [str(UUID(int=number)) for number in range(200)], "bob": ["visitors"]}  # the claim of each user
 GATEWAY_OPTIONS = ["--as", "portal", "--oidc-audience", "auction", "--oidc-client", "auction"]
+GATEWAY_OPTIONS += ["--oidc-role", f"{UUID(int=199)}=trader"]
 # Only the places of files differ from nginx's defaults.
 NGINX = """
 daemon off; master_process off; pid nginx.pid;
@@ -197,3 +198,11 @@ def test_a_person_logs_in_seals_a_bid_in_the_browser_that_the_notary_can_open_an
         await_text(tab, "70.50 of user owner/alice")
         told = subprocess.check_output([sys.executable, "notary.py", "market", str(lot)], cwd=folder, text=True)
         assert told == "user owner/alice has bid 70.50\n"
+
+        other = UUID(int=8)
+        auction.offer(other, "Vase", "owner", Decimal(50), datetime.now(UTC) + timedelta(hours=1), timedelta(hours=1))
+        with logged_in(folder, origin, "bob") as without_role:
+            await_text(without_role, "Vase")
+            bid(without_role, other, "60")
+            await_text(without_role, "does not have the role trader")
+        assert not auction.sealed_bids(other).items

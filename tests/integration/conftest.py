@@ -1,5 +1,5 @@
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -7,6 +7,7 @@ import pytest
 import structlog
 
 from bft.storage.wal import FileWal
+from tests.integration.identity_provider import Issuer, running_issuer
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
 if str(EXAMPLES) not in sys.path:  # services of the worked examples, as their user would name them
@@ -31,3 +32,9 @@ def small_segments() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(FileWal, "open", partial(FileWal.open, segment_bytes=512 << 10))
         yield
+
+
+@pytest.fixture
+async def issuer() -> AsyncIterator[Issuer]:
+    async with running_issuer() as running:
+        yield running

@@ -19,8 +19,9 @@ from bft.gateways.http.users import Provider, TokenVerifier
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.ops.free_addresses import free_base_port
-from tests.attacks.gateway import AUDIENCE, Issuer, make_notes_cluster, running_issuer
+from tests.attacks.gateway import make_notes_cluster
 from tests.integration.fake_replicas import until
+from tests.integration.identity_provider import AUDIENCE, Issuer, running_issuer
 from tests.integration.sdk_clients import cluster_on_a_thread
 
 SMALL = b'{"text":"x"}'
@@ -36,7 +37,7 @@ class Gateway:
     http: aiohttp.ClientSession
 
     async def open(self, user: str, line: str, body: Any = None) -> aiohttp.ClientResponse:
-        return await self.http.request(*line.split(), data=body, headers=self.issuer.bearer(user))
+        return await self.http.request(*line.split(), data=body, headers=self.issuer.bearer(sub=user))
 
     async def status(self, user: str, line: str, body: Any = None) -> int:
         async with await self.open(user, line, body) as response:

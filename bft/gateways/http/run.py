@@ -68,8 +68,11 @@ async def listening(
     `secret` is used to sign the tickets for receipts.  Without it, tickets are valid only until the block ends.  If
     `provider` is specified, every caller needs a token, and web pages from `origins` may call the gateway.
 
-    Raises the same errors as `GatewayListener.listen` and, with a provider, `TokenVerifier.start`.
+    Raises the same errors as `GatewayListener.listen` and, with a provider, `TokenVerifier.start` and
+    `RoleMapping.check`.
     """
+    if provider is not None and provider.roles is not None:
+        await provider.roles.check(client)
     users = None if provider is None else TokenVerifier(provider)
     if users is not None:
         await users.start()

@@ -31,7 +31,7 @@ _ADMIN_PORT: Final = 7300
 _GATEWAY_PODS: Final = 2
 _SCHEDULE_FIELDS: Final = 5
 _FILES: Final = "/files"
-_RESOURCES: Final = {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "2Gi"}}
+_RESOURCES: Final = {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "3Gi"}}
 # A backup gets its final name only once it is verified, and only then are the oldest ones deleted.
 _BACKUP_SCRIPT: Final = f"""\
 cd {VOLUME}

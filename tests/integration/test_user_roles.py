@@ -1,0 +1,102 @@
+"""A claim of each user's token selects some of the gateway's roles: on real nodes."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+import bft
+from bft.errors import ConfigurationError
+from bft.gateways.http.roles import RoleMapping
+from bft.gateways.http.run import listening
+from bft.gateways.http.users import Provider
+from bft.gateways.listener import GatewayListener
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
+from bft.ops.free_addresses import free_base_port
+from tests.golden.executions.user_roles import POLICY, Office
+from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
+from tests.integration.identity_provider import AUDIENCE, Issuer
+
+MAPPING = RoleMapping.parse("groups", ["cn=finance,dc=north=pay:out", "staff=clerk", "staff=auditor"])
+FINANCE = ["staff", "cn=finance,dc=north"]
+
+
+@asynccontextmanager
+async def portal(directory: Path, version: int) -> AsyncIterator[bft.Client]:
+    service = f"{Office.__module__}:Office"
+    versions = Versions(version, 1)
+    make_cluster(directory, service=service, policy=Policy(POLICY), versions=versions, checkpoint_interval=8, **PATIENT)
+    add_client(directory, "ada")
+    async with running_cluster(directory), bft.connect(directory, identity="ada") as client:
+        yield client
+
+
+@asynccontextmanager
+async def gateway(client: bft.Client, issuer: Issuer) -> AsyncIterator[aiohttp.ClientSession]:
+    address = f"127.0.0.1:{free_base_port(1)}"
+    provider = Provider(issuer.url, AUDIENCE, roles=MAPPING)
+    async with (
+        listening(client, GatewayListener(address, None), provider=provider),
+        aiohttp.ClientSession(f"http://{address}") as session,
+    ):
+        yield session
+
+
+async def test_only_the_right_group_may_call_subscribe_and_get_an_events_receipt(tmp_path, issuer):
+    async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
+        offset = await client.service(Office).pay()
+        for line in (
+            "POST /pay",
+            "POST /pay/receipt",
+            "GET /subscribe?prefix=payments/&offset=1",
+            f"GET /receipt?offset={offset}&fresh=true",
+        ):
+            statuses = []
+            for groups in (FINANCE, ["staff"], None):
+                async with http.request(*line.split(), headers=issuer.bearer(groups=groups)) as response:
+                    statuses.append(response.status)
+            assert statuses == [200, 403, 403], line
+
+
+async def test_a_mapping_gives_no_role_that_the_gateway_does_not_have(tmp_path, issuer, caplog):
+    async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
+        for path in ("/rights", "/rights?offset=true"):
+            async with http.post(path, headers=issuer.bearer(groups=["staff"])) as response:
+                assert await response.json() == ["clerk"]
+    assert "no user gets the role auditor" in caplog.text
+
+
+async def test_a_hidden_event_is_refused_like_a_missing_one(tmp_path):
+    async with portal(tmp_path, 3) as client:
+        offset = await client.service(Office).pay()
+        with pytest.raises(bft.ApplicationError, match=f"there is no event at offset {offset}"):
+            await client.service(Office, user="alice", roles=["clerk"]).payments.receipt(offset, fresh=True)
+
+
+async def test_version_2_refuses_a_selection_instead_of_ignoring_it(tmp_path, issuer):
+    async with portal(tmp_path, 2) as client:
+        with pytest.raises(ConfigurationError, match="requires version 3"):
+            await gateway(client, issuer).__aenter__()
+        office = client.service(Office, user="alice", roles=[])
+        with pytest.raises(bft.ApplicationError):
+            await office.pay()
+        with pytest.raises(bft.ApplicationError):
+            await anext(office.payments.subscribe())
+
+
+@pytest.mark.parametrize(
+    ("claims", "roles"),
+    [
+        ({"a.b": "staff"}, ("clerk",)),
+        ({"a": {"b": ["staff", 7, ["x"]]}}, ("clerk",)),
+        ({"a": {"b": {"staff": False}}}, ()),
+        ({"a.b": "former staff"}, ()),
+        ({"a": "staff"}, ()),
+    ],
+    ids=str,
+)
+def test_only_an_exact_value_of_the_claim_selects_a_role(claims, roles):
+    assert RoleMapping.parse("a.b", ["staff=clerk"]).roles_in(claims) == roles

@@ -21,14 +21,15 @@ from tests.integration.harness import PATIENT, add_client, make_cluster, running
 from tests.integration.identity_provider import AUDIENCE, Issuer
 
 MAPPING = RoleMapping.parse("groups", ["cn=finance,dc=north=pay:out", "staff=clerk", "staff=auditor"])
+GRANTED = Policy(POLICY)
 FINANCE = ["staff", "cn=finance,dc=north"]
 
 
 @asynccontextmanager
-async def portal(directory: Path, version: int) -> AsyncIterator[bft.Client]:
+async def portal(directory: Path, version: int, policy: Policy = GRANTED) -> AsyncIterator[bft.Client]:
     service = f"{Office.__module__}:Office"
     versions = Versions(version, 1)
-    make_cluster(directory, service=service, policy=Policy(POLICY), versions=versions, checkpoint_interval=8, **PATIENT)
+    make_cluster(directory, service=service, policy=policy, versions=versions, checkpoint_interval=8, **PATIENT)
     add_client(directory, "ada")
     async with running_cluster(directory), bft.connect(directory, identity="ada") as client:
         yield client
@@ -59,6 +60,24 @@ async def test_only_the_right_group_may_call_subscribe_and_get_an_events_receipt
                 async with http.request(*line.split(), headers=issuer.bearer(groups=groups)) as response:
                     statuses.append(response.status)
             assert statuses == [200, 403, 403], line
+
+
+async def test_a_ticket_from_a_proxys_log_is_useless_to_another_user(tmp_path, issuer):
+    async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
+        async with http.post("/pay", headers=issuer.bearer(sub="alice", groups=FINANCE)) as response:
+            path = f"{response.headers['Bft-Receipt']}&fresh=true"
+        for user, status in (("eve", 403), ("alice", 200)):
+            async with http.get(path, headers=issuer.bearer(sub=user)) as response:
+                assert response.status == status
+
+
+@pytest.mark.parametrize(
+    ("rules", "remedy"), [([], "sets access_control = true"), ([("access-control",)], "grants the role act-for-users")]
+)
+async def test_a_gateway_warns_if_the_policy_lets_no_user_call(tmp_path, caplog, rules, remedy):
+    async with portal(tmp_path, 3, Policy(rules)) as client:
+        await MAPPING.check(client)
+    assert f"no user can call until the policy {remedy}" in caplog.text
 
 
 async def test_a_mapping_gives_no_role_that_the_gateway_does_not_have(tmp_path, issuer, caplog):

@@ -132,6 +132,19 @@ async def test_a_user_who_disconnects_can_call_again(gateway, stall, monkeypatch
     assert 200 in [await gateway.status("mallory", "POST /write", SMALL) for _ in range(5)]
 
 
+async def test_a_full_window_holds_back_only_the_large_operations_of_its_user(gateway, stall, monkeypatch):
+    monkeypatch.setattr(shares, "WINDOW_BYTES", 1)
+    monkeypatch.setattr(shares, "WINDOW_WAIT_S", 0)
+    await stall("call", "mallory", "POST /write", LARGE)
+    calls = (("mallory", LARGE), ("mallory", SMALL), ("alice", LARGE))
+    assert [await gateway.status(user, "POST /write", body) for user, body in calls] == [503, 200, 200]
+
+
+async def test_operations_beyond_the_window_are_sent_once_the_earlier_ones_are_answered(gateway, monkeypatch):
+    monkeypatch.setattr(shares, "WINDOW_BYTES", 1)
+    assert await asyncio.gather(*[gateway.status("alice", "POST /write", LARGE) for _ in range(3)]) == [200] * 3
+
+
 async def test_all_users_together_stay_within_the_limits_of_their_client(gateway, stall, monkeypatch):
     monkeypatch.setitem(interface.LIMITS, Limited.CALL, 1)
     await stall("call", "mallory", "POST /write", SMALL)

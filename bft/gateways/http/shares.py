@@ -6,7 +6,8 @@ user.  A user is identified by name, so that the connection, the proxy and the t
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
@@ -16,6 +17,8 @@ from bft.gateways.limits import OWN_BYTES, Hold, Holdings, Limited, Limits
 USER_LIMITS: Final = {Limited.CALL: 128, Limited.SUBSCRIPTION: 16, Limited.RECEIPT: 8}
 ANONYMOUS_LIMITS: Final = {Limited.CALL: 32}
 SHARE_BYTES: Final = 16 << 20
+WINDOW_BYTES: Final = 512 << 10  # of one user's large operations that have been passed to the SDK
+WINDOW_WAIT_S: Final = 30.0
 
 T = TypeVar("T")
 
@@ -28,6 +31,9 @@ class Share(Holdings):
     def __init__(self, name: str, limits: Limits) -> None:
         super().__init__(name, limits)
         self._turn: Final = asyncio.Lock()
+        self._sent_bytes = 0
+        self._next_to_send: Final = asyncio.Lock()
+        self._answered: Final = asyncio.Event()
 
     @property
     def bytes_max(self) -> int:
@@ -45,6 +51,26 @@ class Share(Holdings):
 
     def _end_turn(self) -> None:
         self._turn.release()
+
+    @asynccontextmanager
+    async def sending(self, size: int) -> AsyncIterator[None]:
+        """Wait until the window is open, and occupy `size` bytes of it during the block.  Raises Exhausted.
+
+        The SDK sends operations in order, so another user would otherwise wait behind this user's whole share.
+        """
+        try:
+            async with asyncio.timeout(WINDOW_WAIT_S), self._next_to_send:
+                while self._sent_bytes >= WINDOW_BYTES:
+                    self._answered.clear()
+                    await self._answered.wait()
+        except TimeoutError:
+            raise self.exhausted(f"{WINDOW_BYTES >> 10} KiB of operations awaiting the cluster") from None
+        self._sent_bytes += size
+        try:
+            yield
+        finally:
+            self._sent_bytes -= size
+            self._answered.set()
 
 
 class Shares:
@@ -101,6 +127,13 @@ class Usage:
         if self._share is None or len(body) <= OWN_BYTES:
             return parser(body)
         return await self._share.throttled(lambda: parser(body))
+
+    def sending(self, operation: bytes) -> AbstractAsyncContextManager[None]:
+        """Count an operation, and return the context in which to send it.  Both raise Exhausted."""
+        self.reserve(len(operation))
+        if self._share is None or len(operation) <= OWN_BYTES:
+            return nullcontext()
+        return self._share.sending(len(operation))
 
     def close(self) -> None:
         while self._holds:

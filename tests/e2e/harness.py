@@ -7,6 +7,7 @@ import json
 import os
 import re
 import signal
+import subprocess
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
@@ -180,3 +181,15 @@ async def read_back(client: Client) -> dict[bytes, bytes]:
         held |= {key: entry.value for key, entry in page.items}
         start, more = page.items[-1][0] + b"\0", page.more
     return held
+
+
+@contextlib.contextmanager
+def serving(folder: Path, *command: str) -> Iterator[None]:
+    """Run a server, which prints a line once it listens."""
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+        try:
+            assert process.stdout
+            assert any(b"serving" in line.lower() for line in process.stdout)
+            yield
+        finally:
+            process.terminate()

@@ -20,7 +20,7 @@ from auction import BID, Auction
 import bft.sync
 from bft.ops.free_addresses import free_base_port
 from bft.sealing import SealingKey, unseal
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, serving, wait_until
 from tests.e2e.transcript import Transcript
 from tests.unit.proofs.chromium import Tab, chromium
 
@@ -68,18 +68,6 @@ def test_the_page_is_true_and_the_status_counts_each_operation(folder: Path) -> 
     expected = {"offer": {"calls": 1, "refusals": 0}, "reveal": {"calls": 1, "refusals": 1}}
     wait_until(lambda: expected.items() <= market.status()["service"]["operations"].items())
     assert market.status()["service"]["version"] == 2
-
-
-@contextlib.contextmanager
-def serving(folder: Path, *command: str) -> Iterator[None]:
-    """Run a server, which prints a line once it listens."""
-    with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
-        try:
-            assert process.stdout
-            assert any(b"serving" in line.lower() for line in process.stdout)
-            yield
-        finally:
-            process.terminate()
 
 
 def await_text(tab: Tab, text: str) -> None:

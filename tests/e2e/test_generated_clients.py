@@ -11,8 +11,7 @@ import pytest
 
 from bft.ops.free_addresses import free_base_port
 from tests.clients import showroom
-from tests.e2e.harness import make, stop
-from tests.e2e.test_auction_page import serving
+from tests.e2e.harness import make, serving, stop
 
 GENERATOR = os.environ.get("GENERATOR", "")  # a virtual environment with the generator and the Python client's needs
 pytestmark = [

@@ -173,7 +173,7 @@ async def test_a_wrong_request_gets_a_status_that_says_that_nothing_was_executed
         ("POST /names", b'{"limit": 1, "limit": 2}', 400, "bad_request"),
         ("POST /names", b"[" * 100_000 + b"]" * 100_000, 400, "bad_request"),
         ("POST /names", b'{"limit": %s}' % (b"9" * 5000), 400, "bad_request"),
-        ("POST /names", b"null", 422, "bad_argument"),
+        ("POST /names", b"[]", 422, "bad_argument"),
         ("POST /names", b'{"limit": NaN}', 422, "bad_argument"),
         ("POST /names", b'{"limit": 1.5}', 422, "bad_argument"),
         ("POST /names", b'{"limit": 1e999}', 422, "bad_argument"),

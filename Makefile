@@ -172,8 +172,8 @@ sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and 
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
 
 lock: $(READY) ## Update the lock files to the newest allowed dependencies, with hashes (needs pip-tools)
-	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=tracing" " --constraint=$(LOCK)" \
-	  "-image --extra=etcd --extra=http --extra=witness --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \
+	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=postgres --extra=tracing" " --constraint=$(LOCK)" \
+	  "-image --extra=etcd --extra=http --extra=postgres --extra=witness --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \
 	  CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet --upgrade --strip-extras --generate-hashes --allow-unsafe \
 	    --build-deps-for=editable --no-emit-index-url --no-emit-trusted-host --no-emit-find-links \
 	    $${extra#* } --output-file=deploy/requirements$${extra%% *}.lock pyproject.toml; done

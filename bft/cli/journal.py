@@ -12,9 +12,8 @@ from bft.cli.gateways import needing_extra
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.journal_reading import export, releases, replay, show
 from bft.cli.options import PATH, check_output_path, cluster_option
-from bft.cli.output import Group, clear_progress, examples, on_trust, print_json, showing_progress
+from bft.cli.output import Group, clear_progress, examples, on_trust, print_json, showing_progress, warn
 from bft.errors import BftError, ExitCode, VerificationFailed
-from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from bft.ops.journal.archive import ArchiveExtent
@@ -112,7 +111,7 @@ def sync(
         check_output_path(metrics)
     at_least = 0
     if cluster is None or is_offline:
-        origin = Origin.offline(archive, cluster, replica, _warn)
+        origin = Origin.offline(archive, cluster, replica, warn)
     else:
         current_hints().cluster = cluster.parent if cluster.is_file() else cluster
         origin = Origin.cluster(cluster, identity, without)
@@ -127,13 +126,13 @@ def sync(
             witnesses=cosigners,
             follow=tell,
             progress=progress,
-            report=_warn,
+            report=warn,
         )
     if follow:
         return ExitCode.OK
     _write_metrics(metrics, synced)
     if synced.failures:
-        _warn(f"warning: {synced.failures}")
+        warn(f"warning: {synced.failures}")
     if synced.coverage is None:
         raise BftError(_why_empty(archive, cluster, replica))
     if repair:
@@ -144,7 +143,7 @@ def sync(
     code = _report_gaps(synced.coverage, "a replica that is down, or its directory with --from, may still have them")
     if problems := _problems(synced):
         for problem in problems[:-1]:
-            _warn(f"warning: {problem}")
+            warn(f"warning: {problem}")
         raise problems[-1]
     return code
 
@@ -171,10 +170,10 @@ def _witness_key(text: str) -> "NoteKey":
 
 
 def _write_metrics(path: Path | None, synced: "Synced") -> None:
-    from bft.ops.journal.metrics import write_metrics
+    from bft.ops.journal.metrics import registry_of, write_metrics
 
     if path is not None:
-        write_metrics(path, synced)
+        write_metrics(path, registry_of(synced))
 
 
 def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str:
@@ -190,11 +189,9 @@ def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str
 
 def _note_age(coverage: "ArchiveExtent", signed: int) -> None:
     if signed < coverage.checkpoint.size:
-        _warn(f"note: the archive is ahead of this source, whose signed journal has {signed} batches")
+        warn(f"note: the archive is ahead of this source, whose signed journal has {signed} batches")
     elif time.time_ns() - coverage.until_ns > _STALE_NS:
-        _warn(
-            "note: that is the latest signed checkpoint; to get any later batches, sync from the cluster with --fresh"
-        )
+        warn("note: that is the latest signed checkpoint; to get any later batches, sync from the cluster with --fresh")
 
 
 def _problems(synced: "Synced") -> list[BftError]:
@@ -230,7 +227,7 @@ class _Follower:
         problems = list(map(str, _problems(synced)))
         for problem in problems:
             if problem not in self._problems:
-                _warn(f"warning: {problem}")
+                warn(f"warning: {problem}")
         self._problems = problems
 
     def _say(self, line: str) -> None:
@@ -273,7 +270,7 @@ def verify(
     from bft.proofs.journal_roots import signers_of
 
     keys = list(map(_witness_key, witnesses))
-    epochs = trusted_epochs(archive, cluster, _warn)
+    epochs = trusted_epochs(archive, cluster, warn)
     with showing_progress() as progress:
         verdict = verify_archive(archive, epochs, progress, witnesses=keys, checkpoints=checkpoints)
     coverage = verdict.coverage
@@ -297,13 +294,13 @@ def verify(
             click.echo(f"continues the checkpoint in {each}")
         click.echo("\n".join(on_trust(trusted)))
     for checkpoint, retired in verdict.retired:
-        _warn(
+        warn(
             f"warning: checkpoint {checkpoint.size} was signed with retired keys "
             f"(replicas {', '.join(map(str, retired))}): "
             "trust its batches only if you had them before the keys were retired, or if the keys were destroyed"
         )
     if verdict.uncovered:
-        _warn(
+        warn(
             f"note: {verdict.uncovered} tiles were not checked because no checkpoint covers them, "
             "which is normal during a sync"
         )
@@ -341,12 +338,7 @@ def _extent(coverage: "ArchiveExtent") -> str:
 
 def _report_gaps(coverage: "ArchiveExtent", remark: str) -> int:
     for gap in coverage.gaps:
-        _warn(f"gap: the archive is missing {gap}")
+        warn(f"gap: the archive is missing {gap}")
     if coverage.gaps:
-        _warn(remark)
+        warn(remark)
     return ExitCode.GAP if coverage.gaps else ExitCode.OK
-
-
-def _warn(text: str) -> None:
-    clear_progress()
-    click.echo(plain(text), err=True)

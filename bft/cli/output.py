@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from bft.cli.invocation import current_invocation
+from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -101,6 +102,12 @@ def clear_progress() -> None:
     """Erase the progress indicator so that a normal line can be printed."""
     if sys.stderr.isatty():
         click.echo("\r\x1b[K", nl=False, err=True)
+
+
+def warn(text: str) -> None:
+    """Print a line to stderr in place of the progress indicator.  The text may come from a faulty replica."""
+    clear_progress()
+    click.echo(plain(text), err=True)
 
 
 def warn_of_retired(signers: Iterable[int]) -> None:

@@ -1,4 +1,4 @@
-"""Reads a cluster's certified state for a backup, from one replica at a time, verifying every node."""
+"""Reads a cluster's certified state for a backup or a copy, from one replica at a time, verifying every node."""
 
 import asyncio
 import time
@@ -24,7 +24,6 @@ from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.state.transfer import TOP, StateSync
 
-_TIME_SLICE_S: Final = 30.0  # after this the next replica takes over, so that a slow one cannot delay the backup
 _TRIES: Final = 3  # consecutive failures without receiving a node, after which a replica is no longer asked
 _ANSWER_NS: Final = 2 * SECOND  # the target duration of an answer on a slow link
 _POLLS_MAX: Final = 50  # how often to poll for a checkpoint that is about to become stable
@@ -47,10 +46,16 @@ class StateReader:
         identity: ClientIdentity,
         verify: Verifier,
         progress: Progress,
-        blocks: Blocks | None = None,
+        remnants: Remnants | None = None,
+        *,
+        time_slice_s: float = 30.0,
     ) -> None:
-        """The state is written to `blocks`, or kept in memory if `blocks` is None."""
-        self._remnants = Remnants(blocks or Blocks())
+        """The state is added to `remnants`, whose blocks are not fetched again.  By default it is kept in memory.
+
+        After `time_slice_s` the next replica takes over, so that a slow one cannot hold up the transfer.
+        """
+        self._remnants = remnants or Remnants(Blocks())
+        self._time_slice_s = time_slice_s
         self._config = config
         self._identity = identity
         self._verify = verify
@@ -74,7 +79,7 @@ class StateReader:
         for _ in range(_POLLS_MAX):
             await self._find_newest(reasons)
             self._check_access()
-            if self._newest >= at_least:
+            if self.newest >= at_least:
                 break
             await asyncio.sleep(_POLL_PAUSE_S)
         else:
@@ -120,7 +125,8 @@ class StateReader:
             raise refusal(f"the replicas denied access to {self._identity.subject.name}: {by_reason(self._denials)}")
 
     @property
-    def _newest(self) -> Seq:
+    def newest(self) -> Seq:
+        """The newest checkpoint that is known.  After `read`, it is the one that was returned."""
         return 0 if self._target is None else self._target.seq
 
     async def _try(self, replica: int, reasons: dict[int, str], *, nodes: bool) -> tuple[bytes, Snapshot] | None:
@@ -149,7 +155,7 @@ class StateReader:
         if kind != MessageType.STABLE_CHECKPOINT:
             raise BadResponse(_NONE_YET)
         certificate = self._verify(body, self._config)
-        if certificate.seq > self._newest:
+        if certificate.seq > self.newest:
             self._aim_at(certificate)
 
     def _aim_at(self, certificate: CheckpointCertificate) -> None:
@@ -161,7 +167,7 @@ class StateReader:
     async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, Snapshot] | None:
         """Return the certificate and the state, or None if the transfer did not finish within one time slice."""
         loop = asyncio.get_running_loop()
-        until = loop.time() + _TIME_SLICE_S
+        until = loop.time() + self._time_slice_s
         sync = self._sync
         target = self._target
         if sync is None or target is None:

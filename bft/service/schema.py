@@ -411,6 +411,24 @@ def without_later_fields(value: Any, schema: Schema) -> Any:
     return {key: without_later_fields(item, known[key]) for key, item in value.items() if key in known}
 
 
+def with_defaults(value: Any, declaration: Schema) -> Any:
+    """Return `value`, which an earlier version may have written, with the defaults of the fields that it is missing.
+
+    Raises Mismatch or LookupError if it does not have the declared shape.
+    """
+    schema = _alternative(value, declaration, "a value")
+    if type(value) is list:
+        return [with_defaults(item, _item(schema, at)) for at, item in enumerate(value)]
+    if type(value) is not dict:
+        return value
+    if "properties" not in schema:
+        return {key: with_defaults(item, schema["additionalProperties"]) for key, item in value.items()}
+    return {
+        name: with_defaults(value[name], field) if name in value else field["default"]
+        for name, field in schema["properties"].items()
+    }
+
+
 def alternatives(schema: Schema) -> list[Schema]:
     """Return the schemas of a union's members, or a list of just the schema if it is not a union."""
     members: list[Schema] = schema.get("anyOf", [schema])

@@ -263,7 +263,7 @@ class Table(Generic[K, V]):
     def _is_behind(self, store: ReadStore, key: bytes, version: int) -> bool:
         """Return whether a row is stored under this key that has not been converted for this version."""
         data = store.peek(self._prefix + key)
-        return data is not None and _stored(data).generation < self._generation(version)
+        return data is not None and split_stamp(data).generation < self._generation(version)
 
     def _decoded(self, ctx: ReadContext, key: bytes, data: bytes) -> tuple[K, V]:
         self._charge_key(ctx)
@@ -275,7 +275,7 @@ class Table(Generic[K, V]):
 
         The indexes up to the version `complete` are in use already, and admit no duplicates.
         """
-        if _stored(data).generation == self._generation(ctx.version):
+        if split_stamp(data).generation == self._generation(ctx.version):
             return False
         ctx.store.charge(ctx.store.rules.prices.migrated_row)
         old = self._values_in(ctx, data)
@@ -292,7 +292,7 @@ class Table(Generic[K, V]):
 
     def _current(self, ctx: ReadContext, key: K, data: bytes) -> V:
         """Decode a row and apply the migrations that it has missed, up to the version in force."""
-        generation, json = _stored(data)
+        generation, json = split_stamp(data)
         row = self.rows.read(ctx, json)
         missed = [each for each in self._migrations if generation < each.since <= ctx.version]
         if not missed:
@@ -333,7 +333,7 @@ class Table(Generic[K, V]):
 
     def _had_value(self, ctx: Context, index: "Index[Any, K, V]", value: bytes, key: K, data: bytes | None) -> bool:
         """Return whether the stored row predates the index and already has this value."""
-        if data is None or index._exists_in(_stored(data).generation):
+        if data is None or index._exists_in(split_stamp(data).generation):
             return False
         if ctx.store.rules.sets_rows_aside and progress_of(ctx.store, self.name).complete >= index.since:
             return False  # the row was set aside, so another row may have taken its value since
@@ -343,7 +343,7 @@ class Table(Generic[K, V]):
         """Return the values under which a stored row is currently indexed."""
         if data is None:
             return {}
-        generation, json = _stored(data)
+        generation, json = split_stamp(data)
         if not any(index._exists_in(generation) for index in self._indexes):
             return {}
         return self._values_of(ctx, self.rows.read(ctx, json), generation)
@@ -402,7 +402,8 @@ class Table(Generic[K, V]):
         return start, start[:-1] + b"0"  # the character after the slash
 
 
-def _stored(data: bytes) -> _Stored:
+def split_stamp(data: bytes) -> _Stored:
+    """Split a stored row into its generation and its JSON."""
     stamp = _STAMP.match(data)
     return _Stored(1, data) if stamp is None else _Stored(int(stamp[1]), data[stamp.end() :])
 

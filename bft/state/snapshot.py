@@ -1,6 +1,6 @@
 """Snapshots: immutable states, each identified by the name of its top block."""
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Final, Self
 
@@ -80,18 +80,37 @@ class Snapshot(Tree):
             link = node.links[child_for(node, sought.keys[0])]
         return True
 
-    def keys_differing_in(self, other: "Snapshot") -> Iterator[bytes]:
-        """Yield the keys that are missing from `other` or have a different value there, skipping shared subtrees."""
+    def keys_differing_in(self, other: "Snapshot", low: bytes = b"", high: bytes | None = None) -> Iterator[bytes]:
+        """Yield the keys in a range that are missing from `other` or have a different value there, in order.
+
+        Shared subtrees are skipped, and no value is read, because a record's hash covers its key and its value.
+        """
         ahead = [self.name]
         while ahead:
-            name = ahead.pop()
-            if other.holds(name, self.blocks.read(name)):
+            node = self.blocks.node(ahead.pop())
+            first = child_for(node, low) if node.height else bisect_left(node.keys, low)
+            end = len(node.keys) if high is None else bisect_left(node.keys, high)
+            if first >= end:
                 continue
-            node = self.blocks.node(name)
+            shared = _links_at(other, node.height, node.keys[first:end])
+            differing = [at for at in range(first, end) if node.links[at] not in shared]
             if node.height:
-                ahead += reversed(node.links)
+                ahead += [node.links[at] for at in reversed(differing)]
             else:
-                yield from [key for at, key in enumerate(node.keys) if other.get(key) != self.value_at(node, at)]
+                yield from [node.keys[at] for at in differing]
+
+
+def _links_at(snapshot: Snapshot, height: int, keys: list[bytes]) -> set[bytes]:
+    """Return the links of the nodes of this height that are on the paths to the keys, which must be sorted."""
+    links: set[bytes] = set()
+    at = 0
+    while at < len(keys):
+        node = snapshot.blocks.node(snapshot.name)
+        while node.height > height:
+            node = snapshot.blocks.node(node.links[child_for(node, keys[at])])
+        links.update(node.links)
+        at = bisect_right(keys, max(node.keys, default=b""), at + 1)  # the keys before it lead to the same node
+    return links
 
 
 def top_name_of(block: bytes) -> bytes:

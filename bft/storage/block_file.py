@@ -43,7 +43,7 @@ from bft.storage.gaps import SPACE, Gaps, Space
 from bft.storage.scratch import scratch_directory
 
 COMMIT_BYTES: Final = 36 << 20  # a commit starts when the unsaved writes need this much memory, including all copies
-_SCRATCH_COMMIT_BYTES: Final = 12 << 20
+TOOL_COMMIT_BYTES: Final = 12 << 20  # the same for a command that fetches a state
 _ROW_BYTES: Final = 3 * PAGE_BYTES  # memory per row: LMDB copies one page for a block's row and two for a gap's rows
 _COPIES: Final = 3  # copies of a block in memory: the block, its packed bytes, and the run in which they are written
 _ROW_DISK_BYTES: Final = PAGE_BYTES // 3  # several rows of a commit usually share a new page of the index
@@ -455,7 +455,7 @@ def scratch_blocks(directory: Path) -> Iterator[Blocks]:
     """Provide temporary block storage in `directory`, for tools that fetch a state.  Raises BftError or OSError."""
     with (
         scratch_directory(directory) as path,
-        closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=_SCRATCH_COMMIT_BYTES)) as file,
+        closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=TOOL_COMMIT_BYTES)) as file,
     ):
         try:
             yield Blocks(file)

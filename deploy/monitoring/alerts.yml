@@ -190,3 +190,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive at {{ $labels.instance }} has not been synced for two hours. See the log of `bft journal sync` for the reason."
+      - alert: BftCopyLags
+        expr: group by (job, instance) (time() - bft_copy_current_timestamp_seconds > 600)
+        labels: {severity: warning}
+        annotations:
+          summary: "The SQL copy at {{ $labels.instance }} is more than ten minutes behind. See the log of `bft copy` for the reason."

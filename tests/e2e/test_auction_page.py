@@ -43,13 +43,18 @@ http {
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def folder(page: Transcript) -> Path:
     """The example's copy, with a running cluster `market`."""
+    return page.root / "owner"
+
+
+@pytest.fixture
+def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Transcript]:
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}")
     with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "auction.md", tmp_path)) as page:
         shutil.copytree(ROOT / "docs" / "examples" / "auction", tmp_path / "owner")
         page.follow("Run it")
-        yield tmp_path / "owner"
+        yield page
         page.follow("Stop")
 
 
@@ -68,6 +73,15 @@ def test_the_page_is_true_and_the_status_counts_each_operation(folder: Path) -> 
     expected = {"offer": {"calls": 1, "refusals": 0}, "reveal": {"calls": 1, "refusals": 1}}
     wait_until(lambda: expected.items() <= market.status()["service"]["operations"].items())
     assert market.status()["service"]["version"] == 2
+
+
+@pytest.mark.needs("sqlite3")
+def test_the_page_on_reporting_is_true(page: Transcript) -> None:
+    page.sections |= page.sections_of(ROOT / "docs" / "coding" / "reporting.md")
+    page.follow("Copy the auction")
+    market = Cluster(page.root / "owner" / "market")
+    refusal = market.bft("copy", "--cluster", market.directory, "--to", page.root / "refused.db", "--once", code=3)
+    assert 'read = ["*"]' in refusal
 
 
 def await_text(tab: Tab, text: str) -> None:

@@ -24,9 +24,9 @@ async def filled(tmp_path, cluster, nodes):
     await until(lambda: {(node.core.stable.seq, node.status()["snapshot_seq"]) for node in nodes} == {(8, 8)})
 
 
-def reader(tmp_path, cluster, said):
+def reader(tmp_path, cluster, said, **options):
     who = identity_of(tmp_path, "admin")
-    return StateReader(cluster, who, open_certificate, lambda *told: said.append(told))
+    return StateReader(cluster, who, open_certificate, lambda *told: said.append(told), **options)
 
 
 async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_is_kept(tmp_path, monkeypatch):
@@ -63,9 +63,8 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
             return served(seq, names[:1], bytes_max)
 
         monkeypatch.setattr(nodes[0]._state.checkpoints, "read_nodes", drip)
-        monkeypatch.setattr(state_reader, "_TIME_SLICE_S", 0.5)
         said: list[tuple[int, ...]] = []
-        _, state = await reader(tmp_path, cluster, said).read()
+        _, state = await reader(tmp_path, cluster, said, time_slice_s=0.5).read()
         assert state.root == nodes[1].core.stable.root
         assert {told[0] for told in said} >= {0, 1}  # on a slow machine the slice of replica 1 ends, too
 

@@ -87,6 +87,17 @@ def test_two_states_differ_in_the_keys_that_are_reported_and_then_in_their_roots
     assert content == other or later.root != before.root
 
 
+@given(HISTORIES, HISTORIES, st.data())
+def test_differences_can_be_limited_to_a_range(old, new, data):
+    before = after(old)
+    later = after(new, before)
+    bounds = st.sampled_from([b"", *dict(before.items()), *dict(later.items())])
+    low = data.draw(bounds)
+    high = data.draw(bounds)
+    expected = [key for key in later.keys_differing_in(before) if low <= key < high]
+    assert list(later.keys_differing_in(before, low, high)) == expected
+
+
 @given(HISTORIES, KEYS, KEYS)
 def test_a_proof_shows_the_content_and_nothing_else(history, key, other):
     snapshot = after(history)

@@ -54,6 +54,7 @@ from bft.ops.status.versions import versions_in_force
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import KNOWN_EPOCHS
 from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.storage.backup import open_certificate, write_genesis
 from bft.storage.block_file import scratch_blocks
@@ -345,7 +346,7 @@ class OwnReplicas:
     async def _recent_state(self, blocks: Blocks) -> Snapshot | None:
         """Fetch the state at the latest checkpoint.  Return None if there is none or the policy forbids reading it."""
         try:
-            reader = StateReader(self._own.cluster, self._identity, open_certificate, self._progress, blocks)
+            reader = StateReader(self._own.cluster, self._identity, open_certificate, self._progress, Remnants(blocks))
             return (await reader.read())[1]
         except (NoQuorum, NotAuthorised):
             return None

@@ -9,10 +9,10 @@ from bft.errors import EnvironmentFailure
 from bft.ops.journal.sync import Synced
 
 
-def write_metrics(path: Path, synced: Synced) -> None:
-    """Replace the metrics file after a successful sync.  Raises EnvironmentFailure."""
+def write_metrics(path: Path, registry: CollectorRegistry) -> None:
+    """Replace a metrics file.  Raises EnvironmentFailure."""
     try:
-        write_to_textfile(str(path), registry_of(synced))
+        write_to_textfile(str(path), registry)
     except OSError as error:
         raise EnvironmentFailure.of_file(path, error) from error
 

@@ -43,6 +43,7 @@ from bft.ops.restore.backup_replay import BackedUpState, replay
 from bft.proofs.epochs import Epochs, certificate_in, known_epochs
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
 from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.storage import backup as files
 from bft.storage.archive import Archive
@@ -148,7 +149,7 @@ def _copy_state(
 ) -> SavedBackup:
     config = epochs.current
     with scratch_blocks(out.absolute().parent) as blocks:
-        reader = StateReader(config, identity, files.open_certificate, progress, blocks)
+        reader = StateReader(config, identity, files.open_certificate, progress, Remnants(blocks))
         body, state = asyncio.run(reader.read(at_least=at_least))
         certificate = files.open_certificate(body, config)
         if not certificate.checkpoints:  # the epoch began with this state, which the previous epoch certified

@@ -124,6 +124,7 @@ FORGERIES: Series = {  # a smaller cluster, each claim twice, and series with th
     'job:bft_reports_needed{again="1"}': 99,
     'bft_journal_bytes_allowed{archive="auditor"}': 1000,
 }
+COPIED = "bft_copy_current_timestamp_seconds"
 SYNCED = "bft_archive_success_timestamp_seconds"
 EXPIRY = 'bft_certificate_expiry_timestamp_seconds{holder="bob"}'
 
@@ -178,6 +179,8 @@ SCENES = {
     "a liar exports the label that the rules set": fires("BftDiskSpaceLow")
     .add([0], {'bft_disk_space_low{severity="x"}': 1, 'bft_disk_space_low{severity="y"}': 1})
     .add([1, 2, 3], {"bft_disk_space_low": 1}),
+    "a copy is current": quiet().add([0]).add_series([9], {COPIED: f"0+60x{MINUTES}"}, "node"),
+    "a copy lags": fires("BftCopyLags").add([0]).add_series([9], {COPIED: -600}, "node"),
     "an archive is synced": quiet().add([0]).add_series([9], {SYNCED: f"0+60x{MINUTES}"}, "node"),
     "an archive is not synced": fires("BftArchiveSyncFails").add([0]).add_series([9], {SYNCED: -7200}, "node"),
     "the CA lists a lasting certificate": quiet().add([0]).add_series([9], {EXPIRY: 40 * DAY_S}, "node"),

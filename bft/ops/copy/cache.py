@@ -1,0 +1,75 @@
+"""The copier's own files: the blocks of the state that the database contains, and of the next one."""
+
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+from bft.errors import EnvironmentFailure
+from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
+from bft.state.snapshot import Snapshot
+from bft.storage.block_file import TOOL_COMMIT_BYTES, BlockFile
+from bft.storage.directory import LOCK, DirectoryLock
+from bft.storage.disk_space import DiskSpace
+
+_PREFIX: Final = "copy-of-"
+
+
+def lock_cache(directory: Path) -> DirectoryLock:
+    """Create the cache's directory if necessary, and lock it.  Raises EnvironmentFailure."""
+    advice = "specify another directory with --cache"
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        names = {each.name for each in directory.iterdir() if not each.name.startswith(_PREFIX)}
+    except OSError as error:
+        raise EnvironmentFailure(f"{directory}: {error.strerror}; {advice}") from error
+    if names - {LOCK, "lost+found"}:
+        raise EnvironmentFailure(f"{directory} is neither empty nor the cache of a copy; {advice}")
+    return DirectoryLock.acquire(directory, rule="each copy needs a cache of its own")
+
+
+def clear_cache(directory: Path, *, keep: Path | None = None) -> None:
+    """Delete the blocks in a locked cache.  Raises OSError."""
+    for each in directory.glob(f"{_PREFIX}*"):
+        if each != keep:
+            shutil.rmtree(each)
+
+
+class StateCache:
+    """The blocks of one cluster's states in a locked cache.  Any method may raise StateDamage or BftError.
+
+    A new state is saved here before the database commits it, and the previous one is deleted only afterwards.  After a
+    crash, the cache therefore has whichever state the database contains, whose root is `copied_root`.
+    """
+
+    def __init__(self, directory: Path, cluster: str, copied_root: bytes) -> None:
+        self._path = directory / f"{_PREFIX}{cluster}"
+        self._file = BlockFile(self._path, DiskSpace(directory), sync=True, commit_bytes=TOOL_COMMIT_BYTES)
+        blocks = Blocks(self._file)
+        self.remnants: Final = Remnants(blocks, self._in_use)
+        with ExitStack() as opened:
+            opened.callback(self.close)
+            self.remnants.load()
+            top = self.remnants.complete_top(copied_root)
+            opened.pop_all()
+        self.copied = None if top is None else Snapshot(blocks, top)  #: the database's state, unless it is missing
+
+    def _in_use(self) -> list[bytes]:
+        return [] if self.copied is None else [self.copied.name]
+
+    def save(self) -> None:
+        """Delete the blocks that are no longer needed, and make the rest durable."""
+        while self.remnants.sweep():
+            pass
+        self._file.flush()
+
+    def on_committed(self, state: Snapshot) -> None:
+        """Note that the database now contains `state`, so earlier states and other clusters are not needed any more."""
+        self.copied = state
+        self.remnants.outdated_until = state.generation
+        self.save()
+        clear_cache(self._path.parent, keep=self._path)
+
+    def close(self) -> None:
+        self._file.close()

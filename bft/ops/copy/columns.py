@@ -1,0 +1,108 @@
+"""Derives SQL names, column types and values from a service's declarations."""
+
+from base64 import b64decode
+from collections import Counter
+from collections.abc import Callable, Collection
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from functools import partial
+from typing import Annotated, Any, Final, NamedTuple
+from uuid import UUID
+
+import msgspec.inspect
+import msgspec.json
+
+from bft.ops.sql.database import ColumnType, with_digest
+from bft.service import scalars
+from bft.service.keys import key_part
+from bft.service.schema import Schema, alternatives, with_defaults
+
+_NAME_BYTES_MAX: Final = 63  # in PostgreSQL
+_KEY_TYPES: Final = {
+    "integer": int,
+    "string": str,
+    "date-time": datetime,
+    "date": date,
+    "duration": timedelta,
+    "uuid": UUID,
+}
+
+
+class Column(NamedTuple):
+    """A column's type, and a function that computes its value or raises ValueError."""
+
+    type: ColumnType
+    convert: Callable[[Any], Any]
+
+
+def sql_names(names: Collection[str], reserved: Collection[str]) -> dict[str, str]:
+    """Map the names of tables or fields to distinct names that both databases accept.  No declared name has a `$`."""
+    spellings = Counter([name.lower() for name in names])  # SQLite ignores case
+    mapped = {}
+    for name in names:
+        lower = name.lower()
+        usable = f"${name}" if lower in reserved or lower.startswith("sqlite_") else name
+        is_ambiguous = spellings[lower] > 1 and name != lower
+        mapped[name] = with_digest(usable) if is_ambiguous or len(usable) > _NAME_BYTES_MAX else usable
+    return mapped
+
+
+def value_column(schema: Schema) -> Column:
+    """Return the column for a declared type.  Its function converts decoded JSON other than null."""
+    members = [each for each in alternatives(schema) if each["type"] != "null"]
+    if len(members) != 1 or members[0]["type"] in ("array", "object"):
+        return Column(ColumnType.JSON, partial(_json, schema))
+    (member,) = members
+    kind = member.get("format") or member["type"]
+    column = _COLUMNS[kind]
+    if scalars.is_scalar(member):
+        return Column(column.type, lambda text: column.convert(scalars.canonical_text(_checked(str, text), member)))
+    return column
+
+
+def key_column(declared: str, *, is_last: bool) -> Column:
+    """Return the column for one part of a key, given its type's name.  Its function converts the stored bytes."""
+    if declared in _KEY_TYPES:
+        python_type: Any = _KEY_TYPES[declared]
+    else:
+        places = int(declared.removeprefix("decimal with ").removesuffix(" places"))
+        python_type = Annotated[Decimal, scalars.places(places)]
+    decode = key_part(python_type, declared, is_last=is_last).decode
+    schema = scalars.schema_of(msgspec.inspect.type_info(python_type), declared)
+    if schema is None:
+        return Column(_COLUMNS[declared].type, decode)
+    column = _COLUMNS[schema["format"]]
+    text_of = scalars.scalar_writer(schema)
+    return Column(column.type, lambda stored: column.convert(text_of(decode(stored))))
+
+
+def timestamp(moment: datetime) -> str:
+    """Return the value of a TIMESTAMP column for a time in UTC.  It has a fixed width, so SQLite sorts it correctly."""
+    return moment.isoformat(" ", "microseconds").removesuffix("+00:00")
+
+
+def _checked(expected: type, value: Any) -> Any:
+    if type(value) is not expected:
+        raise ValueError(f"expected {expected.__name__}, got {type(value).__name__}")
+    return value
+
+
+def _json(schema: Schema, value: Any) -> str:
+    return msgspec.json.encode(with_defaults(value, schema)).decode()
+
+
+def _microseconds(duration: str) -> int:
+    return scalars.scaled(Decimal(duration.replace("PT", "").removesuffix("S")), 6)
+
+
+_COLUMNS: Final = {  # by JSON Schema's format, or its type; a scalar's function expects the canonical text
+    "boolean": Column(ColumnType.BOOLEAN, partial(_checked, bool)),
+    "integer": Column(ColumnType.INTEGER, partial(_checked, int)),
+    "string": Column(ColumnType.TEXT, partial(_checked, str)),
+    "byte": Column(ColumnType.BYTES, lambda text: b64decode(_checked(str, text), validate=True)),
+    "decimal": Column(ColumnType.DECIMAL, str),
+    "date-time": Column(ColumnType.TIMESTAMP, lambda text: timestamp(datetime.fromisoformat(text))),
+    "date": Column(ColumnType.DATE, str),
+    "duration": Column(ColumnType.DURATION, _microseconds),
+    "uuid": Column(ColumnType.UUID, str),
+}

@@ -1,0 +1,280 @@
+"""Follows a cluster's stable checkpoints, and commits their states to a database.
+
+No single replica is trusted.  A quorum has signed each state's root, and every block is verified against that root.
+The declarations and the cluster's latest batch come from linearizable queries, so a faulty replica can neither change
+what the stored bytes mean nor pass an old state off as current.  It can only delay a fetch by its time slice.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import AsyncExitStack, closing
+from dataclasses import dataclass
+from hashlib import sha256
+from math import inf
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec.json
+
+from bft.client import Client, connect
+from bft.client.admin import Admin, NoRight, StateReader
+from bft.client.checkpoints import advance_to_checkpoint
+from bft.client.identity import ClientIdentity, identity_directory, load_identity, watch_identity
+from bft.config import short_id
+from bft.errors import (
+    ApplicationError,
+    ConfigurationError,
+    NoQuorum,
+    Overloaded,
+    SessionLost,
+    StorageFailure,
+    Timeout,
+    VerificationFailed,
+)
+from bft.execution.position import position_in
+from bft.ops.copy.cache import StateCache, clear_cache, lock_cache
+from bft.ops.copy.lag import Lag
+from bft.ops.copy.tables import Migrating, SourceTable, bytes_table, key_value_table, typed_tables
+from bft.ops.copy.writer import CopyWriter, Head
+from bft.ops.directory import local_epochs
+from bft.ops.progress import Report
+from bft.ops.sql.database import Database, DatabaseUnavailable
+from bft.service.declarations import DECLARATIONS
+from bft.service.loader import KEY_VALUE
+from bft.service.typed import DESCRIBE
+from bft.state.blocks import StateDamage
+from bft.state.snapshot import Snapshot
+from bft.storage.backup import open_certificate
+from bft_crypto.certificates import Role
+
+_POLL_S: Final = 2.0
+_TIME_SLICE_S: Final = 5.0
+_OUTAGES: Final = (DatabaseUnavailable, NoQuorum, Overloaded, SessionLost, Timeout, ApplicationError)
+
+
+class CopyStatus(NamedTuple):
+    """The state of a copy."""
+
+    database: str
+    head: Head
+    set_aside: int  # rows
+    lag_s: float  # the copy contains every write that is older
+
+
+@dataclass(frozen=True, kw_only=True)
+class CopyOptions:
+    """The settings of a `Copier`, and the functions through which it informs the user."""
+
+    cluster: Path  # its directory, or its cluster.toml
+    identity: str
+    timeout_s: float
+    open_database: Callable[[], Database]
+    cache: Path | None  # by default a directory beside cluster.toml
+    wait_s: float  # for a checkpoint, before one is requested
+    once: bool  # stop as soon as the copy has all earlier writes
+    rebuild: bool  # replace all rows, even those of another cluster
+    on_status: Callable[[CopyStatus], None]  # called every few seconds, also during an outage
+    progress: Report
+    report: Report
+
+
+class _Session(NamedTuple):
+    """The resources that are opened again after an outage."""
+
+    client: Client
+    identity: Callable[[], ClientIdentity]
+    writer: CopyWriter
+    cache: StateCache
+
+
+class Copier:
+    """Keeps one database current."""
+
+    def __init__(self, options: CopyOptions) -> None:
+        self._options = options
+        self._poll_s = min(_POLL_S, options.wait_s)
+        self._lag = Lag(options.wait_s)
+        self._writer: CopyWriter | None = None  # of the latest session
+        self._name = ""  # of the database
+        self._must_rebuild = options.rebuild
+        self._must_clear_cache = options.rebuild
+        self._skipped = 0  # the latest checkpoint that could not be copied
+        self._reported = ""  # the latest report, until the copy makes progress
+
+    async def run(self) -> None:
+        """Copy until cancelled, or with `once` until the copy is current.  Raises BftError or OSError.
+
+        Outages are waited out, except with `once`, or if the database cannot be opened at the start.
+        """
+        while True:
+            try:
+                async with AsyncExitStack() as resources:
+                    await self._follow(await self._open(resources))
+                    return
+            except StateDamage as damage:
+                self._options.report(f"the cache is damaged ({damage}); fetching the state again")
+                self._must_clear_cache = True
+            except StorageFailure as error:
+                advice = "free disk space or check the disk, or specify another directory with --cache"
+                raise StorageFailure(f"could not write to the cache; {advice}") from error
+            except NoRight as error:
+                advice = 'a copy requires a role with read = ["*"]: grant one with `bft policy apply`'
+                raise NoRight(f"{error}; {advice}") from error
+            except _OUTAGES as error:
+                if self._options.once or self._writer is None:
+                    raise
+                self._report_once(f"{error}; trying again")
+            self._tell_status()
+            await asyncio.sleep(self._poll_s)
+
+    async def _open(self, resources: AsyncExitStack) -> _Session:
+        """Open everything.  The cluster's files are read again too, because a restore may have replaced them."""
+        options = self._options
+        cluster = local_epochs(options.cluster).current.cluster
+        identity = load_identity(identity_directory(options.cluster, options.identity))
+        if identity.subject.role is not Role.ADMIN:
+            raise ConfigurationError(
+                f"a copy requires an admin certificate, but {options.identity} is not an administrator; create one "
+                "with `bft ca issue DIR NAME --admin`"
+            )
+        database = resources.enter_context(closing(options.open_database()))
+        if not database.lock():
+            raise DatabaseUnavailable(f"another copier is writing to {database.name}: only one can run at a time")
+        writer = CopyWriter(database, options.progress)
+        if self._writer is not None and self._writer.head != writer.head:
+            self._lag = Lag(options.wait_s)
+        self._writer = writer
+        self._name = database.name
+        self._skipped = 0
+        directory = options.cache or _default_cache(options.cluster, database)
+        resources.callback(lock_cache(directory).release)
+        if self._must_clear_cache:
+            clear_cache(directory)
+            self._must_clear_cache = False
+        copied_root = b"" if writer.head is None or self._must_rebuild else bytes.fromhex(writer.head.root)
+        cache = resources.enter_context(closing(StateCache(directory, cluster, copied_root)))
+        client = connect(options.cluster, identity=options.identity, timeout=options.timeout_s, session=False)
+        await resources.enter_async_context(client)
+        return _Session(client, watch_identity(identity).latest, writer, cache)
+
+    async def _follow(self, session: _Session) -> None:
+        began = time.monotonic()
+        if not self._copied_seq(session):
+            self._lag = Lag(self._options.wait_s)
+        while True:
+            current_at = self._lag.current_at
+            await self._poll(session)
+            if self._lag.current_at > current_at:
+                self._reported = ""
+            self._tell_status()
+            if self._options.once and self._lag.current_at >= began:
+                return
+            await asyncio.sleep(self._poll_s)
+
+    def _copied_seq(self, session: _Session) -> int:
+        """Return the last batch of this cluster that the copy contains, or 0."""
+        head = session.writer.head
+        if head is None or head.cluster != session.client.cluster.cluster or self._must_rebuild:
+            return 0
+        return head.seq
+
+    async def _poll(self, session: _Session) -> None:
+        """Copy the latest checkpoint if it is new, after requesting one if that is due."""
+        client = session.client
+        session.writer.check()
+        copied = self._copied_seq(session)
+        asked_at = time.monotonic()
+        latest = (await client.query(DECLARATIONS)).seq
+        if latest < copied:
+            raise VerificationFailed(
+                f"the cluster is at batch {latest}, but {self._name} contains batch {copied}, so the replicas were "
+                "rolled back; the copy is unchanged: save what you need from it, then pass --rebuild"
+            )
+        self._lag.on_observed(latest, asked_at)
+        if copied:
+            self._lag.on_copied(copied)
+        checkpoint = latest - latest % client.cluster.parameters.checkpoint_interval
+        is_at_checkpoint = 0 < checkpoint == latest
+        if not is_at_checkpoint and self._lag.needs_checkpoint(time.monotonic()):
+            checkpoint = await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)
+            self._lag.on_checkpoint_requested(time.monotonic())
+        if checkpoint > max(copied, self._skipped):
+            await self._copy(session, at_least=checkpoint)
+
+    async def _copy(self, session: _Session, *, at_least: int) -> None:
+        config = session.client.cluster
+        cache = session.cache
+        reader = StateReader(
+            config, session.identity(), open_certificate, self._on_fetched, cache.remnants, time_slice_s=_TIME_SLICE_S
+        )
+        _, state = await reader.read(at_least=at_least)
+        cache.save()
+        head = Head.of(state, cluster=config.cluster, service=config.service, seq=reader.newest)
+        try:
+            tables = await _tables_of(session.client, state, head)
+        except Migrating as reason:
+            self._report_once(f"the copy is waiting, because {reason}")
+            self._skipped = head.seq
+            return
+        previous = session.writer.head
+        if previous is not None and cache.copied is None and not self._must_rebuild:
+            self._report_once(f"rebuilding the copy, because {self._reason_to_rebuild(previous, head, state)}")
+        session.writer.write(head, tables, state, cache.copied)
+        self._must_rebuild = False
+        self._lag.on_copied(head.seq)
+        cache.on_committed(state)
+
+    def _reason_to_rebuild(self, previous: Head, head: Head, state: Snapshot) -> str:
+        """Return why all rows must be replaced.  Raises ConfigurationError if the cluster looks like the wrong one."""
+        if previous.cluster == head.cluster:
+            return f"the cache does not have its state, which is that of batch {previous.seq}"
+        position, _ = position_in(state)
+        is_restored_since = position.lost_offsets.stop > previous.next_offset
+        if is_restored_since and previous.service == head.service:
+            return f"the cluster was restored from a backup, and is now {short_id(head.cluster)}"
+        raise ConfigurationError(
+            f"{self._name} is a copy of the cluster {short_id(previous.cluster)}, not of {short_id(head.cluster)}; "
+            "specify another database, or pass --rebuild to replace its content"
+        )
+
+    # --- informing the user
+
+    def _on_fetched(self, replica: int, _received: int, _missing: int, size: int) -> None:
+        self._options.progress(f"fetching the state from replica {replica}: {size / (1 << 20):,.1f} MiB")
+
+    def _report_once(self, text: str) -> None:
+        if text != self._reported:
+            self._reported = text
+            self._options.report(text)
+
+    def _tell_status(self) -> None:
+        writer = self._writer
+        if writer is None or writer.head is None:
+            return
+        lag_s = time.monotonic() - self._lag.current_at
+        if lag_s == inf:  # this process has not seen the copy current yet
+            lag_s = max(0.0, time.time() - writer.head.time_ns / 1e9)
+        self._options.on_status(CopyStatus(self._name, writer.head, writer.set_aside, lag_s))
+
+
+async def _tables_of(client: Client, state: Snapshot, head: Head) -> list[SourceTable]:
+    """Return the tables of a state that has been fetched.  Raises Migrating.
+
+    Versions only increase.  So if the state's version is still in force after the declarations were read, they belong
+    to that version.
+    """
+    if head.service == KEY_VALUE:
+        return [key_value_table(state)]
+    declarations = await Admin(client).declarations()
+    description = msgspec.json.decode((await client.query(DESCRIBE)).value)
+    if description is None:
+        return [bytes_table()]
+    if description["version"] != head.version:
+        raise Migrating(f"version {description['version']} of the service has no checkpoint yet")
+    return typed_tables(state, declarations)
+
+
+def _default_cache(cluster: Path, database: Database) -> Path:
+    directory = cluster if cluster.is_dir() else cluster.parent
+    return directory / "copies" / sha256(database.identity.encode()).hexdigest()[:16]

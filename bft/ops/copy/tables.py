@@ -1,0 +1,139 @@
+"""Describes which keys of a state belong to each SQL table, and converts them to rows."""
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+import msgspec.json
+
+from bft.errors import ApplicationError, BftError
+from bft.kv import records
+from bft.ops.copy.columns import key_column, sql_names, value_column
+from bft.ops.sql.database import ColumnType, Row, SqlTable
+from bft.service.declarations import Declarations
+from bft.service.migration_progress import progress_of
+from bft.service.tables import split_stamp
+from bft.state.keyspace import KeySpace
+from bft.state.snapshot import Snapshot
+from bft.state.store import application_key
+from bft.state.working_tree import WorkingTree
+
+ID: Final = "bft_id"
+_OWN_TABLES: Final = ("bft_copy", "bft_tables", "bft_set_aside")
+_SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")  # of PostgreSQL
+_COLUMNS_MAX: Final = 300  # a row of PostgreSQL must fit into 8 KiB, and each value may need 24 bytes there
+_ID_BYTES_MAX: Final = 200
+
+
+class SetAside(Exception):
+    """Raised for a stored row that is listed instead of copied.  The argument is the reason."""
+
+
+class Migrating(BftError):
+    """Raised for a state in which a migration has converted only some rows of a table."""
+
+
+class SourceTable(NamedTuple):
+    """A range of keys in one state, and the SQL table that it becomes.  The last column is `ID`."""
+
+    sql: SqlTable
+    prefix: bytes  # of the keys in the tree
+    row_of: Callable[[bytes, bytes], Row]  # from the rest of a key and its value, without `ID`; raises SetAside
+    layout: str = ""  # changes whenever `row_of` may convert the same bytes differently
+
+
+def id_of(key: bytes) -> bytes:
+    """Return the primary key for a stored key, which may itself be too long for an index."""
+    return key if len(key) <= _ID_BYTES_MAX else key[:_ID_BYTES_MAX] + sha256(key).digest()
+
+
+def _sql_table(name: str, columns: dict[str, ColumnType]) -> SqlTable:
+    return SqlTable(name, columns | {ID: ColumnType.BYTES}, (ID,))
+
+
+# --- services without tables
+
+
+def bytes_table() -> SourceTable:
+    """Return the only table of a service that stores plain bytes."""
+    columns = dict.fromkeys(("key", "value"), ColumnType.READABLE_BYTES)
+    return SourceTable(_sql_table("keys", columns), application_key(b""), lambda key, value: (key, value))
+
+
+def key_value_table(state: Snapshot) -> SourceTable:
+    """Return the only table of the key-value service."""
+    columns = dict.fromkeys(("key", "value"), ColumnType.READABLE_BYTES)
+    columns |= dict.fromkeys(("create_revision", "mod_revision", "version", "lease"), ColumnType.BIGINT)
+    return SourceTable(_sql_table("keys", columns), application_key(records.TABLE), partial(_entry_row, state))
+
+
+def _entry_row(state: Snapshot, key: bytes, stored: bytes) -> Row:
+    place = records.value_key(stored)
+    long_value = None if place is None else state.get(application_key(place))
+    entry = records.entry_of(stored, long_value)
+    return key, entry.value, entry.create_revision, entry.mod_revision, entry.version, entry.lease or None
+
+
+# --- typed services
+
+
+def typed_tables(state: Snapshot, declarations: Declarations) -> list[SourceTable]:
+    """Return the tables of a typed service, given the declarations of the state's version.
+
+    Raises Migrating while a conversion is under way: the service already sees the remaining rows converted, which
+    cannot be reproduced without its code.
+    """
+    store = KeySpace(application_key(b""), WorkingTree(state.blocks, state), work_max=sys.maxsize)
+    tables = []
+    for name, sql_name in sql_names(declarations["tables"], _OWN_TABLES).items():
+        complete = progress_of(store, name).complete
+        migrations = [each["since"] for each in declarations["migrations"].values() if each["table"] == name]
+        indexes = [each["since"] for each in declarations["indexes"].values() if each["table"] == name]
+        if any(since > complete for since in migrations):
+            raise Migrating(f"the table {name} is being migrated (`bft cluster status` shows the progress)")
+        generation = max([since for since in migrations + indexes if since <= complete], default=1)
+        declared = declarations["tables"][name]
+        rows = _TypedRows(declared, generation)
+        layout = sha256(msgspec.json.encode([declared["key"], declared["row"], generation])).hexdigest()
+        prefix = application_key(f"{name}/".encode())
+        tables.append(SourceTable(_sql_table(sql_name, rows.columns), prefix, rows.row_of, layout))
+    return tables
+
+
+class _TypedRows:
+    """Converts the rows of one table.  A row that is older than `generation` was set aside by a migration."""
+
+    def __init__(self, declared: dict[str, Any], generation: int) -> None:
+        self._generation = generation
+        count = len(declared["key"])
+        self._key_parts = [key_column(each, is_last=at == count) for at, each in enumerate(declared["key"], 1)]
+        key_names = ["key"] if count == 1 else [f"key_{at}" for at in range(1, count + 1)]
+        row = declared["row"]
+        self._is_record = "properties" in row and count + len(row["properties"]) <= _COLUMNS_MAX
+        fields = row["properties"] if self._is_record else {"value": row}
+        self._fields = {name: value_column(schema) for name, schema in fields.items()}
+        self._defaults = {name: schema["default"] for name, schema in fields.items() if "default" in schema}
+        self.columns = {name: part.type for name, part in zip(key_names, self._key_parts, strict=True)}
+        for name, sql_name in sql_names(fields, (*key_names, ID, *_SYSTEM_COLUMNS)).items():
+            self.columns[sql_name] = self._fields[name].type
+
+    def row_of(self, key: bytes, data: bytes) -> Row:
+        try:
+            return self._converted(key, data)
+        except (ApplicationError, ArithmeticError, LookupError, RecursionError, TypeError, ValueError) as error:
+            raise SetAside("it does not have the declared type") from error  # a service can write to `ctx.store`
+
+    def _converted(self, key: bytes, data: bytes) -> Row:
+        generation, json = split_stamp(data)
+        if generation < self._generation:
+            raise SetAside("a migration could not convert it")
+        parts = key.split(b"/", len(self._key_parts) - 1)
+        row = [column.convert(part) for column, part in zip(self._key_parts, parts, strict=True)]
+        decoded = msgspec.json.decode(json)
+        values = self._defaults | decoded if self._is_record else {"value": decoded}
+        for name, column in self._fields.items():
+            value = values[name]
+            row.append(None if value is None else column.convert(value))
+        return row

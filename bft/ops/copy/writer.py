@@ -1,0 +1,230 @@
+"""Moves a database from one certified state to the next, in a single transaction."""
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from bft.errors import ConfigurationError
+from bft.execution.position import position_in
+from bft.kv.types import prefix_end
+from bft.ops.copy.columns import timestamp
+from bft.ops.copy.tables import ID, SetAside, SourceTable, id_of
+from bft.ops.progress import ignore
+from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Format, Row, SqlTable
+from bft.service.scalars import moment_at
+from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecord
+
+_HEAD: Final = SqlTable(
+    "bft_copy",
+    {
+        "time": ColumnType.TIMESTAMP,
+        "cluster": ColumnType.TEXT,
+        "service": ColumnType.TEXT,
+        "version": ColumnType.BIGINT,
+        "seq": ColumnType.BIGINT,
+        "time_ns": ColumnType.BIGINT,
+        "next_offset": ColumnType.BIGINT,
+        "root": ColumnType.TEXT,
+    },
+    ("cluster",),
+)
+_TABLES: Final = SqlTable("bft_tables", dict.fromkeys(("name", "columns", "layout"), ColumnType.TEXT), ("name",))
+_SET_ASIDE: Final = SqlTable(
+    "bft_set_aside",
+    {"table_name": ColumnType.TEXT, "key": ColumnType.TEXT, "reason": ColumnType.TEXT, ID: ColumnType.BYTES},
+    (ID,),
+)
+FORMAT: Final = Format("bftc", 1, "a copy", _HEAD.name)
+_CHUNK_ROWS: Final = 2000
+
+
+class Head(NamedTuple):
+    """Identifies the state that a copy contains."""
+
+    cluster: str
+    service: str
+    version: int  # of the service
+    seq: int  # of the last batch
+    time_ns: int  # of that batch, since 1970
+    next_offset: int  # of the first event that the state does not reflect
+    root: str
+
+    @classmethod
+    def of(cls, state: Snapshot, *, cluster: str, service: str, seq: int) -> "Head":
+        position, versions = position_in(state)
+        return cls(
+            cluster=cluster,
+            service=service,
+            version=versions.service,
+            seq=seq,
+            time_ns=int.from_bytes(state.get(SystemRecord.WALL_CLOCK.tree_key()) or b""),
+            next_offset=position.next_offset,
+            root=state.root.hex(),
+        )
+
+
+class CopyWriter:
+    """Writes the copy in one database.  The constructor and all methods may raise BftError."""
+
+    def __init__(self, database: Database, progress: Callable[[str], None] = ignore) -> None:
+        self._database = database
+        self._progress = progress
+        with database.transaction():
+            self.head = self._stored_head()  #: None before the first load
+            self.set_aside = self._count_set_aside() if self.head else 0
+
+    def check(self) -> None:
+        """Raise DatabaseUnavailable unless the database is reachable and still contains `head`."""
+        with self._database.transaction():
+            self._require_own_head()
+
+    def write(self, head: Head, tables: Sequence[SourceTable], new: Snapshot, old: Snapshot | None) -> None:
+        """Make the database contain `new`, whose `head` and `tables` are given.
+
+        `old` is the state of the current `head`.  If it is None, all rows are replaced.  May also raise StateDamage.
+        """
+        database = self._database
+        with database.transaction():
+            self._require_own_head()
+            if not database.is_initialised(FORMAT):
+                database.initialise(FORMAT, (_HEAD, _TABLES, _SET_ASIDE))
+            self._require_no_foreign_keys(tables)
+            kept = self._prepare_tables(tables, keep_rows=old is not None)
+            for table in tables:
+                if old is not None and table.sql.name in kept:
+                    self._update(table, new, old)
+                else:
+                    self._load(table, new)
+            database.replace_rows(_HEAD, [(timestamp(moment_at(head.time_ns)), *head)])
+            set_aside = self._count_set_aside()
+        self.head = head
+        self.set_aside = set_aside
+
+    def _stored_head(self) -> Head | None:
+        rows = self._database.select(_HEAD, *Head._fields) if self._database.is_initialised(FORMAT) else []
+        return Head(*rows[0]) if rows else None
+
+    def _require_own_head(self) -> None:
+        if self._stored_head() != self.head:
+            raise DatabaseUnavailable(f"{self._database.name} was changed by another program")
+
+    def _count_set_aside(self) -> int:
+        count: int = self._database.execute(f"SELECT count(*) FROM {self._database.qualified(_SET_ASIDE.name)}")[0][0]
+        return count
+
+    def _require_no_foreign_keys(self, tables: Sequence[SourceTable]) -> None:
+        """A changed row is deleted and inserted again, which a foreign key would refuse or pass on to other rows."""
+        for table in tables:
+            foreign_keys = self._database.foreign_keys_to(table.sql.name)
+            if foreign_keys:
+                raise self._obstacle(f"foreign key {foreign_keys[0]}", f"the rows of {table.sql.name} get replaced")
+
+    def _obstacle(self, what: str, why: str) -> ConfigurationError:
+        return ConfigurationError(
+            f"{self._database.name}: the {what} is in the way, because {why}; drop it, and try again"
+        )
+
+    # --- tables and columns
+
+    def _prepare_tables(self, tables: Sequence[SourceTable], *, keep_rows: bool) -> set[str]:
+        """Create, alter and drop tables as necessary.  Return the names of those that have kept their rows."""
+        database = self._database
+        layouts = dict(database.select(_TABLES, "name", "layout"))
+        own_columns = {name: json.loads(columns) for name, columns in database.select(_TABLES, "name", "columns")}
+        kept = {
+            table.sql.name
+            for table in tables
+            if keep_rows and layouts.get(table.sql.name) == table.layout and self._has_columns_of(table.sql)
+        }
+        if len(kept) == len(tables) == len(layouts):
+            return kept
+        additions = database.additions()
+        for name in layouts.keys() - kept:
+            database.execute(f"DELETE FROM {database.qualified(_SET_ASIDE.name)} WHERE table_name = ?", name)
+        for name in layouts.keys() - {table.sql.name for table in tables}:
+            database.execute(f"DROP TABLE IF EXISTS {database.qualified(name)}")
+        for table in tables:
+            if table.sql.name not in kept:
+                self._make_empty(table.sql, own_columns.get(table.sql.name, []))
+        lost = additions - database.additions()
+        if lost:
+            raise self._obstacle(min(lost), "it uses a table or a column that the service no longer has")
+        database.replace_rows(
+            _TABLES, [(each.sql.name, json.dumps([*each.sql.columns]), each.layout) for each in tables]
+        )
+        return kept
+
+    def _has_columns_of(self, table: SqlTable) -> bool:
+        expected = {name: self._database.types[kind].name for name, kind in table.columns.items()}
+        return self._database.columns(table.name) == expected
+
+    def _make_empty(self, table: SqlTable, own_columns: list[str]) -> None:
+        """Provide the table without rows.  An existing one is altered, so that its views and indexes remain."""
+        database = self._database
+        existing = database.columns(table.name)
+        if not existing:
+            database.create(table)
+            return
+        if not own_columns:
+            raise self._obstacle(f"table or view {table.name}", "the service now has a table with that name")
+        database.clear(table)
+        for name in existing:
+            if name not in own_columns:
+                raise self._obstacle(f"column {name} of {table.name}", "its values would be lost when a row changes")
+            if name not in table.columns:
+                database.drop_column(table.name, name)
+        for name, kind in table.columns.items():
+            if name not in existing:
+                database.add_column(table.name, name, kind)
+            elif existing[name] != database.types[kind].name:
+                database.change_type(table.name, name, kind)
+
+    # --- rows
+
+    def _load(self, table: SourceTable, state: Snapshot) -> None:
+        end = prefix_end(table.prefix)
+        total = state.usage(table.prefix, end).keys
+        done = 0
+        keys = (leaf.keys[at] for leaf, places in state.runs(table.prefix, end) for at in places)
+        for chunk in _chunks(keys, state):
+            self._insert(table, state, chunk)
+            done += len(chunk)
+            self._progress(f"loading {table.sql.name}: {done:,} of {total:,} rows")
+
+    def _update(self, table: SourceTable, new: Snapshot, old: Snapshot) -> None:
+        """Replace the rows that differ.  All deletions come first, so two rows can swap a value in a unique index."""
+        end = prefix_end(table.prefix)
+        for chunk in _chunks(old.keys_differing_in(new, table.prefix, end), old):
+            self._database.delete(table.sql, [id_of(key.removeprefix(table.prefix)) for key in chunk])
+            if self.set_aside:
+                self._database.delete(_SET_ASIDE, [id_of(key) for key in chunk])
+        done = 0
+        for chunk in _chunks(new.keys_differing_in(old, table.prefix, end), new):
+            self._insert(table, new, chunk)
+            done += len(chunk)
+            self._progress(f"updating {table.sql.name}: {done:,} rows")
+
+    def _insert(self, table: SourceTable, state: Snapshot, tree_keys: list[bytes]) -> None:
+        set_aside = []
+
+        def rows() -> Iterator[Row]:  # one at a time, because each may have megabytes
+            for tree_key in tree_keys:
+                key = tree_key.removeprefix(table.prefix)
+                try:
+                    yield *table.row_of(key, state.get(tree_key) or b""), id_of(key)
+                except SetAside as reason:
+                    set_aside.append((table.sql.name, key.decode(errors="replace"), str(reason), id_of(tree_key)))
+
+        self._database.insert(table.sql, rows())
+        if set_aside:
+            self._database.insert(_SET_ASIDE, set_aside)
+
+
+def _chunks(keys: Iterable[bytes], state: Snapshot) -> Iterator[list[bytes]]:
+    """Group a state's keys.  The nodes that were read for one group are not needed again, so they are forgotten."""
+    remaining = iter(keys)
+    while chunk := list(islice(remaining, _CHUNK_ROWS)):
+        yield chunk
+        state.blocks.clear_cache()

@@ -180,7 +180,7 @@ def test_a_copy_stays_true_through_liars_crashes_upgrades_and_a_restore(postgres
             postgres.crash()
             wait_until(lambda: "could not connect" in log.read_text())
             postgres.start()
-            shop.bft("cluster", "add-replica", shop.directory)
+            shop.bft("cluster", "reconfigure", shop.directory, "--replace", "0")
             call(shop, "sell", "item=lost")
             await_sold("by timer", "lost")
             assert "rebuilding" not in log.read_text()

@@ -32,6 +32,7 @@ _SECTIONS: Final = {
         "kv": ("bft.cli.kv", "kv", "Read and write the key-value service."),
         "call": ("bft.cli.call", "call", "Call an operation of your own service."),
         "query": ("bft.cli.call", "query", "Read from your own service."),
+        "table": ("bft.cli.table", "table", "List and read the tables of your own service."),
         "subscribe": ("bft.cli.call", "subscribe", "Print the events of your own service."),
         "copy": ("bft.cli.copy", "copy", "Keep a verified copy of the data in SQLite or PostgreSQL."),
         "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API to existing etcd clients."),

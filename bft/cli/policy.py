@@ -29,9 +29,10 @@ def policy() -> None:
       [roles.orders]
       readwrite = ["order/*"]      # all keys that begin with order/
       read = ["price"]
+      read_tables = ["orders"]     # for `bft table`; "*" means all tables
       [grants]
       "north/*" = ["orders"]       # all clients of the member north
-      "south/audit" = ["root"]     # the built-in role that may do everything
+      "south/audit" = ["root"]     # the built-in role with all keys and roles
       [quotas."order/"]
       size = "100 MiB"
       keys = 50000
@@ -70,7 +71,7 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, reason: str, target: Targ
     from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions.commands import describe_policy_change
     from bft.ops.descriptions.policy_effects import policy_effects
-    from bft.ops.governance.policy_file import change_from_file, check_suspended
+    from bft.ops.governance.policy_file import change_from_file, check_suspended, check_tables
 
     load_policy(file)  # report mistakes in the file before contacting the cluster
 
@@ -80,6 +81,7 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, reason: str, target: Targ
             click.echo("nothing to do: this policy is already in force")
             return
         await check_suspended(change, own.admin)
+        await check_tables(change, own.client)
         if dry_run or own.cluster.threshold == 1:  # otherwise the open proposal is shown
             effects = policy_effects(now, change, [member.name for member in own.cluster.members])
             click.echo("\n  ".join(describe_policy_change(change)))

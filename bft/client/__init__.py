@@ -32,6 +32,7 @@ from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
 from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._status import ClientStatus, ReplicaStatus
+from bft.client._tables import TableInfo, TablePage, TableRow
 from bft.config import ClusterConfig
 from bft.errors import (
     ApplicationError,
@@ -142,6 +143,9 @@ __all__ = [
     "StateProof",
     "StoreStatus",
     "Stored",
+    "TableInfo",
+    "TablePage",
+    "TableRow",
     "Timeout",
     "Txn",
     "TxnOperation",

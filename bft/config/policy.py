@@ -9,6 +9,7 @@
     [roles.orders]
     readwrite = ["order/*"]            # all keys that begin with order/
     read = ["price", {from = "a", to = "m"}]
+    read_tables = ["orders"]           # tables of a typed service, or "*" for all
 
     [grants]
     "north/*" = ["orders"]             # all clients of north
@@ -62,13 +63,7 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
     if "suspended" in table:
         rules += [_rule(f'{origin}, "suspended"', "suspend", name) for name in table.texts("suspended")]
     for role, permissions in _subtables(table, "roles", origin):
-        where = f"{origin}, [roles.{role}]"
-        Table(permissions, where, ACCESSES)
-        rules.append(_rule(where, "role", role))
-        for access, listed in permissions.items():
-            if not isinstance(listed, list):
-                raise ConfigurationError(f'{where}: "{access}" must be a list, such as ["order/*"]')
-            rules += [_rule(where, "permit", role, access, *_read_keys(keys, where)) for keys in listed]
+        rules += _role_rules(role, permissions, f"{origin}, [roles.{role}]")
     holders = table.table("grants")
     grants = Table(holders, f"{origin}, [grants]", holders)
     for name in holders:
@@ -87,6 +82,19 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
         raise ConfigurationError(f"{origin}: {error.message}") from error
 
 
+def _role_rules(role: str, permissions: Mapping[str, Any], where: str) -> list[Rule]:
+    table = Table(permissions, where, (*ACCESSES, "read_tables"))
+    rules = [_rule(where, "role", role)]
+    for access in ACCESSES:
+        listed = permissions.get(access, [])
+        if not isinstance(listed, list):
+            raise ConfigurationError(f'{where}: "{access}" must be a list, such as ["order/*"]')
+        rules += [_rule(where, "permit", role, access, *_read_keys(keys, where)) for keys in listed]
+    if "read_tables" in table:
+        rules += [_rule(where, "read-table", role, name) for name in table.texts("read_tables")]
+    return rules
+
+
 def policy_document(policy: Policy) -> dict[str, Any]:
     """Return a policy as a TOML table, in the form that `read_policy` accepts."""
     document: dict[str, Any] = {"access_control": policy.enabled}
@@ -101,6 +109,8 @@ def policy_document(policy: Policy) -> dict[str, Any]:
     for role, permissions in policy.roles.items():
         for keys, access in permissions:
             roles[role].setdefault(access, []).append(keys_document(*keys))
+    for role, names in policy.tables.items():
+        roles[role]["read_tables"] = sorted(names)
     quotas: dict[str, dict[str, str | int]] = {}
     for prefix, (size, count) in sorted(policy.quotas.items()):
         limits: dict[str, str | int] = {}

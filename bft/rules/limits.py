@@ -81,6 +81,7 @@ SEALED_BYTES_MAX: Final = 4096  # of a sealed value as JSON
 INDEX_EXPONENT_BIAS: Final = 1 << 31  # added to a number's exponent in an index, so that its bytes sort correctly
 PAGE_ROWS_MAX: Final = 1000
 PAGE_ROW_BYTES_MAX: Final = _MIB // 4  # of a page with more than one row
+SELECTED_PARTS_MAX: Final = 32  # of a key or an index's value, in a built-in query
 MIGRATION_WORK_MAX: Final = OPERATION_WORK_MAX // 8  # a slice ends after this much work
 MIGRATION_ROWS_MAX: Final = 512
 MIGRATION_RETRY_DOUBLINGS_MAX: Final = 6  # a minute

@@ -7,7 +7,8 @@ from typing import Final, Literal, TypeAlias
 
 from bft.rules.refusals import RefusalKind, quoted_key
 
-ROOT: Final = "root"  #: The built-in role that includes every right and every other role.
+ROOT: Final = "root"  #: The built-in role that includes the rights to all keys, and every other role.
+ALL_TABLES: Final = "*"  # in place of a table's name in the policy
 
 Access: TypeAlias = Literal["read", "write"]  #: The kinds of access to a key.
 Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; an end of None means no upper bound

@@ -16,6 +16,7 @@ from bft.service import scalars
 _NUMBER_END: Final = 10**KEY_DIGITS_MAX
 _DECIMAL_END: Final = 10**DECIMAL_DIGITS_MAX
 _INVERTED: Final = bytes(range(255, -1, -1))
+_TYPE_KEYWORDS: Final[tuple[str, ...]] = ("type", "format", "x-places")
 
 # --- tables
 
@@ -27,6 +28,11 @@ class KeyPart(NamedTuple):
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     weight: int = 1  # multiplied by `Prices.table_key`
+    scalar: dict[str, Any] | None = None  # the schema of a scalar type, without its bounds, which a key ignores
+
+    @property
+    def schema(self) -> dict[str, Any]:
+        return self.scalar or {"type": self.type}
 
 
 def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
@@ -49,7 +55,8 @@ def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
         scalars.require_type(value, schema)
         return part.encode(value)
 
-    return part._replace(encode=checked, weight=SCALAR_KEY_WEIGHT)
+    unbounded = {keyword: schema[keyword] for keyword in _TYPE_KEYWORDS if keyword in schema}
+    return part._replace(encode=checked, weight=SCALAR_KEY_WEIGHT, scalar=unbounded)
 
 
 def _scalar_part(name: str, places: int) -> KeyPart:

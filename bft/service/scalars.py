@@ -237,6 +237,11 @@ def canonical_text(text: str, schema: _Schema) -> str:
         raise ValueError(str(error)) from None
 
 
+def value_in(text: str, format_name: str) -> object:
+    """Parse a text in one of the formats.  Raises ValueError or OverflowError."""
+    return _FORMATS[format_name].read(text)
+
+
 def require_type(value: object, schema: _Schema) -> None:
     """Raise TypeError unless the value has the Python type of a scalar's schema.  A datetime is not a valid date."""
     expected = _FORMATS[schema["format"]].python_type

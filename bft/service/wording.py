@@ -148,6 +148,7 @@ SENTENCES: Final = {
         '"north/*"; the clients of owner have no prefix'
     ),
     RefusalKind.RULE_SUSPENSION: "the name of a suspended operation must be 1 to 64 characters from A-Z a-z 0-9 _",
+    RefusalKind.RULE_TABLE: 'the name of a table must be 1 to 64 characters from A-Z a-z 0-9 _, or "*" for all tables',
     RefusalKind.RULE_QUOTA: "a quota must specify a size, a number of keys, or both, each less than 2^63",
     # --- membership changes
     RefusalKind.CHANGE_MALFORMED: "the membership change is malformed",

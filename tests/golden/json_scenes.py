@@ -47,18 +47,25 @@ admin = ["root"]
 size = "1 MiB"
 keys = 500
 """
+_READER: Final = """access_control = true
+roles.reader.read_tables = ["*"]
+grants.default = ["reader"]
+"""
 _BELL: Final = """\
-from bft.service import ApplicationError, Context, ReadContext, Service, Topic, operation, query, timer
+from bft.service import ApplicationError, Context, ReadContext, Service, Table, Topic, operation, query, timer
 
 
 class Bell(Service):
     rings = Topic[int]()
+    presses = Table[str, int]()
+    by_times = presses.index(lambda times: times)
 
     @operation
     def press(self, ctx: Context, times: int) -> int:
         if times < 1:
             raise ApplicationError("too_few", "press at least once")
         self.rings.emit(ctx, "door", times)
+        self.presses.put(ctx, "door", times)
         self.echo.schedule(ctx, ctx.time_ns)
         return times
 
@@ -208,6 +215,11 @@ def own_service(fields: Fields, directory: Path) -> None:
     fields.run("receipt make", archive, "--offset", 1, "--out", receipt, *keys, case="event")
     fields.run("journal releases", archive, *keys, "--out", directory / "releases")
     fields.run("journal replay", archive, "--service", KEY_VALUE, *keys, case="differs", code=ExitCode.DIVERGED)
+
+    (directory / "policy.toml").write_text(_READER)
+    cluster.bft("policy", "apply", directory / "policy.toml", *at)
+    fields.run("table", *at, varying=("row_schema",))
+    fields.run("table", "presses", *at, case="rows")
 
 
 # --- with a primary that equivocates

@@ -82,7 +82,7 @@ METHODS = {
     name: method
     for owner in (Client, Admin)
     for name, method in inspect.getmembers(owner, inspect.isfunction)
-    if not name.startswith("_") and name not in ("close", "service")  # this cluster has no typed service
+    if not name.startswith(("_", "table")) and name not in ("close", "service")  # this cluster has no typed service
 }
 
 

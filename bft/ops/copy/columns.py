@@ -9,7 +9,6 @@ from functools import partial
 from typing import Annotated, Any, Final, NamedTuple
 from uuid import UUID
 
-import msgspec.inspect
 import msgspec.json
 
 from bft.ops.sql.database import ColumnType, with_digest
@@ -67,13 +66,12 @@ def key_column(declared: str, *, is_last: bool) -> Column:
     else:
         places = int(declared.removeprefix("decimal with ").removesuffix(" places"))
         python_type = Annotated[Decimal, scalars.places(places)]
-    decode = key_part(python_type, declared, is_last=is_last).decode
-    schema = scalars.schema_of(msgspec.inspect.type_info(python_type), declared)
-    if schema is None:
-        return Column(_COLUMNS[declared].type, decode)
-    column = _COLUMNS[schema["format"]]
-    text_of = scalars.scalar_writer(schema)
-    return Column(column.type, lambda stored: column.convert(text_of(decode(stored))))
+    part = key_part(python_type, declared, is_last=is_last)
+    if part.scalar is None:
+        return Column(_COLUMNS[declared].type, part.decode)
+    column = _COLUMNS[part.scalar["format"]]
+    text_of = scalars.scalar_writer(part.scalar)
+    return Column(column.type, lambda stored: column.convert(text_of(part.decode(stored))))
 
 
 def timestamp(moment: datetime) -> str:

@@ -14,7 +14,7 @@ from bft.config.policy import key_text, keys_text, size_text
 from bft.governance.policy import Policy, PolicyChange
 from bft.kv import prefix_end
 from bft.service import ApplicationError
-from bft.service.grants import ACCESSES, ROOT, Range
+from bft.service.grants import ACCESSES, ALL_TABLES, ROOT, Range
 from bft.state.quotas import Limits
 from bft_crypto.names import OWNER, member_of, prefix_of
 
@@ -28,6 +28,7 @@ class _Danger(IntEnum):
     NO_ACCESS_CONTROL = auto()
     ROOT = auto()
     JOURNAL = auto()
+    TABLES = auto()
     WRITES_OTHERS_KEYS = auto()
     READS_OTHERS_KEYS = auto()
     NO_QUOTA = auto()
@@ -40,14 +41,17 @@ _Effect = tuple[_Danger, str]
 
 
 class _Rights(NamedTuple):
-    """The roles of a name, and the sets of keys that it may read and write."""
+    """The roles of a name, the sets of keys that it may read and write, and the set of tables that it may read."""
 
     roles: frozenset[str] = frozenset()
     read: int = 0
     write: int = 0
+    tables: int = 0
 
     def without(self, other: "_Rights") -> "_Rights":
-        return _Rights(self.roles - other.roles, self.read & ~other.read, self.write & ~other.write)
+        return _Rights(
+            self.roles - other.roles, self.read & ~other.read, self.write & ~other.write, self.tables & ~other.tables
+        )
 
     def by_access(self) -> list[tuple[str, int]]:
         both = self.read & self.write
@@ -93,6 +97,7 @@ class _Keys:
     """Represents sets of keys as integers.  Bit i stands for the keys between the i-th range bound and the next.
 
     A hostile proposal may give thousands of names thousands of ranges each, and integers can be compared quickly.
+    In a set of tables, bit 0 stands for all tables that neither policy names.
     """
 
     def __init__(self, now: Policy, after: Policy, members: Sequence[str]) -> None:
@@ -104,6 +109,9 @@ class _Keys:
             ranges += map(_below, policy.quotas)
         self._bounds = sorted({b"", *[bound for keys in ranges for bound in keys if bound is not None]})
         self._places = {bound: place for place, bound in enumerate([*self._bounds, None])}
+        named = {table for policy in (now, after) for tables in policy.tables.values() for table in tables}
+        self._tables = [ALL_TABLES, *sorted(named - {ALL_TABLES})]
+        self._table_places = {table: place for place, table in enumerate(self._tables)}
         self._of_roles = {policy.revision: self._roles_in(policy) for policy in (now, after)}
         self._owned = {member: self.within(homes[member]) if member in homes else 0 for member in members}
         elsewhere = ~sum(self._owned.values())
@@ -120,8 +128,25 @@ class _Keys:
             for keys, granted in permissions:
                 for access in ACCESSES[granted]:
                     sets[access] |= self.within(keys)
-            found[role] = _Rights(read=sets["read"], write=sets["write"])
+            tables = self._table_set(policy.tables.get(role, set()))
+            found[role] = _Rights(read=sets["read"], write=sets["write"], tables=tables)
         return found
+
+    def _table_set(self, names: set[str]) -> int:
+        if ALL_TABLES in names:
+            return (1 << len(self._tables)) - 1
+        return sum(1 << self._table_places[name] for name in names)
+
+    def tables_text(self, tables: int) -> str:
+        if tables & 1:
+            return "all tables, including future ones"
+        shown = list[str]()
+        while tables and len(shown) < _RANGES_SHOWN:
+            shown.append(self._tables[(tables & -tables).bit_length() - 1])
+            tables = tables & (tables - 1)
+        if tables:
+            shown.append(f"and {tables.bit_count()} more tables")
+        return ", ".join(shown)
 
     def within(self, keys: Range) -> int:
         return (1 << self._places[keys[1]]) - (1 << self._places[keys[0]])
@@ -131,11 +156,13 @@ class _Keys:
         roles = policy.roles_of(name) if policy.enabled else frozenset()
         read = 0
         write = 0
+        tables = 0
         for role in roles:
             held = self._of_roles[policy.revision][role]
             read = read | held.read
             write = write | held.write
-        return _Rights(roles, read, write)
+            tables = tables | held.tables
+        return _Rights(roles, read, write, tables)
 
     def owners(self, keys: int) -> list[str]:
         return [member for member, owned in self._owned.items() if owned & keys]
@@ -188,9 +215,13 @@ def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
             kept = all_lost.without(lost)
             gained = gained.without(all_then.without(all_before))
             lost = lost.without(all_lost)
+        if lost.tables & 1:  # otherwise it would seem to lose the tables that are still granted by name
+            kept = kept._replace(tables=then.tables)
         yield from _gains(name, gained, keys)
         for verb, rights in (("loses", lost), ("keeps", kept)):
             yield from [(_Danger.LOSS, f"{name} {verb} the role {role}") for role in sorted(rights.roles)]
+            if rights.tables:
+                yield _Danger.LOSS, f"{name} {verb} the right to read every row of {keys.tables_text(rights.tables)}"
             for access, some in rights.by_access():
                 if some:
                     yield _Danger.LOSS, f"{name} {verb} the right to {access} {keys.text(some)}"
@@ -221,6 +252,8 @@ def _who(name: str, members: Sequence[str]) -> str:
 def _gains(name: str, gained: _Rights, keys: _Keys) -> Iterator[_Effect]:
     member = member_of(name)
     who = _who(name, keys.members)
+    if gained.tables:
+        yield _Danger.TABLES, f"{who} MAY READ EVERY ROW OF {keys.tables_text(gained.tables)}"
     if ROOT in gained.roles:
         yield _Danger.ROOT, f"{who} BECOMES ROOT: it may read and write all keys, and has every role"
         return

@@ -2,12 +2,15 @@
 
 from pathlib import Path
 
+from bft.client import Client
 from bft.client.admin import Admin
 from bft.config.policy import load_policy
 from bft.errors import ConfigurationError
 from bft.governance.policy import Policy, PolicyChange
 from bft.rules.limits import COMMAND_BYTES_MAX
+from bft.rules.refusals import DENIED
 from bft.service import ApplicationError
+from bft.service.grants import ALL_TABLES
 
 
 async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:
@@ -45,4 +48,22 @@ async def check_suspended(change: PolicyChange, admin: Admin) -> None:
         raise ConfigurationError(
             f"nothing was changed: the service has no operation, query or timer {unknown[0]!r} to suspend; expected "
             f"one of {', '.join(known)}"
+        )
+
+
+async def check_tables(change: PolicyChange, client: Client) -> None:
+    """Raise ConfigurationError if the change grants a table that is not declared, or that cannot be read yet."""
+    names = [str(rule[2]) for rule in change.added if rule[0] == "read-table"]
+    if not names:
+        return
+    try:
+        await client.tables()
+    except ApplicationError as refusal:
+        if refusal.code != DENIED:
+            raise ConfigurationError(f"cannot grant read_tables: {refusal.message}") from refusal
+    known = [*(await Admin(client).declarations())["tables"], ALL_TABLES]
+    unknown = [name for name in names if name not in known]
+    if unknown:
+        raise ConfigurationError(
+            f"cannot grant read_tables: the service has no table {unknown[0]!r}; expected one of {', '.join(known)}"
         )

@@ -6,7 +6,17 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.golden.executions import cutoffs, depot_history, depths, key_value, large_store, refusals, typed, user_roles
+from tests.golden.executions import (
+    cutoffs,
+    depot_history,
+    depths,
+    key_value,
+    large_store,
+    refusals,
+    table_reads,
+    typed,
+    user_roles,
+)
 from tests.golden.executions.deadlines import history as deadlines
 from tests.golden.files import GOLDEN, release_order
 
@@ -29,6 +39,7 @@ RECORDINGS = {
     "deadlines.txt": Recording(deadlines.lines, since="0.3"),
     "user_roles.txt": Recording(user_roles.lines, since="0.3"),
     "cutoffs.txt": Recording(cutoffs.lines, since="0.3"),
+    "table_reads.txt": Recording(table_reads.lines, since="0.3"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 

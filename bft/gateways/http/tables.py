@@ -1,0 +1,59 @@
+"""The built-in queries about tables, as the gateway serves them under /tables/."""
+
+from typing import Final
+
+from bft.ops.interface import Interface, Signature
+from bft.service.calls import Method
+from bft.service.schema import Schema
+from bft.service.table_queries import GET, LIST, PAGE
+
+_STRING: Final[Schema] = {"type": "string"}
+_STRINGS: Final[Schema] = {"type": "array", "items": _STRING}
+_INTEGER: Final[Schema] = {"type": "integer"}
+_NULL: Final[Schema] = {"type": "null"}
+_ANY: Final[Schema] = {}  # the document is public, so it does not describe the service's tables
+_INFO_FIELDS: Final = {
+    "name": _STRING,
+    "key_types": _STRINGS,
+    "row_schema": _ANY,
+    "indexes": _STRINGS,
+    "rows": _INTEGER,
+    "set_aside": _INTEGER,
+}
+_INFO: Final[Schema] = {
+    "type": "object",
+    "title": "TableInfo",
+    "properties": _INFO_FIELDS,
+    "required": list(_INFO_FIELDS),
+}
+_ROW: Final[Schema] = {
+    "type": "object",
+    "title": "TableRow",
+    "properties": {"key": _ANY, "row": _ANY, "unconverted": {"type": "boolean"}},
+    "required": ["key", "row"],
+}
+_PAGE: Final[Schema] = {
+    "type": "object",
+    "title": "TablePage",
+    "properties": {"items": {"type": "array", "items": _ROW}, "cursor": {"anyOf": [_STRING, _NULL]}},
+    "required": ["items", "cursor"],
+}
+
+
+def _signature(method: Method, result: Schema, summary: str) -> Signature:
+    description = f"{summary} Requires a role with read_tables."
+    return Signature(
+        query=True, role=None, arguments=method.arguments.schema(1), result=result, description=description
+    )
+
+
+TABLES: Final = Interface(
+    version=1,
+    operations={
+        LIST.name: _signature(LIST, {"type": "array", "items": _INFO}, "List the tables that the caller may read."),
+        GET.name: _signature(GET, {"anyOf": [_ROW, _NULL]}, "Get the row whose key has these parts, or null."),
+        PAGE.name: _signature(PAGE, _PAGE, "Get one page of a table or an index."),
+    },
+)
+# An operation named `tables` has only the paths /tables and /tables/receipt, so it cannot clash with these.
+TABLE_PATHS: Final = {"/tables/list": LIST.name, "/tables/get": GET.name, "/tables/page": PAGE.name}

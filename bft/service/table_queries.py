@@ -1,0 +1,210 @@
+"""FROZEN: the built-in queries that read any table of a typed service.  They require version 3 of execution.
+
+A replica answers them itself, so a service cannot be tricked into forwarding one.  The encoding is in
+docs/reference/typed-encoding.md.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Annotated, Any, Final
+
+from msgspec import Meta, Raw
+from msgspec.structs import asdict
+
+from bft.rules.limits import SELECTED_PARTS_MAX
+from bft.rules.refusals import TypedRefusal, quoted_name
+from bft.service.calls import Method, malformed_call
+from bft.service.canonical import NAME, dumps_in_order, work_of
+from bft.service.grants import ALL_TABLES
+from bft.service.migrations import report_on
+from bft.service.pages import Page, after_cursor, page_of, page_size
+from bft.service.state_machine import ReadContext, StateMachine
+from bft.service.table_selection import Part, index_range, key_as_json, key_parts
+from bft.service.tables import Index, Table, split_stamp
+from bft.service.typed import Service
+from bft.service.users import ACT_FOR_USERS, Roles, split_roles, split_user
+
+TABLE_QUERY: Final = b'["$tables.'  # the beginning of each of these queries
+
+_Parts = Annotated[tuple[Part, ...], Meta(max_length=SELECTED_PARTS_MAX)]
+_AnyTable = Table[Any, Any]
+
+
+def answer_table_query(
+    service: StateMachine,
+    ctx: ReadContext,
+    call: bytes,
+    *,
+    tables_of_roles: Callable[[Roles | None], list[Collection[str]]],
+    releases_may_differ: bool,
+) -> bytes:
+    """Answer any bytes that begin with `TABLE_QUERY`.  Raises ApplicationError.
+
+    `tables_of_roles` is `Policy.readable_tables` for the client.
+    """
+    prices = ctx.store.rules.prices
+    ctx.store.charge(prices.call)
+    if not isinstance(service, Service):
+        raise TypedRefusal.NO_TABLES.error()
+    method = next((each for each in (LIST, GET, PAGE) if call.startswith(each.head)), None)
+    if method is None:
+        raise malformed_call()
+    caller = ctx.client_name
+    roles = None
+    if call.endswith(b"]]"):
+        call, roles = split_roles(call)
+    if call.endswith(b'"]'):
+        call, user = split_user(call)
+        ctx.require(ACT_FOR_USERS)
+        caller = f"the user {user} of {ctx.client_name}"
+        roles = roles or ()  # unlike other rights, this one reaches a user only through a selected role
+    granted = tables_of_roles(roles)
+    ctx.store.charge(prices.selected_rule * len(granted))
+    if not any(granted):
+        raise TypedRefusal.TABLES_DENIED.error(name=caller)
+    reader = _Reader(service, caller, granted, releases_may_differ=releases_may_differ)
+    answer: bytes = method.function(reader, ctx, **asdict(method.arguments_of(ctx, call)))
+    return answer
+
+
+class _Reader:
+    """The tables as one caller may see them.
+
+    A successor may declare a new table without a mark, which replicas with the release in force do not know.  Such a
+    table cannot have rows yet.  While the replicas may run different releases, an empty table and an unknown one
+    therefore give the same answers: neither is listed, and both have no rows.
+    """
+
+    def __init__(
+        self, service: Service, caller: str, granted: Iterable[Collection[str]], *, releases_may_differ: bool
+    ) -> None:
+        self._tables: Final = service._tables
+        self._caller: Final = caller
+        self._granted: Final = [tables for tables in granted if tables]
+        self._releases_may_differ: Final = releases_may_differ
+
+    def list(self, ctx: ReadContext) -> bytes:
+        readable = [self._tables[name] for name in sorted(self._tables) if self._may_read(name)]
+        answer = dumps_in_order([_description(ctx, table) for table in readable if not self._is_hidden(ctx, table)])
+        ctx.store.charge(work_of(answer, ctx.store.rules.prices))
+        return answer
+
+    def get(self, ctx: ReadContext, table: str, key: _Parts) -> bytes:
+        found = self._table(ctx, table)
+        if found is None:
+            return b"null"
+        if len(key) != len(found._parts):
+            raise TypedRefusal.KEY_PARTS.error(table=table, types=", ".join(found.key_types), count=len(key))
+        encoded = b"/".join(key_parts(ctx, found, key))
+        data = found._stored_under(ctx.store, encoded)
+        return b"null" if data is None else dumps_in_order(_item(ctx, found, encoded, data))
+
+    def page(
+        self,
+        ctx: ReadContext,
+        *,
+        table: str,
+        index: str | None = None,
+        leading: _Parts = (),
+        start: Part = None,
+        stop: Part = None,
+        cursor: str | None = None,
+        limit: int = 100,
+        reverse: bool = False,
+    ) -> bytes:
+        found = self._table(ctx, table)
+        if found is None:
+            return dumps_in_order(Page([], None))
+        limit = page_size(limit)
+        if index is not None:
+            ordered = _index(ctx, found, index)
+            selected = index_range(ctx, ordered, leading, start, stop)
+            first, end = after_cursor(cursor, ordered._prefix, *selected, reverse=reverse)
+            rows = ordered._rows(ctx, first, end, limit=limit + 1, reverse=reverse)
+        elif start is not None or stop is not None:
+            raise TypedRefusal.BOUND_WITHOUT_INDEX.error()
+        else:
+            first, end = after_cursor(cursor, found._prefix, *_key_range(ctx, found, leading), reverse=reverse)
+            ctx.store.charge(ctx.store.rules.prices.table_range)
+            stored = ctx.store.range(first, max(first, end), limit=limit + 1, reverse=reverse)
+            skipped = len(found._prefix)
+            rows = ((place[skipped:], place[skipped:], data) for place, data in stored)
+        page = page_of(ctx, rows, limit, lambda _, key, data: (key, _item(ctx, found, key, data)))
+        return dumps_in_order({"items": [each.row for each in page.items], "cursor": page.cursor})
+
+    def _may_read(self, name: str) -> bool:
+        return any(name in tables or ALL_TABLES in tables for tables in self._granted)
+
+    def _is_hidden(self, ctx: ReadContext, table: _AnyTable) -> bool:
+        return self._releases_may_differ and not table._count_stored(ctx.store, b"")
+
+    def _table(self, ctx: ReadContext, name: str) -> _AnyTable | None:
+        """Return a table, or None if it has no rows and other replicas may not know it.  Raises ApplicationError."""
+        if not self._may_read(name):
+            raise TypedRefusal.TABLE_DENIED.error(name=self._caller, table=quoted_name(name))
+        if self._releases_may_differ and NAME.fullmatch(name):
+            rows, _ = ctx.store.count(f"{name}/".encode(), f"{name}0".encode())  # the same work in every release
+            if not rows:
+                return None
+        if name not in self._tables:
+            raise TypedRefusal.TABLE_UNKNOWN.error(table=quoted_name(name))
+        return self._tables[name]
+
+
+def _description(ctx: ReadContext, table: _AnyTable) -> dict[str, object]:
+    migration = report_on(table, ctx.store, ctx.version)
+    return {
+        "name": table.name,
+        "key_types": table.key_types,
+        "row_schema": table.rows.schema(ctx.version),
+        "indexes": list(_indexes(ctx, table)),
+        "rows": table._count_stored(ctx.store, b""),
+        "set_aside": 0 if migration is None else migration.set_aside,
+    }
+
+
+def _indexes(ctx: ReadContext, table: _AnyTable) -> dict[str, Index[Any, Any, Any]]:
+    return {each.name: each for each in table._indexes if each._exists_in(ctx.version)}
+
+
+def _index(ctx: ReadContext, table: _AnyTable, name: str) -> Index[Any, Any, Any]:
+    indexes = _indexes(ctx, table)
+    if name not in indexes:
+        names = ", ".join(indexes) or "none"
+        raise TypedRefusal.INDEX_UNKNOWN.error(table=table.name, index=quoted_name(name), names=names)
+    return indexes[name]
+
+
+def _key_range(ctx: ReadContext, table: _AnyTable, leading: tuple[Part, ...]) -> tuple[bytes, bytes]:
+    """Return the range of the keys that begin with these parts, which may be a whole key."""
+    if len(leading) > len(table._parts):
+        raise TypedRefusal.KEY_PARTS.error(table=table.name, types=", ".join(table.key_types), count=len(leading))
+    shared = b"/".join([table.name.encode(), *key_parts(ctx, table, leading)])
+    if len(leading) == len(table._parts):
+        return shared, shared + b"\0"
+    return shared + b"/", shared + b"0"  # the character after the slash
+
+
+def _item(ctx: ReadContext, table: _AnyTable, key: bytes, data: bytes) -> dict[str, object]:
+    """Return a row as the service would read it.  If that fails, return it as stored, so that it blocks no page."""
+    table._charge_key(ctx)
+    typed = table._key_in(key)
+    shown = key_as_json(ctx, table, typed)
+    try:
+        return {"key": shown, "row": Raw(table.rows.encode(ctx, table._current(ctx, typed, data)))}
+    except MemoryError:  # depends on the host
+        raise
+    except Exception:  # noqa: BLE001 - a migration may raise anything
+        ctx.store.charge(ctx.store.rules.prices.refusal)  # raises again if the error was `too_much_work`
+        return {"key": shown, "row": Raw(split_stamp(data).json), "unconverted": True}
+
+
+def _declared(function: Callable[..., bytes]) -> Method:
+    method = Method(function)
+    name = f"$tables.{function.__name__}"
+    method.declare(name, name)
+    return method
+
+
+LIST: Final = _declared(_Reader.list)
+GET: Final = _declared(_Reader.get)
+PAGE: Final = _declared(_Reader.page)

@@ -7,6 +7,7 @@ from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
 from bft.rules.refusals import DENIED
 from bft.service.events import EventRetention, Offset, ServiceEvent
 from bft.service.grants import ROOT, Access, Grants
+from bft.service.key_directory import KeyDirectory
 from bft.service.marks import retired, since
 from bft.service.newer_values import OlderClassWarning, Unknown
 from bft.service.pages import Item, Page
@@ -36,6 +37,7 @@ __all__ = [
     "Grants",
     "Index",
     "Item",
+    "KeyDirectory",
     "Meta",
     "Offset",
     "OlderClassWarning",

@@ -52,6 +52,11 @@ def test_the_wheel_has_only_names_that_are_bft_or_begin_with_bft_(wheel: Path) -
     assert {name for name in names if not name.endswith(".dist-info")} == {"bft", "bft_bench", "bft_crypto"}
 
 
+def test_the_wheel_contains_the_sealing_module_and_its_types(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        assert {"bft/gateways/http/seal.js", "bft/gateways/http/seal.d.ts"} <= set(archive.namelist())
+
+
 def test_the_installed_command_writes_the_verifier_page(installed: Path, tmp_path: Path) -> None:
     subprocess.run([installed / "bft", "receipt", "page", "--out", "page.html"], cwd=tmp_path, check=True)
     assert (tmp_path / "page.html").read_bytes() == (ROOT / "bft" / "proofs" / "verify.html").read_bytes()

@@ -29,7 +29,7 @@ _CREATED_BY_USERS: Final = {
     *("ApplicationError", "EventRetention", "ServiceHarness"),
 }
 # Users subclass these, so a new abstract method would break their code.
-_SUBCLASSED_BY_USERS: Final = {"StateMachine", "Service"}
+_SUBCLASSED_BY_USERS: Final = {"StateMachine", "Service", "KeyDirectory"}
 # Only the name and the bases are promised: `Meta` is msgspec's, and `KeyValue` is used as any other `StateMachine`.
 _OPAQUE: Final = {"Meta", "KeyValue"}
 # docs/reference/api.md does not show these members, which subclasses inherit as well.

@@ -86,7 +86,7 @@ def test_every_refusal_price_and_limit_is_recorded() -> None:
 
 
 def test_a_recorded_request_provokes_every_refusal() -> None:
-    names = ("refusals.txt", "depot.txt", "cutoffs.txt", "user_roles.txt", "table_reads.txt")
+    names = ("refusals.txt", "depot.txt", "cutoffs.txt", "user_roles.txt", "table_reads.txt", "key_directory.txt")
     paths = [path_of(name, version) for name in names for version in RULES]
     recorded = "".join([path.read_text() for path in paths]).replace("\\'", "'")
 

@@ -8,15 +8,14 @@ from uuid import UUID
 from bft.service import (
     ApplicationError,
     Context,
+    KeyDirectory,
     Meta,
     Opening,
     Page,
-    PublicKey,
     ReadContext,
     Record,
     Seal,
     Sealed,
-    Service,
     Table,
     Topic,
     operation,
@@ -69,23 +68,18 @@ def caller(ctx: ReadContext) -> str:
     return f"user {ctx.user}" if ctx.user else ctx.client_name
 
 
-class Auction(Service):
+class Auction(KeyDirectory):
     """Sells lots to the highest bidder.  No operator learns a price before the bidding has ended."""
 
     version = 2
+    key_role = "notary"
 
     lots = Table[UUID, Lot]()
     by_status = lots.index(lambda lot: (lot.status, lot.closes))
     by_winner = lots.index(lambda lot: lot.winner if lot.status == "settled" else None, since=2)
     fees = lots.migration(with_fee, since=2)
     bids = Table[tuple[UUID, str], Sealed]()
-    keys = Table[str, PublicKey]()
     news = Topic[Lot]()
-
-    @operation(role="notary")
-    def set_key(self, ctx: Context, key: PublicKey) -> None:
-        """Publish or replace the key with which bids are sealed for the caller's member."""
-        self.keys.put(ctx, ctx.member, key)
 
     @operation(role="trader")
     def offer(
@@ -152,11 +146,6 @@ class Auction(Service):
     def sealed_bids(self, ctx: ReadContext, id: UUID, cursor: str | None = None) -> Page[tuple[UUID, str], Sealed]:
         """The bids on a lot, for its notary to open."""
         return self.bids.page(ctx, id, cursor=cursor)
-
-    @query
-    def key(self, ctx: ReadContext, member: Name) -> PublicKey | None:
-        """The key for which to seal a bid."""
-        return self.keys.get(ctx, member)
 
     @query
     def whoami(self, ctx: ReadContext) -> str:

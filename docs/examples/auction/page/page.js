@@ -1,5 +1,4 @@
 import { logIn } from "./login.js";
-import { seal } from "./seal.js";
 import { GATEWAY } from "./settings.js";
 
 const tell = (text) => (document.getElementById("told").textContent = text);
@@ -18,6 +17,7 @@ const call = async (name, body) => (await post(name, body)).json();
 
 async function bid(id, lot, price) {
   if (!/^[0-9]+(\.[0-9]{1,2})?$/.test(price)) throw new Error("Write a price such as 70.50.");
+  const { seal } = await import(`${GATEWAY}/seal.js`);
   const key = await call("key", { member: lot.notary });
   const { sealed, opening } = await seal("bid", { price }, [id, me], { [lot.notary]: key });
   await call("bid", { id, sealed });

@@ -1,9 +1,10 @@
-// Seals a value in the browser as `bft.sealing.seal` does, so that not even the gateway sees it.
+// Seals a value in the browser as `bft.sealing.seal` does.  seal.d.ts documents the function.
 // docs/coding/private-values.md has the construction, and RFC 9180 the steps of HPKE.
 
 const utf8 = (text) => new TextEncoder().encode(text);
 const joined = (...parts) => Uint8Array.from(parts.flatMap((part) => [...(typeof part === "string" ? utf8(part) : part)]));
 const base64 = (bytes) => btoa(String.fromCharCode(...bytes));
+const VALUE_BYTES_MAX = 4096;
 const KEM = joined("KEM", [0, 0x20]); // X25519
 const SUITE = joined("HPKE", [0, 0x20, 0, 1, 0, 2]); // X25519, HKDF-SHA256, AES-256-GCM
 
@@ -30,18 +31,33 @@ async function encrypt(plaintext, recipient, info) {
   return joined(encapsulated, new Uint8Array(await crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, plaintext)));
 }
 
-/** `readers` has each member's public key in base64. Returns the `Sealed` and the `Opening` as the gateway takes them. */
+function sized(part) {
+  const length = new DataView(new ArrayBuffer(8));
+  length.setBigUint64(0, BigInt(part.length));
+  return joined(new Uint8Array(length.buffer), part);
+}
+
 export async function seal(name, value, place, readers) {
-  const salt = crypto.getRandomValues(new Uint8Array(32));
+  if (!globalThis.crypto?.subtle) throw new Error("sealing requires WebCrypto: load the page over HTTPS or from localhost");
+  if (!Array.isArray(place) || !place.every((part) => typeof part === "string" || Number.isSafeInteger(part))) {
+    throw new TypeError("a place must be an array of strings and integers");
+  }
   const json = JSON.stringify(value);
+  const size = utf8(json).length;
+  if (size > VALUE_BYTES_MAX) throw new RangeError(`a sealed value must be at most ${VALUE_BYTES_MAX} bytes as JSON, got ${size}`);
+  const salt = crypto.getRandomValues(new Uint8Array(32));
   const label = utf8(JSON.stringify([name, ...place]));
-  const sized = (part) => joined([0, 0, 0, 0, 0, 0, part.length >> 8, part.length & 255], part);
   const commitment = await crypto.subtle.digest("SHA-256", joined("bft-sealed-v1", [0], sized(label), sized(salt), sized(utf8(json))));
-  const plaintext = joined(salt, json, " ".repeat(-utf8(json).length & 255));
+  const plaintext = joined(salt, json, " ".repeat(-size & 255));
   const boxes = {};
   for (const [member, key] of Object.entries(readers)) {
-    const recipient = Uint8Array.from(atob(key), (character) => character.charCodeAt(0));
-    boxes[member] = base64(await encrypt(plaintext, recipient, joined("bft-sealed-v1", label)));
+    try {
+      const recipient = Uint8Array.from(atob(key), (character) => character.charCodeAt(0));
+      boxes[member] = base64(await encrypt(plaintext, recipient, joined("bft-sealed-v1", label)));
+    } catch (cause) {
+      if (cause.name === "NotSupportedError") throw new Error("sealing requires X25519: use a newer browser", { cause });
+      throw new TypeError(`the sealing key of ${member} is missing or unusable: remove that member from the readers`, { cause });
+    }
   }
   return { sealed: { commitment: base64(new Uint8Array(commitment)), boxes }, opening: { salt: base64(salt), json } };
 }

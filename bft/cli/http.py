@@ -35,7 +35,12 @@ _ORIGIN: Final = re.compile(r"https?://(?:[a-z0-9.-]+|\[[0-9a-f:]+\])(?::[0-9]+)
     help="The required audience of the users' tokens, which is the application's id at the provider.",
 )
 @click.option(
-    "--oidc-claim", metavar="NAME", default="sub", show_default=True, help="The claim that contains the user's name."
+    "--oidc-claim",
+    metavar="NAME",
+    default="sub",
+    show_default=True,
+    help="The claim that contains the user's name. The name can never be erased from the journal's archives, "
+    "so choose an opaque id rather than personal data such as email.",
 )
 @click.option(
     "--oidc-client",

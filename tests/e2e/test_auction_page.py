@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import shutil
 import socket
 import subprocess
 import sys
@@ -20,8 +19,8 @@ from auction import BID, Auction
 import bft.sync
 from bft.ops.free_addresses import free_base_port
 from bft.sealing import SealingKey, unseal
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, serving, wait_until
-from tests.e2e.transcript import Transcript
+from tests.e2e.harness import ROOT, Cluster, serving, wait_until
+from tests.e2e.transcript import Transcript, example
 from tests.unit.proofs.chromium import Tab, chromium
 
 pytestmark = pytest.mark.e2e
@@ -49,11 +48,8 @@ def folder(page: Transcript) -> Path:
 
 
 @pytest.fixture
-def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Transcript]:
-    monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}")
-    with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "auction.md", tmp_path)) as page:
-        shutil.copytree(ROOT / "docs" / "examples" / "auction", tmp_path / "owner")
-        page.follow("Run it")
+def page(tmp_path: Path) -> Iterator[Transcript]:
+    with example("auction.md", "auction", tmp_path) as page:
         yield page
         page.follow("Stop")
 

@@ -13,6 +13,7 @@ import io
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ from unittest import mock
 from bft.cli import main
 from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, redirected
+from tests.e2e.harness import ENVIRONMENT, ROOT, redirected
 
 _WAITS = ("waiting for the approvals of ", "waiting: ")
 _CONFIRMED = "[y/N]: y"
@@ -88,10 +89,15 @@ class Transcript:
             output, _ = self._waiting[-1].communicate()
             assert self._waiting.pop().returncode == 0, output
 
-    def close(self) -> None:
+    def kill_jobs(self) -> None:
         for process in (*self._waiting, *self._jobs):
             process.kill()
             process.communicate()
+        self._waiting.clear()
+        self._jobs.clear()
+
+    def close(self) -> None:
+        self.kill_jobs()
         launcher.stop([*self.root.glob("*/*/replica-*")], grace_s=2.0)
 
     def _type(self, command: str, shown: str) -> tuple[int, str]:
@@ -123,6 +129,18 @@ class Transcript:
         output = "".join(process.communicate()[0] for process in self._jobs)
         ended, self._jobs = self._jobs, []
         return any(process.returncode for process in ended), output
+
+
+@contextlib.contextmanager
+def example(page: str, folder: str, root: Path) -> Iterator[Transcript]:
+    """Follow "Run it" on a page of docs/coding, as `owner`, in a copy of a folder of docs/examples."""
+    shutil.copytree(ROOT / "docs" / "examples" / folder, root / "owner")
+    with (
+        mock.patch.dict(ENVIRONMENT, PATH=f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}"),
+        contextlib.closing(Transcript(ROOT / "docs" / "coding" / page, root)) as transcript,
+    ):
+        transcript.follow("Run it")
+        yield transcript
 
 
 @contextlib.contextmanager

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 DATABASE_HELP: Final = "An SQLite file, or a URL such as postgresql://USER@HOST/DATABASE."
 _SCHEMA: Final = re.compile("(?!pg_)[a-z_][a-z0-9_]{0,62}")
-_CONNECTION_STRING: Final = re.compile(r"[\w+:]+:/|postgres\w*:|\w+=")  # meant for a server, but not our form of URL
+_CONNECTION_STRING: Final = re.compile(r":/|:.*@|password=|^host=|^dbname=")  # meant for a server, but not our URL
 
 
 def schema_option(default: str) -> Callable[[F], F]:
@@ -38,8 +38,8 @@ def database_opener(address: str | Path, schema: str, *, has_readers: bool = Fal
         with needing_extra("postgres"):
             from bft.ops.sql.postgres import PostgresSchema
         return partial(PostgresSchema, address, schema)
-    if isinstance(address, str) and _CONNECTION_STRING.match(address):  # the error must not quote a password
-        raise click.BadParameter("expected a file, or a URL that begins with postgresql://", param_hint="--to")
+    if _CONNECTION_STRING.search(str(address)):  # the error must not quote a password
+        raise click.UsageError("invalid database: expected a file, or --to with a URL that begins with postgresql://")
     if click.get_current_context().get_parameter_source("schema") is not ParameterSource.DEFAULT:
         raise click.UsageError("--schema applies only to PostgreSQL: omit it, or pass a postgresql:// URL to --to")
     check_output_path(Path(address))

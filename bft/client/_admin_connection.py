@@ -17,7 +17,7 @@ from bft.rounds.greeting import ConnectionRefused
 from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0
-_LATER_EPOCH: Final = "is in a later epoch"
+LATER_EPOCH: Final = "is in a later epoch"
 _TOO_OLD: Final = "runs an older release of bft that does not support this request: upgrade the replica"
 _DENIALS: Final = (Rejection.REVOKED, Rejection.NO_RIGHT, Rejection.NO_JOURNAL_RIGHT)
 _NOT_ACCEPTED: Final = (
@@ -97,7 +97,7 @@ class AdminConnection:
             reason = decode_body(kind, body, self._limits).unverified.reason
             raise AccessDenied(reason) if reason in _DENIALS else BadResponse(reason)
         if kind == MessageType.EPOCH_PROOFS:
-            raise BadResponse(_LATER_EPOCH)
+            raise BadResponse(LATER_EPOCH)
         return kind, body
 
     async def poll(self) -> tuple[int, bytes]:
@@ -149,7 +149,7 @@ class AdminConnection:
 
 
 def _refuse_later_epoch(_: bytes) -> None:
-    raise ConnectionRefused(_LATER_EPOCH)
+    raise ConnectionRefused(LATER_EPOCH)
 
 
 @asynccontextmanager

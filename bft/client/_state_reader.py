@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from bft.client._admin_connection import AccessDenied, AdminConnection, BadResponse, connected
+from bft.client._admin_connection import LATER_EPOCH, AccessDenied, AdminConnection, BadResponse, connected
 from bft.client._errors import NotAuthorised, by_reason
 from bft.client._stragglers import wait_for_answers
 from bft.client.identity import ClientIdentity
@@ -86,7 +86,7 @@ class StateReader:
             why = f": {by_reason(reasons)}" if reasons else ""
             raise NoQuorum(f"timed out waiting for a replica to report checkpoint {at_least} as stable{why}")
         left = dict.fromkeys(sorted(replicas, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
-        while left:
+        while left and not self._has_epoch_ended(reasons):
             for replica in tuple(left):
                 before = self._nodes
                 found = await self._try(replica, reasons, nodes=True)
@@ -95,6 +95,8 @@ class StateReader:
                 # A correct replica may release a checkpoint when another backup starts reading a different one.
                 if self._nodes > before:
                     left[replica] = _TRIES
+                    # This one may be faulty, and must not become the only source because the others were down briefly.
+                    left |= {other: 1 for other in replicas if other not in left}
                 elif replica in reasons:
                     left[replica] -= 1
                 if not left[replica]:
@@ -118,6 +120,9 @@ class StateReader:
         for task, replica in asking.items():
             if task.cancelled():
                 reasons[replica] = unanswered(self._config.replicas[replica].client) or "too slow"
+
+    def _has_epoch_ended(self, reasons: dict[int, str]) -> bool:
+        return list(reasons.values()).count(LATER_EPOCH) >= Quorums.of(len(self._config.replicas)).weak
 
     def _check_access(self) -> None:
         if len(self._denials) >= Quorums.of(len(self._config.replicas)).weak:

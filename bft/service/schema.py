@@ -424,7 +424,7 @@ def with_defaults(value: Any, declaration: Schema) -> Any:
     if "properties" not in schema:
         return {key: with_defaults(item, schema["additionalProperties"]) for key, item in value.items()}
     return {
-        name: with_defaults(value[name], field) if name in value else field["default"]
+        name: with_defaults(value[name] if name in value else field["default"], field)
         for name, field in schema["properties"].items()
     }
 

@@ -8,6 +8,7 @@ import pytest
 
 from bft.client import NotAuthorised
 from bft.client import _state_reader as state_reader
+from bft.client._admin_connection import LATER_EPOCH, BadResponse
 from bft.client.admin import StateReader
 from bft.errors import NoQuorum
 from bft.kv import encode_put
@@ -56,17 +57,56 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
-        served = nodes[0]._state.checkpoints.read_nodes
-
-        def drip(seq, names, bytes_max):
-            time.sleep(0.05)
-            return served(seq, names[:1], bytes_max)
-
-        monkeypatch.setattr(nodes[0]._state.checkpoints, "read_nodes", drip)
+        drip_from(nodes[0], monkeypatch)
         said: list[tuple[int, ...]] = []
         _, state = await reader(tmp_path, cluster, said, time_slice_s=0.5).read()
         assert state.root == nodes[1].core.stable.root
         assert {told[0] for told in said} >= {0, 1}  # on a slow machine the slice of replica 1 ends, too
+
+
+def drip_from(node, monkeypatch):
+    served = node._state.checkpoints.read_nodes
+
+    def drip(seq, names, bytes_max):
+        time.sleep(0.05)
+        return served(seq, names[:1], bytes_max)
+
+    monkeypatch.setattr(node._state.checkpoints, "read_nodes", drip)
+
+
+def fail_other_sources(monkeypatch, reason, times):
+    """Make the first attempts to read nodes from replicas 1 to 3 fail."""
+    read_nodes = StateReader._read_nodes
+    failures: list[int] = []
+
+    async def failing(self, replica, connection):
+        if replica and len(failures) < times:
+            failures.append(replica)
+            raise BadResponse(reason)
+        return await read_nodes(self, replica, connection)
+
+    monkeypatch.setattr(StateReader, "_read_nodes", failing)
+
+
+async def test_sources_that_were_down_get_another_turn_beside_a_slow_one(tmp_path, monkeypatch):
+    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
+    async with running_cluster(tmp_path) as nodes:
+        await filled(tmp_path, cluster, nodes)
+        drip_from(nodes[0], monkeypatch)
+        fail_other_sources(monkeypatch, "down", times=9)
+        said: list[tuple[int, ...]] = []
+        await reader(tmp_path, cluster, said, time_slice_s=0.1).read()
+        assert {told[0] for told in said} > {0}
+
+
+async def test_a_slow_source_cannot_keep_the_reader_in_an_old_epoch(tmp_path, monkeypatch):
+    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
+    async with running_cluster(tmp_path) as nodes:
+        await filled(tmp_path, cluster, nodes)
+        drip_from(nodes[0], monkeypatch)
+        fail_other_sources(monkeypatch, LATER_EPOCH, times=1000)
+        with pytest.raises(NoQuorum, match="epoch"):
+            await reader(tmp_path, cluster, [], time_slice_s=0.1).read()
 
 
 async def test_a_backup_ends_though_each_replica_gives_its_checkpoint_up_again_and_again(tmp_path, monkeypatch):

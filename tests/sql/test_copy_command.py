@@ -65,6 +65,14 @@ def test_a_second_copier_is_refused_and_the_first_stops_cleanly(store: Cluster, 
         assert first.wait() == 0
 
 
+def test_a_deleted_file_is_written_again(store: Cluster, tmp_path: Path):
+    reports = Reports(str(tmp_path / "db"))
+    with copying(store, reports, tmp_path / "log"):
+        (tmp_path / "db").unlink()
+        wait_until(lambda: "was deleted" in (tmp_path / "log").read_text())
+        wait_until(lambda: (tmp_path / "db").exists() and bool(reports.rows("SELECT 1 FROM sqlite_master")))
+
+
 @pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "damaged"])
 def test_the_copy_is_rebuilt_without_its_cache(is_lost: bool, store: Cluster, tmp_path: Path):
     reports = Reports(str(tmp_path / "db"))
@@ -79,7 +87,8 @@ def test_the_copy_is_rebuilt_without_its_cache(is_lost: bool, store: Cluster, tm
 
 
 @pytest.mark.parametrize(
-    ("change", "code", "reason"), [("cluster = 'other'", 3, "cluster other"), ("seq = 999999", 8, "rolled back")]
+    ("change", "code", "reason"),
+    [("cluster = 'other'", 3, "cluster other"), ("seq = 999999", 8, "rolled back"), ("seq = seq", 8, "rolled back")],
 )
 def test_another_history_replaces_a_copy_only_on_request(change: str, code: int, reason: str, store, tmp_path: Path):
     reports = Reports(str(tmp_path / "db"))
@@ -96,6 +105,8 @@ def test_another_history_replaces_a_copy_only_on_request(change: str, code: int,
     ("arguments", "code", "reason"),
     [
         (["mysql://ada:secret@host/db"], 2, "begins with postgresql://"),
+        (["ada:secret@localhost"], 2, "begins with postgresql://"),
+        (["postgresql://host/db&password=secret"], 2, "percent-encoded"),
         (["host=db password=secret"], 2, "begins with postgresql://"),
         (["postgresql://ada:secret%zz@host/db"], 2, "percent-encoded"),
         (["postgresql://ada:a@secret@host/db"], 2, "percent-encoded"),

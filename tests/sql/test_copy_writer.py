@@ -11,9 +11,12 @@ import msgspec
 import pytest
 
 from bft.errors import ConfigurationError
-from bft.ops.copy.tables import Migrating
+from bft.ops.copy.tables import Migrating, SetAside, typed_tables
 from bft.ops.copy.writer import CopyWriter
 from bft.service import Context, Record, Service, Table, operation, places, since
+from bft.service.typed import declarations_of
+from bft.state.blocks import Blocks
+from bft.state.working_tree import WorkingTree
 from bft.testing import ServiceHarness
 from tests.sql.comparison import DirectCopy
 from tests.sql.databases import Postgres, Reports
@@ -126,6 +129,13 @@ def test_bytes_that_bypass_the_table_are_listed(reports: Reports):
         copied.calls.store(b"rows/" + key, value)
     copied.update()
     assert reports.rows("SELECT reason FROM bft_set_aside") == [("it does not have the declared type",)] * 5
+
+
+def test_a_row_whose_default_is_computed_is_not_copied_with_null():
+    row: Any = msgspec.defstruct("Row", [("count", int, msgspec.field(default_factory=lambda: 9))])
+    (table,) = typed_tables(WorkingTree(Blocks()).snapshot(), declarations_of(one_table(str, row), 1))
+    with pytest.raises(SetAside):
+        table.row_of(b"old", b"{}")
 
 
 # --- upgrades
@@ -290,6 +300,16 @@ def test_an_addition_that_cannot_follow_a_write_is_named(addition: str, postgres
     copied.calls.put(1, Random(1).randbytes(20_000).hex())
     with pytest.raises(ConfigurationError, match="mine"):
         copied.update()
+
+
+@pytest.mark.e2e
+def test_the_recommended_index_accepts_any_key(postgres: Postgres):
+    reports = postgres.new_database()
+    copied = Copied(one_table(str, int), reports)
+    copied.update()
+    reports.rows("CREATE INDEX ON rows USING hash (key)")
+    copied.calls.put(LONG_TEXT, 1)
+    assert copied.equal_rows() == 1
 
 
 @pytest.mark.e2e

@@ -99,7 +99,7 @@ class Copier:
         self._name = ""  # of the database
         self._must_rebuild = options.rebuild
         self._must_clear_cache = options.rebuild
-        self._skipped = 0  # the latest checkpoint that could not be copied
+        self._fetched = 0  # the latest checkpoint that was fetched in this session
         self._reported = ""  # the latest report, until the copy makes progress
 
     async def run(self) -> None:
@@ -146,7 +146,7 @@ class Copier:
             self._lag = Lag(options.wait_s)
         self._writer = writer
         self._name = database.name
-        self._skipped = 0
+        self._fetched = 0
         directory = options.cache or _default_cache(options.cluster, database)
         resources.callback(lock_cache(directory).release)
         if self._must_clear_cache:
@@ -187,10 +187,7 @@ class Copier:
         asked_at = time.monotonic()
         latest = (await client.query(DECLARATIONS)).seq
         if latest < copied:
-            raise VerificationFailed(
-                f"the cluster is at batch {latest}, but {self._name} contains batch {copied}, so the replicas were "
-                "rolled back; the copy is unchanged: save what you need from it, then pass --rebuild"
-            )
+            raise _rolled_back(f"the cluster is at batch {latest}, but {self._name} contains batch {copied}")
         self._lag.on_observed(latest, asked_at)
         if copied:
             self._lag.on_copied(copied)
@@ -199,7 +196,7 @@ class Copier:
         if not is_at_checkpoint and self._lag.needs_checkpoint(time.monotonic()):
             checkpoint = await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)
             self._lag.on_checkpoint_requested(time.monotonic())
-        if checkpoint > max(copied, self._skipped):
+        if checkpoint > self._fetched:
             await self._copy(session, at_least=checkpoint)
 
     async def _copy(self, session: _Session, *, at_least: int) -> None:
@@ -211,11 +208,13 @@ class Copier:
         _, state = await reader.read(at_least=at_least)
         cache.save()
         head = Head.of(state, cluster=config.cluster, service=config.service, seq=reader.newest)
+        self._fetched = head.seq
+        if head.seq == self._copied_seq(session) and head != session.writer.head:
+            raise _rolled_back(f"the cluster and {self._name} have different states after batch {head.seq}")
         try:
             tables = await _tables_of(session.client, state, head)
         except Migrating as reason:
             self._report_once(f"the copy is waiting, because {reason}")
-            self._skipped = head.seq
             return
         previous = session.writer.head
         if previous is not None and cache.copied is None and not self._must_rebuild:
@@ -273,6 +272,11 @@ async def _tables_of(client: Client, state: Snapshot, head: Head) -> list[Source
     if description["version"] != head.version:
         raise Migrating(f"version {description['version']} of the service has no checkpoint yet")
     return typed_tables(state, declarations)
+
+
+def _rolled_back(sign: str) -> VerificationFailed:
+    advice = "the copy is unchanged: save what you need from it, then pass --rebuild"
+    return VerificationFailed(f"{sign}, so the replicas were rolled back; {advice}")
 
 
 def _default_cache(cluster: Path, database: Database) -> Path:

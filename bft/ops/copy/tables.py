@@ -14,6 +14,7 @@ from bft.ops.copy.columns import key_column, sql_names, value_column
 from bft.ops.sql.database import ColumnType, Row, SqlTable
 from bft.service.declarations import Declarations
 from bft.service.migration_progress import progress_of
+from bft.service.schema import Schema, alternatives
 from bft.service.tables import split_stamp
 from bft.state.keyspace import KeySpace
 from bft.state.snapshot import Snapshot
@@ -114,7 +115,7 @@ class _TypedRows:
         self._is_record = "properties" in row and count + len(row["properties"]) <= _COLUMNS_MAX
         fields = row["properties"] if self._is_record else {"value": row}
         self._fields = {name: value_column(schema) for name, schema in fields.items()}
-        self._defaults = {name: schema["default"] for name, schema in fields.items() if "default" in schema}
+        self._defaults = {name: schema["default"] for name, schema in fields.items() if _has_default(schema)}
         self.columns = {name: part.type for name, part in zip(key_names, self._key_parts, strict=True)}
         for name, sql_name in sql_names(fields, (*key_names, ID, *_SYSTEM_COLUMNS)).items():
             self.columns[sql_name] = self._fields[name].type
@@ -137,3 +138,9 @@ class _TypedRows:
             value = values[name]
             row.append(None if value is None else column.convert(value))
         return row
+
+
+def _has_default(field: Schema) -> bool:
+    """Version 1 of execution allows a computed default, which is declared as None even if the type excludes None."""
+    is_optional = any(each["type"] == "null" for each in alternatives(field))
+    return "default" in field and (field["default"] is not None or is_optional)

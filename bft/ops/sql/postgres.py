@@ -1,5 +1,6 @@
 """One schema of a PostgreSQL database as a `Database`.  This module requires the extra `postgres`."""
 
+import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -38,6 +39,8 @@ _TEMPORARY: Final = ("08", "25006", "40", "53", "55P03", "57", "58")
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
 _ESCAPE: Final = "\N{SYMBOL FOR NULL}"
 _JSON_NUL: Final = re.compile(r"(\\\\)|\\u0000")
+
+logging.getLogger("psycopg").addHandler(logging.NullHandler())  # it warns about errors that it also raises
 
 
 def _text(text: str) -> str:
@@ -109,6 +112,8 @@ class PostgresSchema(Database):
             yield
         except psycopg.Error as error:
             text = f"{self.name}: {_reason(error)}"
+            if isinstance(error, psycopg.errors.LockNotAvailable):
+                text += " (the view pg_locks shows which session is in the way)"
             if self._connection.broken or (error.sqlstate or "").startswith(_TEMPORARY):
                 raise DatabaseUnavailable(text) from error
             if isinstance(error, psycopg.errors.InsufficientPrivilege):
@@ -219,7 +224,7 @@ def _connect(url: str) -> psycopg.Connection[Any]:
     )
     try:
         given = conninfo_to_dict(url)
-        if "@" in f"{given.get('host')}{given.get('port')}{given.get('dbname')}":
+        if re.search("@|password=", f"{given.get('host')}{given.get('port')}{given.get('dbname')}"):
             raise invalid  # the rest of a password, which an error would show
         options: dict[str, Any] = {**_CONNECTION_DEFAULTS, **given, "client_encoding": "UTF8"}
         return psycopg.connect(autocommit=True, prepare_threshold=None, **options)

@@ -60,6 +60,7 @@ class SqliteFile(Database):
         self.identity = str(path.resolve())
         if not path.exists():  # closing any descriptor of the file would release this process's locks
             os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+        self._file = path.stat()
         with self._translating_errors(), ExitStack() as opened:
             self._connection = sqlite3.connect(self.identity, timeout=_BUSY_S, isolation_level=None)
             opened.callback(self._connection.close)
@@ -85,6 +86,9 @@ class SqliteFile(Database):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
+        path = Path(self.identity)
+        if not (path.exists() and os.path.samestat(path.stat(), self._file)):
+            raise DatabaseUnavailable(f"{self.name} was deleted or replaced")
         with self._translating_errors():
             self.execute("BEGIN IMMEDIATE")
             with self._connection:

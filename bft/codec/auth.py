@@ -55,6 +55,7 @@ from bft_crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
 
+_REQUEST: Final = MessageType.REQUEST  # looking up a member of an Enum is slow
 _REQUESTS_MAX: Final = 24_576  # half as many are enough for a full table of pending requests
 _REQUEST_KEY_BYTES: Final = 200  # the memory used by a request's cache key
 _STATEMENT_KEY_BYTES: Final = 360  # the same for a replica's statement; the key of a PREPARE is the longest
@@ -142,12 +143,12 @@ class VerifiedStatements:
 
     def table(self, kind: int) -> RecentKeys:
         """Return the set that holds the keys of verified statements of this kind."""
-        return self._requests if kind == MessageType.REQUEST else self._of_replicas
+        return self._requests if kind == _REQUEST else self._of_replicas
 
     @staticmethod
     def key(kind: int, statement: Authenticated[Any]) -> bytes:
         """Return the cache key for a statement, which covers its kind, payload (including the signer) and signature."""
-        if kind == MessageType.REQUEST:
+        if kind == _REQUEST:
             return statement.digest  # the request holds the digest anyway
         return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
@@ -167,7 +168,7 @@ class KeySigner:
         payload = encode_payload(message)
         self.made += 1
         statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
-        if self._verified is not None and not isinstance(message, BatchResult):  # replicas never receive these
+        if self._verified is not None and type(message) is not BatchResult:  # replicas never receive these
             self._verified.table(kind).add(VerifiedStatements.key(kind, statement))
         return statement
 
@@ -205,6 +206,9 @@ class Authenticator:
         signed by someone else.
         """
         decoded = self._decode_peer(sender, frame_type, body)
+        reason = self._structure_error(sender, decoded.unverified)
+        if reason:
+            raise InvalidMessage(reason)
         self._verify(decoded.claims)
         return decoded.unverified
 
@@ -246,7 +250,7 @@ class Authenticator:
 
     def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]:
         """Decode and verify a REQUEST frame from the client that TLS has authenticated as `client_key`."""
-        decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
+        decoded: Decoded[Authenticated[Request]] = decode_body(_REQUEST, body, self.limits)
         if decoded.unverified.message.client != client_key:
             raise InvalidMessage("the client key in the request does not match the key of the connection")
         self._verify(decoded.claims)
@@ -309,7 +313,7 @@ class Authenticator:
     def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
         """Return whether a statement's signature is valid.  The codec has already checked that the signer exists."""
         message = statement.message
-        signer = message.client if isinstance(message, Request) else self._keys[message.replica]
+        signer = message.client if type(message) is Request else self._keys[message.replica]
         return verify(signer, self._domain.signing_input(kind, statement.payload), statement.signature)
 
     # --- shape
@@ -347,10 +351,7 @@ class Authenticator:
             raise InvalidMessage(f"invalid sender: there is no replica {sender} in a cluster of {self.limits.n}")
         if frame_type in _NOT_FOR_THE_CORE:
             raise InvalidMessage(f"frames of type {frame_type} are not allowed between replicas")
-        decoded: Decoded[PeerMessage] = decode_body(frame_type, body, self.limits)
-        if reason := self._structure_error(sender, decoded.unverified):
-            raise InvalidMessage(reason)
-        return decoded
+        return decode_body(frame_type, body, self.limits)
 
 
 def _evidence_in(message: PeerMessage) -> Sequence[Evidence]:

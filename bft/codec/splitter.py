@@ -21,7 +21,7 @@ class FrameSplitter:
     connection if InvalidMessage is raised.
     """
 
-    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted", "wire_version")
+    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted", "has_more", "unfinished_bytes", "wire_version")
 
     def __init__(self, bounds: Mapping[int, int], wire_version: int = FIRST_WIRE_VERSION) -> None:
         self.wire_version = wire_version  # the newest accepted version; a connection raises it after its handshake
@@ -29,21 +29,13 @@ class FrameSplitter:
         self._longest = max(bounds.values())
         self._buffer = bytearray()  # always starts at the beginning of a frame
         self._wanted = _LENGTH_BYTES  # the number of bytes needed to make progress
+        self.has_more = False  # whether `feed` may return frames without further data, because it stopped at `most`
+        self.unfinished_bytes = 0  # the total length of the frame whose head has arrived but whose end has not
 
     @property
     def buffered(self) -> int:
         """The number of bytes that are currently buffered."""
         return len(self._buffer)
-
-    @property
-    def has_more(self) -> bool:
-        """Whether `feed` may return frames without further data, because the last call stopped at `most`."""
-        return len(self._buffer) >= self._wanted
-
-    @property
-    def unfinished_bytes(self) -> int:
-        """The total length of the frame whose head has arrived but whose end has not, or 0 if there is none."""
-        return self._wanted if self._wanted > _HEAD_BYTES else 0
 
     def feed(self, data: bytes, most: int = sys.maxsize) -> list[tuple[int, bytes]]:
         """Add received data, and return the type and body of up to `most` complete frames, in order.
@@ -53,13 +45,15 @@ class FrameSplitter:
         if not self._buffer:  # whole frames are not copied into the buffer
             frames, used = self._split(data, most)
             self._buffer += data[used:]
-            return frames
-        self._buffer += data
-        if len(self._buffer) < self._wanted:
-            return []
-        with memoryview(self._buffer) as stream:
-            frames, used = self._split(stream, most)
-        del self._buffer[:used]
+        else:
+            self._buffer += data
+            if len(self._buffer) < self._wanted:
+                return []
+            with memoryview(self._buffer) as stream:
+                frames, used = self._split(stream, most)
+            del self._buffer[:used]
+        self.has_more = len(self._buffer) >= self._wanted
+        self.unfinished_bytes = self._wanted if self._wanted > _HEAD_BYTES else 0
         return frames
 
     def _split(self, stream: bytes | memoryview, most: int) -> tuple[list[tuple[int, bytes]], int]:

@@ -7,6 +7,8 @@ becomes a `Claim`, which `bft.codec.auth` verifies before any other code sees th
 
 from collections.abc import Callable
 from functools import cache
+from itertools import repeat
+from types import MethodType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
@@ -168,7 +170,7 @@ class Decoder:
         read = _READERS.get(kind)
         if read is None:
             raise InvalidMessage(f"message type {kind} is not a signed message")
-        return lambda payload: read(self, payload)
+        return MethodType(read, self)
 
     def signed(self, kind: MessageType, read: Callable[[bytes], S], raw: Signed) -> Authenticated[S]:
         """Decode a `[payload, signature]` pair as a statement of type `kind`, using `read` for the payload."""
@@ -199,7 +201,7 @@ class Decoder:
             raise InvalidMessage(f"the requests in a batch must be at most {limits.batch_bytes} bytes, got {size}")
         requests = tuple([Authenticated(self.request(payload), payload, signature) for payload, signature in signed])
         if claimed:
-            self._claims += [(MessageType.REQUEST, request) for request in requests]
+            self._claims += zip(repeat(MessageType.REQUEST), requests)
         return requests
 
     # --- statements nested in others and in frames

@@ -177,11 +177,11 @@ Record: TypeAlias = (
 
 def batch_in(record: Record) -> tuple[Seq, Batch] | None:
     """Return the sequence number and the batch stored in a record, or None if it contains no batch."""
-    if isinstance(record, Accepted):
+    if type(record) is Accepted:
         return record.header.message.seq, record.proposal.batch
-    if isinstance(record, Fetched):
+    if type(record) is Fetched:
         return record.certified.seq, record.certified.batch
-    return (record.seq, record.batch) if isinstance(record, FetchedBody) else None
+    return (record.seq, record.batch) if type(record) is FetchedBody else None
 
 
 class Persist(Struct, frozen=True, gc=False):

@@ -93,17 +93,17 @@ class EquivocationDetector:
 
     def observe(self, message: PeerMessage | Record, sender: ReplicaId | None = None) -> list[Evidence]:
         """Remember every statement in a record or in a message from ``sender``, and return any new proofs."""
-        of_others = [each for each in self._unseen_in(message) if each.message.replica != self._context.id]
         proofs = []
-        for statement in of_others:
-            proof = self._compare(statement, sender)
-            if proof is not None:
-                proofs.append(proof)
+        for statement in self._unseen_in(message):
+            if statement.message.replica != self._context.id:
+                proof = self._compare(statement, sender)
+                if proof is not None:
+                    proofs.append(proof)
         return proofs
 
     def _unseen_in(self, message: PeerMessage | Record) -> Sequence[Authenticated[Any]]:
         """Return the statements in a message, skipping any VIEW-CHANGE in a NEW-VIEW that was already observed."""
-        if not (isinstance(message, Authenticated) and isinstance(message.message, NewView)):
+        if type(message) is not Authenticated or type(message.message) is not NewView:
             return statements_in(message)
         statements: list[Authenticated[Any]] = list(message.message.pre_prepares)
         for vote in message.message.view_changes:
@@ -145,7 +145,7 @@ class EquivocationDetector:
         seen = self._seen[kind][replica]
         where = (0 if kind is Checkpoint else message.view, 0 if kind is ViewChange else message.seq)
         known = seen.keep(where, statement, shown=sender is not None and sender != replica)
-        if known is statement:
+        if known is not None and known.message == message:
             return None
         if known is not None:
             return Evidence(known, statement) if conflict(known.message, message) else None

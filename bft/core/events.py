@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import TypeAlias, final
 
 from msgspec import Struct
 
@@ -41,6 +41,7 @@ class Received(Struct, frozen=True, gc=False):
     receiving_ns: int = 0  # the time between the message's first and last byte
 
 
+@final
 class ClientRequest(Struct, frozen=True, gc=False):
     """A request has arrived on the client's own authenticated connection."""
 

@@ -63,9 +63,9 @@ class Execution:
     def execute(self, committed: CommittedBatch, *, with_disk_costs: bool = False) -> tuple[Batch, BatchOutcomes]:
         """Execute the next batch, whose sequence number must be ``last_executed + 1``."""
         seq = committed.batch.seq
-        invariant(seq == self.last_executed + 1, f"cannot execute batch {seq} directly after {self.last_executed}")
-        invariant(not self.is_over, f"cannot execute batch {seq} after the end of the epoch")
-        invariant(self.executor.may_execute, f"cannot execute batch {seq} with a release that is not approved")
+        invariant(seq == self.last_executed + 1, "cannot execute a batch out of order")
+        invariant(not self.is_over, "cannot execute a batch after the end of the epoch")
+        invariant(self.executor.may_execute, "cannot execute a batch with a release that is not approved")
         self.executed_batches.add(committed)
         batch = committed.batch.load()
         return batch, self.executor.execute(batch, with_disk_costs=with_disk_costs)

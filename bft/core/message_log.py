@@ -52,7 +52,10 @@ class Slot(Struct):
 
     def body(self, digest: Digest) -> HeldBatch | None:
         """Return the slot's batch with the given digest, or None if there is none."""
-        return next((batch for batch in self.bodies if batch.digest == digest), None)
+        for batch in self.bodies:
+            if batch.digest == digest:
+                return batch
+        return None
 
     @property
     def bodies(self) -> list[HeldBatch]:

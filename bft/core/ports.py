@@ -25,6 +25,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Parameters
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
+from bft_crypto.merkle import Tree
 
 S = TypeVar("S", bound=SignedMessage)
 
@@ -71,6 +72,7 @@ class BatchOutcomes(Struct, frozen=True):
 
     requests: tuple[Authenticated[Request], ...]  # in order, omitting any left out because the batch cost too much
     outcomes: tuple[Outcome, ...]  # one for each of these requests
+    tree: Tree  # over the outcomes' leaves; the journal records its root, and the replies prove against it
     surpluses: tuple[tuple[Tenant, int], ...]  # for each request that ran for the first time (`bft.scheduling.cost`)
     operations: int  # the number executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # the replicas convicted for the first time

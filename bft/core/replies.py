@@ -12,11 +12,22 @@ from bft_crypto import merkle
 
 
 def send_replies(
-    context: ReplicaContext, outcomes: Sequence[Outcome], indexes: Collection[int], *, view: View, seq: Seq
+    context: ReplicaContext,
+    outcomes: Sequence[Outcome],
+    tree: merkle.Tree,
+    indexes: Collection[int],
+    *,
+    view: View,
+    seq: Seq,
 ) -> None:
     """Send the outcomes at ``indexes`` to their clients.  A recovering replica cannot sign, so it sends nothing."""
     if not indexes or context.recovering:
         return
-    root, paths = merkle.all_proofs([outcome.leaf for outcome in outcomes])
-    result = context.sign(BatchResult(view, seq, root, context.id))
+    paths = tree.proofs()
+    result = context.sign(BatchResult(view, seq, tree.root, context.id))
     context.answer([Reply(outcomes[index], result, index, len(outcomes), paths[index]) for index in indexes])
+
+
+def send_reply(context: ReplicaContext, outcome: Outcome, *, view: View, seq: Seq) -> None:
+    """Send one outcome under a signature of its own."""
+    send_replies(context, (outcome,), merkle.Tree.of([outcome.leaf]), (0,), view=view, seq=seq)

@@ -23,19 +23,22 @@ from bft.protocol.messages import (
     Proposal,
     ReplyStable,
     StableCheckpoint,
+    Status,
     ViewChange,
 )
 
 _Statements = Sequence[Authenticated[Any]]
 
 
-def statements_in(container: PeerMessage | Record) -> _Statements:
+def statements_in(container: PeerMessage | Record) -> _Statements:  # noqa: PLR0911 - one case per type
     """Return every PRE-PREPARE, PREPARE, COMMIT, CHECKPOINT and VIEW-CHANGE in a message or a WAL record."""
+    if type(container) is Authenticated:
+        return _with_nested(container)
     match container:
-        case Authenticated():
-            return _with_nested(container)
         case Proposal(header, batch):
             return [header, *_in_evidence(batch.evidence)]
+        case Status():
+            return ()
         case Batches(batches):
             return [statement for certified in batches for statement in _in_certified(certified)]
         case Bodies(batches):
@@ -71,11 +74,12 @@ def _in_record(record: object) -> _Statements:  # noqa: PLR0911 - one case per r
 
 
 def _with_nested(statement: Authenticated[Any]) -> _Statements:
-    match statement.message:
-        case Prepare(header):
-            return [header, statement]
-        case Commit() | Checkpoint() | PrePrepare():
-            return [statement]
+    message = statement.message
+    if type(message) is Prepare:
+        return [message.header, statement]
+    if type(message) in (Commit, Checkpoint, PrePrepare):
+        return [statement]
+    match message:
         case ViewChange(stable=stable, prepared=certificates):
             prepared = [found for certificate in certificates for found in _in_prepared(certificate)]
             return [*stable.checkpoints, *prepared, statement]
@@ -99,4 +103,4 @@ def _in_certified(certified: CertifiedBatch) -> _Statements:
 
 
 def _in_evidence(proofs: Iterable[Evidence]) -> _Statements:
-    return _all_nested(statement for proof in proofs for statement in (proof.first, proof.second))
+    return [found for proof in proofs for found in _all_nested((proof.first, proof.second))]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
 
 
@@ -17,6 +18,15 @@ class TimerKind(IntEnum):
     AHEAD = 6  # the reading of a waiting proposal may have become acceptable
     EXECUTE = 7  # committed batches are left over from the last step
     ACKS = 8  # the new primary stops waiting for VIEW-CHANGE-ACKs
+
+
+def earliest(times_ns: Iterable[int | None]) -> int | None:
+    """Return the earliest of the times that are not None, or None if there is none."""
+    earliest_ns = None
+    for time_ns in times_ns:
+        if time_ns is not None and (earliest_ns is None or time_ns < earliest_ns):
+            earliest_ns = time_ns
+    return earliest_ns
 
 
 class Deadlines:
@@ -51,7 +61,7 @@ class Deadlines:
             execute_ns,
             acks_ns,
         )
-        self.earliest_ns = min((at_ns for at_ns in self._at if at_ns is not None), default=None)
+        self.earliest_ns = earliest(self._at)
 
     def due(self, timer: TimerKind, now_ns: int) -> bool:
         at_ns = self._at[timer]

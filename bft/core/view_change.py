@@ -122,6 +122,8 @@ class ViewChanges:
 
     def view_to_join(self) -> View | None:
         """Return the lowest higher view once f + 1 replicas, and thus a correct one, are in higher views."""
+        if not self._votes:
+            return None
         higher = [self._votes[replica].message.view for replica in self.in_higher_views()]
         return min(higher) if len(higher) >= self._context.quorums.weak else None
 
@@ -139,7 +141,7 @@ class ViewChanges:
         A faulty primary can end its own view this way, just as it can by staying silent.  Once the VIEW-CHANGE has been
         relayed, it ends the view for all replicas.
         """
-        if not self._current.active or self._context.recovering:
+        if not (self._votes and self._current.active) or self._context.recovering:
             return None
         vote = self._votes.get(self._context.quorums.primary(self._current.view))
         return vote if vote is not None and vote.message.view > self._current.view else None

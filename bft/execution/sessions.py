@@ -51,6 +51,10 @@ class Session:
         self.name = self.certified.name
         self.tenant = tenant_of(self.name)
 
+    def without_outcomes(self) -> Session:
+        """Return a copy that only knows which numbers have been executed, for a dry run."""
+        return Session(self.id, self.client, self.certified, self.nonce, self.contiguous, self.window)
+
     def prefix_given(self, request: Request) -> int:
         """Return ``contiguous`` after applying the request's ``acked``, which abandons all numbers up to it."""
         return max(self.contiguous, min(request.acked, request.number - 1))

@@ -9,6 +9,8 @@ from itertools import zip_longest
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
+from msgspec import Struct
+
 from bft.protocol.messages import Authenticated, Outcome, Request, Seq
 
 Write: TypeAlias = tuple[bytes, tuple[bytes, int] | tuple[None, None]]  # a key of the tree; its value and size
@@ -20,7 +22,7 @@ _KEY_OVERHEAD_BYTES: Final = 8
 _DELETED: Final = 1 << 32  # above every CRC
 
 
-class Step(NamedTuple):
+class Step(Struct, frozen=True, array_like=True, gc=False):
     """One request in a trace.  Without a client, the writes before the first request (timers) or after the last."""
 
     client_name: str

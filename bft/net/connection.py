@@ -47,6 +47,7 @@ _GREETING_PIECE_BYTES: Final = 4 << 10
 _FRAMES_MAX: Final = 64  # per `read`, because a short frame uses fifteen times its length in memory
 _FLUSH_BYTES_MAX: Final = 2 << 20  # per `flush`, no matter how fast the other end reads
 _HEARTBEAT: Final = encode_frame(Heartbeat())
+_HEARTBEAT_TYPE: Final = MessageType.HEARTBEAT
 
 Frames = list[tuple[int, bytes]]
 
@@ -286,7 +287,7 @@ class TlsConnection:
         if self._is_closed:
             return []
         try:
-            return [frame for frame in self._next_frames(_FRAMES_MAX) if frame[0] != MessageType.HEARTBEAT]
+            return [frame for frame in self._next_frames(_FRAMES_MAX) if frame[0] != _HEARTBEAT_TYPE]
         except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
             self.close(explain(error))
             return []
@@ -389,6 +390,10 @@ class TlsConnection:
     def _next_piece(self) -> bytes | memoryview:
         queue = self._queue
         left = self._settings.piece_bytes
+        if self._queued_bytes <= left:
+            piece = b"".join(queue)
+            queue.clear()
+            return piece
         parts: list[bytes | memoryview] = []
         while queue and left:
             part = queue.popleft()

@@ -86,7 +86,7 @@ class Account:
         self.allowance: Final = Allowance()  # only used for peers; tenants are throttled by `FairShare`
         self.connections: Final[dict[AccountedConnection, None]] = {}  # oldest first
         self.ready: Final[OrderedDict[AccountedConnection, None]] = OrderedDict()  # may have work, in serving order
-        self.ready_ns = 0  # monotonic: when the account became ready
+        self.ready_ns = 0  # monotonic: when a tenant's account became ready
         self.blocked: Final[dict[AccountedConnection, None]] = {}  # connections that have work but no room for it
 
 
@@ -233,9 +233,9 @@ class Accounts:
         if not account.ready:
             if account.replica is None:
                 self.ready_tenants[account] = None
+                account.ready_ns = self._clock.monotonic_ns()
             else:
                 self.ready_peers[account] = None
-            account.ready_ns = self._clock.monotonic_ns()
         account.ready[connection] = None
         self._wake()
 

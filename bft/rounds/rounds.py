@@ -17,6 +17,7 @@ from bft.core import effects as fx
 from bft.core.effects import Effect, Record, Rejection
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.core.replica import Replica
+from bft.core.timers import earliest
 from bft.execution.executor import BatchExecutor
 from bft.governance.releases import IsApproved, subject_of
 from bft.protocol.messages import Authenticated, CheckpointCertificate, NewView, Request, RequestKind, ShortNewView
@@ -34,12 +35,15 @@ from bft.rounds.prober import Prober
 from bft.rounds.readiness import Readiness
 from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
-from bft.rounds.turns import Turns, Work
+from bft.rounds.turns import ASKED, USEFUL, WATCHED, Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
 SWEEP_NS: Final = 250 * MS  # the interval for checking the watches' progress and retrying blocked connections
 # These are served even while it is unknown which clients are admitted.
 NEED_NO_STATE: Final = frozenset({MessageType.INSPECT, MessageType.POLL, MessageType.BEGIN})
+# These give `_keep_up` no work, unless they cause a batch to be executed.
+_FREQUENT: Final = frozenset({MessageType.PROPOSAL, MessageType.PREPARE, MessageType.COMMIT, MessageType.QUERY})
+_REQUEST: Final = MessageType.REQUEST
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
 
 
@@ -63,6 +67,7 @@ class Rounds:
         self._now = Instant(0, 0)  # when the round began, or when its latest frame was handled
         self._throttled: frozenset[Tenant] = frozenset()  # as last reported to the core
         self._sweep_ns = 0  # monotonic
+        self._upkeep_ns = 0  # monotonic: when `_keep_up` is due; 0 after anything that may have given it work
         self.count = 0  # the number of rounds so far
         self.connections: Final = Connections(core.id, Limits.of(parameters), ports, self.post)
         self.accounts: Final = self.connections.accounts
@@ -122,6 +127,7 @@ class Rounds:
     def step(self, *events: Event) -> None:
         """Run a round for events that must be handled before any frame."""
         self._now = self._read_clock()
+        self._upkeep_ns = 0
         for event in events:
             self._gather(event, self._core.step(event, self._now))
         self._submit()
@@ -160,11 +166,18 @@ class Rounds:
         core = self._core
         self._turns.serve(core.primary, self._now.monotonic_ns, is_behind=core.last_executed < core.stable.seq)
         self._settle()
-        roll_call_ns = self.readiness.answer_if_due(self._now.monotonic_ns)
-        release_ns = self._release_statements.say_if_due(self._now.monotonic_ns)
-        journal_ns = self.journal.run_if_due(self._now.monotonic_ns)
+        if self._upkeep_ns <= self._now.monotonic_ns:
+            self._keep_up()
         self._submit()
-        return self._plan_next(self._clock.monotonic_ns(), roll_call_ns, release_ns, journal_ns)
+        return self._plan_next(self._clock.monotonic_ns())
+
+    def _keep_up(self) -> None:
+        """Do the work that depends on the state, on time or on rare messages, but not on requests and votes."""
+        now_ns = self._now.monotonic_ns
+        roll_call_ns = self.readiness.answer_if_due(now_ns)
+        release_ns = self._release_statements.say_if_due(now_ns)
+        journal_ns = self.journal.run_if_due(now_ns)
+        self._upkeep_ns = earliest((roll_call_ns, release_ns, journal_ns)) or 0
 
     def _read_clock(self) -> Instant:
         return Instant(self._clock.monotonic_ns(), self._clock.time_ns())
@@ -173,13 +186,14 @@ class Rounds:
         core = self._core
         now = self._now
         began_ns = self._clock.monotonic_ns()
-        throttled = self.shares.throttled(began_ns).keys()
-        if throttled != self._throttled:
+        throttled = self.shares.throttled(began_ns)
+        if (throttled or self._throttled) and throttled.keys() != self._throttled:
             self._throttled = frozenset(throttled)
             self._local.append(Throttled(self._throttled))
         if measured := self.saves.measure_if_due(began_ns, core.last_executed):
             self._local.append(measured)
         while self._local:
+            self._upkeep_ns = 0
             event = self._local.pop(0)
             self._gather(event, core.absorb(event, now))
         if effects := core.settle(now):
@@ -189,6 +203,7 @@ class Rounds:
             tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns))
             self._gather(tick, core.step(tick, self._read_clock()))
             self.outgoing.on_tick()
+            self._upkeep_ns = 0
 
     def _submit(self) -> None:
         self._state.calls.require_intact()
@@ -199,8 +214,8 @@ class Rounds:
         """Disconnect revoked clients.  Also called before each read: a round may execute a revocation, then writes."""
         self.connections.admit_by(self._executor.admin_commands.revocations.lists, is_known=self._core.knows_admitted)
 
-    def _plan_next(self, now_ns: int, *planned_ns: int | None) -> int | None:
-        due = [self._core.next_deadline_ns, *planned_ns, self.saves.commit_if_due(now_ns)]
+    def _plan_next(self, now_ns: int) -> int | None:
+        due = [self._core.next_deadline_ns, self._upkeep_ns, self.saves.commit_if_due(now_ns)]
         watches = self.answers.watches
         if self.answers.waiting or watches.watchers or self.accounts.is_any_blocked:
             sweep = self._sweep_ns <= now_ns
@@ -210,8 +225,10 @@ class Rounds:
             self.answers.announce(sweep=sweep)
             watches.announce(now_ns, sweep=sweep)
             due.append(0 if watches.is_behind else self._sweep_ns)
-        due += [self._turns.due_ns, *[self.shares.throttled_until_ns(tenant) for tenant in self._throttled]]
-        due_ns = min([each for each in due if each is not None], default=None)
+        due.append(self._turns.due_ns)
+        if self._throttled:
+            due += map(self.shares.throttled_until_ns, self._throttled)
+        due_ns = earliest(due)
         return 0 if due_ns is not None and due_ns <= now_ns else due_ns
 
     # --- the work of a turn
@@ -224,27 +241,34 @@ class Rounds:
         is_unknown = not self.connections.knows_admitted and connection.account.replica is None
         if is_unknown and frame.type not in NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
-            return Work.ASKED
+            return ASKED
         opened = self.gate.open(connection, frame)
-        if isinstance(opened, Received) and frame.type == MessageType.REQUEST and self._took_statement(opened):
-            return Work.ASKED
+        if opened is None:
+            return ASKED
+        if type(opened) is ClientRequest:
+            effects = self._core.absorb(opened, self._now)
+            self._gather(opened, effects)
+            return ASKED if effects else USEFUL  # an effect is a refusal, or a repeated result
+        if frame.type not in _FREQUENT:
+            self._upkeep_ns = 0
         if isinstance(opened, Received):
-            effects = self._core.absorb(opened, self._now)
-            self._gather(opened, effects)
-            return Work.ASKED if _PROGRESS.isdisjoint(map(type, effects)) else Work.USEFUL
+            return self._on_received(opened, frame.type)
         if isinstance(opened, JournalFrame):
-            return Work.USEFUL if self.journal.on_peer(*opened, self._now.monotonic_ns) else Work.ASKED
-        if isinstance(opened, ClientRequest):
-            effects = self._core.absorb(opened, self._now)
-            self._gather(opened, effects)
-            return Work.ASKED if effects else Work.USEFUL  # an effect is a refusal, or a repeated result
+            return USEFUL if self.journal.on_peer(*opened, self._now.monotonic_ns) else ASKED
         if isinstance(opened, ProbeFrame):
             self.prober.on_probe(opened.sender, opened.probe, connection)
-        elif opened is not None:
+        else:
             self._disconnect_revoked()
             if connection.is_open:
                 self.answers.on_question(connection, opened, self._now)
-        return Work.ASKED
+        return ASKED
+
+    def _on_received(self, received: Received, frame_type: int) -> Work:
+        if frame_type == _REQUEST and self._took_statement(received):
+            return ASKED
+        effects = self._core.absorb(received, self._now)
+        self._gather(received, effects)
+        return ASKED if _PROGRESS.isdisjoint(map(type, effects)) else USEFUL
 
     def _took_statement(self, received: Received) -> bool:
         """Handle a peer's READY.  Returns False for other requests, and for a READY that is relayed to the primary."""
@@ -263,40 +287,39 @@ class Rounds:
             return None
         self._disconnect_revoked()
         if connection.is_open and self.answers.answer_query(connection):
-            return Work.ASKED
-        return Work.WATCHED if connection.is_open and self.answers.watches.answer_due(connection) else None
+            return ASKED
+        return WATCHED if connection.is_open and self.answers.watches.answer_due(connection) else None
 
     # --- effects
 
-    def _gather(self, event: Event | None, effects: list[Effect]) -> None:  # noqa: C901 (one case an effect)
+    def _gather(self, event: Event | None, effects: list[Effect]) -> None:
         """Add the effects' records and messages to the round, and charge the tenants for their requests."""
         self._process.on_step(event, effects)
         outgoing = self.outgoing
         replies: list[fx.SendReply] = []
         for effect in effects:
-            match effect:
-                case fx.Useful():
-                    pass
-                case fx.SendReply():
-                    replies.append(effect)
-                case fx.Persist(record, is_late):
-                    outgoing.persist(record, is_late=is_late)
-                    if isinstance(record, fx.Stable):
-                        self.saves.on_stable(record.certificate)
-                case fx.Broadcast(message):
-                    outgoing.send(self.accounts.peers, message)
-                case fx.Send(to):
-                    outgoing.send((to,), _wire_form(effect))
-                case fx.Proposed(costs):
-                    self._charge(costs)
-                case fx.Executed():
-                    outgoing.on_executed(effect.seq)
-                    self._charge(effect.surpluses)
-                    self.shares.on_executed(effect.commit_ns, self._now.monotonic_ns)
-                case fx.SaveSnapshot(seq):
-                    self.saves.want(seq)
-                case fx.TruncateWal(seq):
-                    outgoing.truncate(seq, saved=min(seq, self.saves.durable))
+            # Comparing types is several times faster than `match`.
+            if type(effect) is fx.SendReply:
+                replies.append(effect)
+            elif type(effect) is fx.Persist:
+                outgoing.persist(effect.record, is_late=effect.is_late)
+                if type(effect.record) is fx.Stable:
+                    self.saves.on_stable(effect.record.certificate)
+            elif type(effect) is fx.Broadcast:
+                outgoing.send(self.accounts.peers, effect.message)
+            elif type(effect) is fx.Send:
+                outgoing.send((effect.to,), _wire_form(effect))
+            elif type(effect) is fx.Proposed:
+                self._charge(effect.costs)
+            elif type(effect) is fx.Executed:
+                self._upkeep_ns = 0
+                outgoing.on_executed(effect.seq)
+                self._charge(effect.surpluses)
+                self.shares.on_executed(effect.commit_ns, self._now.monotonic_ns)
+            elif type(effect) is fx.SaveSnapshot:
+                self.saves.want(effect.seq)
+            elif type(effect) is fx.TruncateWal:
+                outgoing.truncate(effect.seq, saved=min(effect.seq, self.saves.durable))
         if replies:
             outgoing.reply(replies)
 

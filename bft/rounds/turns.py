@@ -37,6 +37,9 @@ class Work(Enum):
     WATCHED = auto()  # polled a watch, or reported the watches' progress
 
 
+USEFUL, ASKED, WATCHED = Work
+
+
 class Handler(Protocol):
     """The callbacks that do the actual work of a turn."""
 
@@ -101,7 +104,7 @@ class Turns:
         accounts = self._accounts
         part = PEERS_PART * (len(accounts.peers) if has_tenants else 1)
         able = deque(
-            [(each, PEER_NS) for each in accounts.ready_peers if self._throttled_until_ns(each) <= self._now_ns]
+            [(each, PEER_NS) for each in accounts.ready_peers if each.allowance.throttled_until_ns <= self._now_ns]
         )
         while able:
             account, left_ns = able.popleft()
@@ -126,7 +129,7 @@ class Turns:
         work = self._handler.on_frame(connection, connection.pop_frame())
         self._set_aside(connection, has_room=True)
         self._now_ns = self._clock.monotonic_ns()
-        if work is Work.USEFUL:
+        if work is USEFUL:
             return max(0, reading_ns - _USEFUL_READING_NS)
         return self._now_ns - began_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
 
@@ -163,10 +166,10 @@ class Turns:
             self._now_ns = clock.monotonic_ns()
             took_ns = cpu_ns - before_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
             account.charged_ns += took_ns
-            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (Work.USEFUL, Work.ASKED))
+            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, ASKED))
             if work is not None:
                 self._tenants_active_ns = self._now_ns
-            if work is not Work.USEFUL:
+            if work is not USEFUL:
                 answering_ns -= took_ns
             if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
                 able.append(account)

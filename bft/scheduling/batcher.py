@@ -56,7 +56,14 @@ class Batcher:
         """Return the number of requests that have been relayed or are in flight."""
         return len(self._in_flight.union([relay.request.message.id for relay in self._relays.values()]))
 
+    def __bool__(self) -> bool:
+        return bool(self._in_flight or self._relays)
+
     # --- relays
+
+    @property
+    def has_relays(self) -> bool:
+        return bool(self._relays)
 
     @property
     def relayed_bytes(self) -> int:
@@ -150,11 +157,15 @@ class Batcher:
                     pool.queues.move_to_end(tenant)
 
     def _ready_relays(self, now_ns: int) -> list[Relay]:
+        if not self._relays:
+            return []
         relays = [relay for relay in self._relays.values() if relay.request.message.id not in self._in_flight]
         return [relay for relay in relays if not self._waits_for_batch(relay.estimate.tenant, now_ns)]
 
     def _ready_tenants(self, now_ns: int) -> list[Tenant]:
         tenants = [tenant for tenant in self._pool.queues if tenant not in self._throttled]
+        if not self._expensive:
+            return tenants
         return [tenant for tenant in tenants if not self._waits_for_batch(tenant, now_ns)]
 
     def _waits_for_batch(self, tenant: Tenant | None, now_ns: int) -> bool:
@@ -185,7 +196,8 @@ class Batcher:
         self._pool.put_back([request_id for request_id in ordered if request_id in self._in_flight])
         self._in_flight.difference_update(done, ordered)
         self._expensive &= self._in_flight
-        self._forget(lambda relay: relay.request.message.id in done)
+        if self._relays:
+            self._forget(lambda relay: relay.request.message.id in done)
 
     def _forget(self, is_over: Callable[[Relay], bool]) -> None:
         for digest in [digest for digest, relay in self._relays.items() if is_over(relay)]:

@@ -2,7 +2,6 @@
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
-from copy import copy
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
@@ -53,7 +52,9 @@ class KeySpace:
     may need to record the deletion.  Each put decreases it by several times its size, so it cannot pay for data.
     """
 
-    def __init__(self, prefix: bytes, tree: WorkingTree, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
+    def __init__(
+        self, prefix: bytes, tree: WorkingTree | Overlay, *, work_max: int, uncounted: tuple[bytes, ...] = ()
+    ) -> None:
         self._tree: WorkingTree | Overlay = tree
         self.size = 0
         self.key_credit = 0
@@ -62,10 +63,7 @@ class KeySpace:
         self.written: list[tuple[bytes, _Record]] | None = None  # if set, `commit` appends its writes here
         self._before = 0, 0, 0, 0  # size, key_credit, len(deferred) and deferred_bytes before the current operation
         self._quotas: Quotas | None = None  # of prefixed keys
-        outermost = {
-            each for each in uncounted if not any(each != other and each.startswith(other) for other in uncounted)
-        }
-        self._uncounted: Final = tuple(prefix + beginning for beginning in sorted(outermost))
+        self._uncounted = _outermost(prefix, uncounted) if uncounted else ()
         self.rules = RULES[NEWEST]  # until the owner sets the version in force
         self.work = 0
         self.work_max = work_max
@@ -400,13 +398,13 @@ class KeySpace:
 
     def scratch(self, overlay: Overlay) -> Self:
         """Return a copy whose commits go to `overlay` instead of the tree.  Must not be called during a batch."""
-        scratch: Self = copy(self)
-        scratch._tree = overlay
-        scratch._was_too_much = False
-        scratch.deferred = []
-        scratch.written = None
+        # `copy` would create this object's `__dict__`, which slows down every later access to an attribute.
+        scratch: Self = type(self)(self._prefix, overlay, work_max=self.work_max)
+        scratch.size = self.size
+        scratch.key_credit = self.key_credit
+        scratch.rules = self.rules
+        scratch._uncounted = self._uncounted
         scratch._quotas = None if self._quotas is None else self._quotas.copy()
-        scratch._close()
         return scratch
 
     @property
@@ -439,6 +437,12 @@ class KeySpace:
         self._quotas = None
         self.forget_deferred()
         self._close()
+
+
+def _outermost(prefix: bytes, beginnings: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Return the beginnings that do not extend another one, sorted and with the prefix."""
+    kept = {each for each in beginnings if not any(each != other and each.startswith(other) for other in beginnings)}
+    return tuple([prefix + each for each in sorted(kept)])
 
 
 def _end_of(prefix: bytes) -> bytes:

@@ -77,6 +77,7 @@ class BlockFile:
     def __init__(self, path: Path, disk_space: DiskSpace, *, sync: bool, commit_bytes: int = COMMIT_BYTES) -> None:
         """Open or create the files.  Raises StateDamage, StorageFailure, EnvironmentFailure or ForeignDataError."""
         self.path: Final = path
+        self._files = path / INDEX_FILE, path / BLOCKS_FILE
         self._disk_space = disk_space
         self._sync = sync
         self._commit_bytes = commit_bytes
@@ -384,7 +385,7 @@ class BlockFile:
         stat = self._reader.stat()
         space = self._space
         index_used = (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"]
-        index, blocks = [(self.path / name).stat().st_size for name in (INDEX_FILE, BLOCKS_FILE)]
+        index, blocks = [file.stat().st_size for file in self._files]
         return Sizes(index + blocks, index_used + space.size - space.free, index - index_used + space.slivers)
 
     def replace_by(self, copy: Path) -> ExitStack:

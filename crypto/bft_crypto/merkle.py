@@ -34,18 +34,36 @@ def root_above(nodes: list[bytes]) -> bytes:
     return nodes[0]
 
 
+class Tree(NamedTuple):
+    """All hashes of a tree, for a caller that needs its root now and perhaps its proofs later."""
+
+    levels: list[list[bytes]]  # from the leaves' hashes up
+
+    @classmethod
+    def of(cls, leaves: Sequence[bytes]) -> Self:
+        levels = [_leaf_hashes(leaves)]
+        while len(levels[-1]) > 1:
+            levels.append(_parents(levels[-1]))
+        return cls(levels)
+
+    @property
+    def root(self) -> bytes:
+        top = self.levels[-1]
+        return top[0] if top else root(())
+
+    def proofs(self) -> list[bytes]:
+        """Return each leaf's inclusion proof, which is its siblings' 32-byte hashes from the bottom up."""
+        proofs = [b""] * len(self.levels[-1])  # of the nodes of the level above
+        for level in self.levels[-2::-1]:
+            padded = [*level, b""]  # the last node may have no sibling
+            proofs = [padded[index ^ 1] + proofs[index // 2] for index in range(len(level))]
+        return proofs
+
+
 def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
-    """Return the root and each leaf's inclusion proof, which is its siblings' 32-byte hashes from the bottom up."""
-    if not leaves:
-        return root(leaves), []
-    levels = [_leaf_hashes(leaves)]
-    while len(levels[-1]) > 1:
-        levels.append(_parents(levels[-1]))
-    proofs = [b""]  # of the nodes of the level above
-    for level in levels[-2::-1]:
-        siblings = [level[index ^ 1] if index ^ 1 < len(level) else b"" for index in range(len(level))]
-        proofs = [sibling + proofs[index // 2] for index, sibling in enumerate(siblings)]
-    return levels[-1][0], proofs
+    """Return the root and each leaf's inclusion proof.  See `Tree.proofs`."""
+    tree = Tree.of(leaves)
+    return tree.root, tree.proofs()
 
 
 def verify_inclusion(root: bytes, leaf: bytes, index: int, count: int, proof: bytes) -> bool:

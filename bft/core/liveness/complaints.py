@@ -44,7 +44,7 @@ class Complaints:
 
     def complain_if_due(self, *, has_reason: bool) -> None:
         """Complain about the current view, once, if there is a reason to or f + 1 replicas have complained."""
-        if not self._current.active or self.has_complained:
+        if not (has_reason or self._views) or not self._current.active or self.has_complained:
             return
         if has_reason or len(self._complainers()) >= self._context.quorums.weak:
             self._views[self._context.id] = self._current.view

@@ -16,7 +16,7 @@ from bft.core.effects import USEFUL, Proposed, Rejection
 from bft.core.liveness.request_timers import RequestTimers
 from bft.core.ports import BatchOutcomes, Disposition, Executor, Upgrade
 from bft.core.recovery.state_transfer import StateReplacement
-from bft.core.replies import send_replies
+from bft.core.replies import send_replies, send_reply
 from bft.protocol.messages import (
     SERVICE_KINDS,
     Authenticated,
@@ -85,6 +85,8 @@ class PendingRequests:
         # Anyone can generate a key.  A small request is ordered anyway, because this replica may simply be behind.
         if declared(request) > SESSIONLESS_MAX and self._executor.tenant_of(message) is None:
             return Rejection.NO_SESSION
+        if message.kind in SERVICE_KINDS:
+            return None
         return None if self._executor.upgrade_in(message) in (None, Upgrade.PERMITTED) else Rejection.UPGRADE_REFUSED
 
     def on_request(self, request: Authenticated[Request], tenant: Tenant, name: str, *, is_administrator: bool) -> None:
@@ -97,11 +99,13 @@ class PendingRequests:
             reason = self.refusal(request) or self._admit(request, tenant, account)
         else:
             reason = self.refusal(request) or self._admit_without_rights(request, tenant, name)
+        if reason is None:
+            return
         if reason is Rejection.ALREADY_EXECUTED:
             context.reject(client, request, reason)
             outcome = self._executor.last_reply(request)
-            send_replies(context, (outcome,), (0,), view=self._current.view, seq=outcome.seq)
-        elif reason is not None:
+            send_reply(context, outcome, view=self._current.view, seq=outcome.seq)
+        else:
             context.refuse(request, reason)
 
     def wait_for(self, requests: Iterable[Authenticated[Request]]) -> None:
@@ -194,8 +198,10 @@ class PendingRequests:
         for request_id, answer in executed.answers.items():
             del indexes[request_id]
             if answer is not None:  # signed separately, because it may differ between replicas
-                send_replies(self._context, (answer,), (0,), view=self._current.view, seq=seq)
-        send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
+                send_reply(self._context, answer, view=self._current.view, seq=seq)
+        send_replies(
+            self._context, executed.outcomes, executed.tree, indexes.values(), view=self._current.view, seq=seq
+        )
 
     def longest_wait_ns(self, executed: BatchOutcomes) -> int:
         """Return how long the oldest executed request has been in the pool, or 0.  Call this before `on_executed`."""

@@ -157,7 +157,7 @@ class RequestTimers:
     @property
     def due_ns(self) -> int | None:
         """The earliest deadline of any running timer, or None if none is running."""
-        return min([timer.due_ns for timer in self.running.values()], default=None)
+        return min([timer.due_ns for timer in self.running.values()]) if self.running else None
 
     def restart(self) -> None:
         """Give every request its full time again."""

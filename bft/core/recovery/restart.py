@@ -121,7 +121,8 @@ class Recovery:
         amnesia = self._amnesia
         if self._replacement.under_way or (amnesia.amnesiac and not amnesia.until):
             return False
-        return self._execution.last_executed >= max(self._context.parameters.begins.seq, amnesia.until)
+        executed = self._execution.executor.last_executed
+        return executed >= self._context.parameters.begins.seq and executed >= amnesia.until
 
     @property
     def readable(self) -> bool:

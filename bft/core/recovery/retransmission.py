@@ -243,7 +243,7 @@ class Retransmission:
     @property
     def due_ns(self) -> int | None:
         """The monotonic time at which the next delayed copy of the NEW-VIEW is due, or None if there is none."""
-        return min(self._held_back.values(), default=None)
+        return min(self._held_back.values()) if self._held_back else None
 
     def on_timeout(self) -> None:
         """Send the copies of the NEW-VIEW that have waited long enough."""

@@ -32,8 +32,6 @@ class Observations:
         """Count and log an effect of the core.  Raises DivergedError if a wrong state cannot be replaced."""
         counters = self.counters
         match effect:
-            case fx.Persist(record):
-                self.phases.saw(record)
             case fx.Executed(seq=seq, batch=batch, operations=operations, seen_ns=seen_ns):
                 self.phases.passed(seq, Phase.EXECUTED)
                 counters.executed_batches += 1

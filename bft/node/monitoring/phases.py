@@ -37,11 +37,13 @@ class Phases:
 
     def saw(self, record: Record) -> None:
         """Note the phase that a record marks.  Call this just before the record is written."""
+        if not self.timed and time.monotonic_ns() < self._next_ns:
+            return
         match record:
             case Accepted() | AcceptedAgain():
                 seq = record.header.message.seq
                 now_ns = time.monotonic_ns()
-                if seq <= self.timed or (not self.timed and now_ns >= self._next_ns):  # a new view restarts a batch
+                if seq <= self.timed or not self.timed:  # a new view restarts a batch
                     self.timed = seq
                     self._stamps_ns = [now_ns]
                     self._next_ns = now_ns + TIMED_EVERY_NS
@@ -52,6 +54,8 @@ class Phases:
 
     def passed(self, seq: Seq, phase: Phase) -> None:
         """Note that batch `seq` has passed `phase`, along with any phases that it skipped, as a fetched batch does."""
+        if not self.timed:
+            return
         if seq == self.timed or (phase is Phase.REPLIED and seq > self.timed and len(self._stamps_ns) == phase):
             self._stamps_ns += [time.monotonic_ns()] * (phase + 1 - len(self._stamps_ns))
             if phase is Phase.REPLIED:

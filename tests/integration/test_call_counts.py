@@ -1,0 +1,87 @@
+"""The number of Python calls that four replicas and a client make for one operation.
+
+Unlike CPU time, these counts hardly depend on the machine, so the commit that makes the path longer notices it.  If an
+increase is worth its cost, or you have made the path shorter, record the new count.
+"""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from time import monotonic_ns, time_ns
+from types import FrameType, SimpleNamespace
+
+import pytest
+
+import bft
+import bft_crypto
+from bft.governance.versions import Versions
+from bft.node import Node
+from bft.node.monitoring.spare_time import SpareTime
+from bft.rules.versions import NEWEST
+from bft.service import Context, Service, Table, operation
+from tests.integration.fake_replicas import until
+from tests.integration.harness import KEY_VALUE, PATIENT, make_cluster, running_cluster
+
+pytestmark = pytest.mark.essential
+
+RECORDED = {"lone put": 7125, "put in a bundle": 172, "typed call in a bundle": 302}
+BUNDLE = 100
+_SLOWDOWN = 100  # of the replicas' clock, so that a slow machine neither ends turns early nor fires timers
+_PACKAGES = (*bft.__path__, *bft_crypto.__path__)
+
+
+class Counter(Service):
+    totals = Table[str, int]()
+
+    @operation
+    def add(self, ctx: Context, name: str) -> None:
+        self.totals.put(ctx, name, self.totals.get(ctx, name, 0) + 1)
+
+
+async def fewest_calls(act: Callable[[], Awaitable[object]], nodes: Sequence[Node]) -> int:
+    """Count the calls until all replicas are done.  The minimum of several attempts excludes heartbeats and probes."""
+    counts: list[int] = []
+
+    def on_event(frame: FrameType, event: str, _: object) -> None:
+        code = frame.f_code  # from Python 3.12 on, a comprehension is not a call
+        if event == "call" and code.co_filename.startswith(_PACKAGES) and not code.co_name.endswith("comp>"):
+            counts[-1] += 1
+
+    for _ in range(8):
+        seq = nodes[0].executor.last_executed
+        counts.append(0)
+        sys.setprofile(on_event)
+        try:
+            await act()
+            while any(node.executor.last_executed <= seq for node in nodes):  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            for _ in range(10):  # the last votes and replies
+                await asyncio.sleep(0)
+        finally:
+            sys.setprofile(None)
+    return min(counts)
+
+
+@pytest.mark.parametrize("case", RECORDED)
+async def test_the_number_of_calls_is_within_a_tenth_of_the_recorded_one(case: str, tmp_path: Path, monkeypatch):
+    clock = SimpleNamespace(monotonic_ns=monotonic_ns, time_ns=time_ns, thread_time_ns=lambda: 0)
+    monkeypatch.setattr("bft.node.node.time", clock)
+    monkeypatch.setattr("bft.net.schedule.time", clock)
+    monkeypatch.setattr(SpareTime, "expected_ns", lambda _: sys.maxsize)  # no thread decides how rounds interleave
+    is_typed = case.startswith("typed")
+    service = f"{__name__}:Counter" if is_typed else KEY_VALUE
+    make_cluster(tmp_path, service=service, versions=Versions(NEWEST, 1), **PATIENT)
+    names = [f"key-{number}" for number in range(1 if case == "lone put" else BUNDLE)]
+    async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test") as client:
+        counter = client.service(Counter)
+
+        async def act() -> None:
+            await asyncio.gather(*[counter.add(name) if is_typed else client.put(name, bytes(100)) for name in names])
+
+        await until(lambda: all(len(node.rounds.connections.outbound) == 3 for node in nodes))
+        await until(lambda: all(node.executor.last_executed and not node.why_not_ready() for node in nodes))
+        began_ns = monotonic_ns()
+        clock.monotonic_ns = lambda: began_ns + (monotonic_ns() - began_ns) // _SLOWDOWN
+        calls = await fewest_calls(act, nodes) / len(names)
+    assert calls == pytest.approx(RECORDED[case], rel=0.1)

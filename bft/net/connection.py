@@ -30,7 +30,7 @@ from bft.net.tcp import acknowledged_bytes, connect, explain, local_port
 from bft.protocol.messages import FirstValues, ReplicaId
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage
 from bft.rounds.in_transit import LARGE_BYTES, InTransit
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft.rounds.strangers import Strangers
 from bft_crypto.certificates import InvalidCertificate, Subject, verify_issued
 from bft_crypto.tls import peer_certificate

@@ -21,7 +21,7 @@ from bft.net.schedule import Schedule
 from bft.net.tcp import cannot_listen, keep_little_unsent, listen
 from bft.net.warning_log import WarningLog
 from bft.rounds import connections, strangers
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft.rounds.strangers import Strangers, network_of
 from bft_crypto.certificates import Subject
 from bft_crypto.keys import PrivateKey

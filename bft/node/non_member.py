@@ -39,7 +39,7 @@ from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.voting import Obstacle
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft.rounds.rounds import NEED_NO_STATE
 from bft.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Role

@@ -19,7 +19,8 @@ from msgspec import Struct
 from bft.codec import Limits
 from bft.protocol.messages import ReplicaId
 from bft.rounds.allowance import Allowance
-from bft.rounds.ports import Clock, Ports, Transport
+from bft.rounds.clock import Clock
+from bft.rounds.ports import Ports, Transport
 from bft.rounds.strangers import STRANGERS_BYTES_MAX
 from bft.scheduling.cost import Tenant
 from bft_crypto.names import tenant_of

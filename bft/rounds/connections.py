@@ -15,7 +15,8 @@ from bft.core.events import ClientGone, Connected, Event
 from bft.governance.ports import RevokedCertificates
 from bft.protocol.messages import ClientKey, Refusal, ReplicaId
 from bft.rounds.accounts import OUTGOING, AccountedConnection, Accounts
-from bft.rounds.ports import Ports, Remote, Transport
+from bft.rounds.ports import Ports, Transport
+from bft.rounds.remote import Remote
 from bft_crypto.certificates import Role
 from bft_crypto.cutoffs import Holder, Validity
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from bft.codec import EpochProofs, FrameMessage, Hello
 from bft.protocol.messages import FirstValues, ReplicaId
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft_crypto.certificates import Role
 
 _DIFFERENCES_NAMED: Final = 2

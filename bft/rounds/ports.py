@@ -26,32 +26,10 @@ from bft.protocol.messages import (
     Seq,
     ViewChange,
 )
+from bft.rounds.clock import Clock
+from bft.rounds.remote import Remote
 from bft.scheduling.disk_guard import DiskUse
 from bft.state.snapshot import Snapshot
-from bft_crypto.certificates import Subject
-
-
-class Clock(Protocol):
-    """The clock functions that the rounds use, as provided by the `time` module."""
-
-    def monotonic_ns(self) -> int: ...
-
-    def time_ns(self) -> int: ...
-
-    def thread_time_ns(self) -> int: ...
-
-
-@dataclass(frozen=True, slots=True)
-class Remote:
-    """The identity of the other end of a connection, according to its verified certificate."""
-
-    subject: Subject
-    key: bytes
-    authority: bytes  # the key of the CA
-    serial: int
-    replica: ReplicaId | None  # the replica for which the members pinned this key, if any
-    not_after: int = 0  # when the certificate expires, in ns since 1970
-    not_before: int = 0
 
 
 class Transport(Protocol):

@@ -14,9 +14,9 @@ from bft.codec import Probe, introduced_in
 from bft.protocol.messages import ReplicaId
 from bft.protocol.voting import ClockLead
 from bft.rounds.accounts import OUTGOING, AccountedConnection
+from bft.rounds.clock import Clock
 from bft.rounds.connections import Connections
 from bft.rounds.outgoing import Outgoing
-from bft.rounds.ports import Clock
 
 
 class Heard(NamedTuple):

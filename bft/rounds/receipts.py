@@ -19,7 +19,7 @@ from bft.proofs.journal_path import SignedEntry
 from bft.proofs.receipt import Receipt, calls_of, receipt_of_call
 from bft.protocol.messages import Seq
 from bft.rounds.journal import JournalKeeper
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft_crypto.digests import DIGEST_SIZE
 
 _UNNAMED: Final = Provenance("", 0)  # the client knows the cluster and has the epoch-change proofs

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from bft.protocol.parameters import MS
 from bft.rounds.allowance import Allowance
-from bft.rounds.ports import Clock
+from bft.rounds.clock import Clock
 
 STRANGER_BYTES: Final = 128 << 10  # a TLS handshake, or the head of an HTTP request
 STRANGERS_BYTES_MAX: Final = 256 * STRANGER_BYTES

@@ -13,9 +13,9 @@ from typing import Final, Protocol
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
 from bft.rounds.accounts import OUTGOING, WAITING, Account, AccountedConnection, Accounts, Frame
+from bft.rounds.clock import Clock
 from bft.rounds.fair_share import FairShare
 from bft.rounds.outgoing import Outgoing
-from bft.rounds.ports import Clock
 
 PEER_NS: Final = 2 * MS  # a peer's budget in a round; the last turn may exceed a budget
 TENANTS_NS: Final = 10 * MS  # for all tenants together: long enough for a burst of requests to become one batch

@@ -13,7 +13,7 @@ from contextlib import suppress
 from bft.codec import FrameMessage, Hello
 from bft.protocol.messages import ReplicaId
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage, peer_refusal
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import SimOptions

@@ -21,7 +21,8 @@ from bft.governance.versions import UnknownVersion
 from bft.invariants import InvariantViolated, invariant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
 from bft.rounds.epoch_end import Succession
-from bft.rounds.ports import Ports, Remote
+from bft.rounds.ports import Ports
+from bft.rounds.remote import Remote
 from bft.rounds.rounds import Rounds
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.behaviours.base import Behaviour

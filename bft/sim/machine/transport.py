@@ -8,7 +8,7 @@ from collections.abc import Callable
 from bft.codec.versions import INTRODUCED_IN, WIRE_VERSIONS
 from bft.protocol.messages import ReplicaId
 from bft.rounds.in_transit import LARGE_BYTES, InTransit
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft.sim.signatures.symbolic import Sealed
 
 _UNREAD_MAX = 20_000  # further frames are dropped, as if the socket buffers were full

@@ -45,7 +45,8 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
-from bft.rounds.ports import Opener, Remote
+from bft.rounds.ports import Opener
+from bft.rounds.remote import Remote
 from bft.rules.limits import VALID_NS_MAX
 from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import Role, Subject

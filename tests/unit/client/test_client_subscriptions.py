@@ -16,7 +16,7 @@ from bft.core.quorum import Quorums
 from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import Parameters
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft.rounds.watches import Watches
 from bft.rules.limits import PAGE_EVENTS_MAX
 from bft.service import DENIED, Context, Offset, ReadContext, ServiceEvent

@@ -14,7 +14,7 @@ from bft.errors import ExitCode
 from bft.node.monitoring.status import first_to_expire
 from bft.ops.doctor.expiry import expiring
 from bft.ops.founding.certificates import CertificateRegistry
-from bft.rounds.ports import Remote
+from bft.rounds.remote import Remote
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.gateway_certificates import GatewayCertificate
 from tests.unit.ops.reports import up

@@ -25,7 +25,8 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND, Parameters
 from bft.rounds.accounts import Account
-from bft.rounds.ports import Ports, Remote
+from bft.rounds.ports import Ports
+from bft.rounds.remote import Remote
 from bft.rounds.rounds import Rounds
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.machine.journal import MemoryJournal, journal_ports

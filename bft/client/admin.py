@@ -26,7 +26,7 @@ from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
 from bft.service.declarations import DECLARATIONS, Declarations
-from bft_crypto.key_files import SigningKey
+from bft_crypto.keys import SigningKey
 from bft_crypto.signatures import MemberStatement
 
 __all__ = [

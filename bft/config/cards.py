@@ -25,8 +25,7 @@ from bft.rules.limits import CARD_BYTES_MAX
 from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import read_authority
 from bft_crypto.digests import fingerprint, sha256
-from bft_crypto.key_files import SigningKey
-from bft_crypto.keys import SIGNATURE_SIZE, PublicKey
+from bft_crypto.keys import SIGNATURE_SIZE, PublicKey, SigningKey
 from bft_crypto.signatures import Domain, MemberStatement, verify
 
 SUFFIX: Final = ".card"

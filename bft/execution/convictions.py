@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from bft.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Evidence, ReplicaId, Seq
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 
 
 class Convictions(Mapping[ReplicaId, Seq]):

@@ -16,8 +16,8 @@ from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES, Rules
 from bft.service import StateMachine
 from bft.service.typed import declarations_of
-from bft.state.store import Store
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import Store, SystemRecords
+from bft.state.system_records import SystemRecord
 
 
 class InForce:

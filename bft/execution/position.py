@@ -12,8 +12,9 @@ from bft.journal.tree import edge_in
 from bft.rules.limits import RESTORED_FROM_NS, RESTORED_OFFSET_MAX, RESTORED_OFFSETS_APART, RESTORED_STEP_NS
 from bft.state.keyspace import KeySpace
 from bft.state.snapshot import Snapshot
-from bft.state.store import system_key
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import system_key
 from bft.state.working_tree import WorkingTree
 
 _POSITION: Final = struct.Struct(">QQQLL")  # the offset, the sequence number, the time, and the versions in force

@@ -18,7 +18,8 @@ from bft.protocol import footprint
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
 from bft.rules.limits import RECORDED_OVERHEAD_BYTES
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 from bft_crypto.cutoffs import UNKNOWN, Validity
 from bft_crypto.names import tenant_of
 

@@ -13,8 +13,8 @@ from bft.service import Context, Grants, ReadContext
 from bft.service.call_stack import uncounted
 from bft.service.state_machine import ReadView
 from bft.state.keyspace import KeySpace
-from bft.state.store import Store
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import Store, SystemRecords
+from bft.state.system_records import SystemRecord
 
 
 class _Atomic:

@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from bft.messagepack import pack_strict, unpack
 from bft.rules.limits import AUDIT_ANSWER_BYTES_MAX, AUDIT_TRAIL_BYTES_MAX
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 from bft_crypto.digests import sha256
 
 BY_REPLICAS: Final = "the replicas"  # the issuer of the upgrade that puts a release in force; no member has this name

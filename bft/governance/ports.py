@@ -12,7 +12,7 @@ from bft.governance.releases import Releases
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.messages import ClientKey, Digest
 from bft.rules.versions import Rules
-from bft.state.system_records import SystemRecords
+from bft.state.store import SystemRecords
 from bft_crypto.cutoffs import UNKNOWN, Cutoffs, Validity
 
 

@@ -7,15 +7,11 @@ has to wait for the end.
 
 from __future__ import annotations
 
-from struct import Struct
-from typing import Final
-
 from bft.governance.pending_commands import PendingCommand
 from bft.protocol.messages import Seq
 from bft.protocol.parameters import Parameters
-from bft.state.system_records import SystemRecord, SystemRecords
-
-SEQ: Final = Struct(">Q")
+from bft.state.store import SystemRecords
+from bft.state.system_records import SEQ, SystemRecord
 
 
 class Reconfiguration:

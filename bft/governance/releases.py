@@ -21,7 +21,8 @@ from bft.governance.versions import Versions, is_code_digest
 from bft.messagepack import pack, pack_strict, typed_reader, unpack_bounded
 from bft.protocol.messages import Request, Seq
 from bft.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX, SUCCESSORS_MAX
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 
 _RUNS: Final = struct.Struct(">4s20sII")  # the same length as a proposal's digest, the subject of other READYs
 _AT_BATCH: Final = struct.Struct(">4s20sQ")

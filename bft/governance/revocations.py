@@ -17,7 +17,8 @@ from bft.protocol.messages import ClientKey
 from bft.protocol.parameters import SECOND
 from bft.rules.limits import REVOCATION_AUDIT_BYTE_NS, REVOCATION_AUDIT_DEBT_BYTES_MAX
 from bft.rules.refusals import RefusalKind
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 from bft_crypto.cutoffs import Holder, compaction_mark, is_compaction_mark
 
 

@@ -13,7 +13,8 @@ from bft.journal.records import SALT_BYTES, JournalEvent, encode_record
 from bft.protocol.messages import Batch, Digest, Outcome, RequestKind, Seq
 from bft.protocol.parameters import Parameters
 from bft.state.snapshot import Snapshot
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 

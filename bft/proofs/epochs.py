@@ -20,7 +20,6 @@ from bft.codec.wire import blob
 from bft.config import ClusterConfig, ReplicaConfig, load_cluster, read_file
 from bft.config.cluster import FILE_NAME
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
-from bft.governance.reconfiguration import SEQ
 from bft.messagepack import pack
 from bft.proofs.certified_state import (
     decode_checkpoints,
@@ -33,9 +32,8 @@ from bft.proofs.certified_state import (
 from bft.proofs.changes import approved_change
 from bft.proofs.envelope import ProofKind, Provenance, blobs, flat_items, statement_in
 from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq
-from bft.state.merkle_proof import prove
-from bft.state.snapshot import Snapshot
-from bft.state.system_records import SystemRecord
+from bft.state.merkle_proof import ProvableState
+from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto import files
 from bft_crypto.certificates import Certificate, InvalidCertificate
 
@@ -48,9 +46,9 @@ _KIND: Final = ProofKind("a list of epochs", "bft-epochs", b"bft-epochs-v1")
 _RECORD: Final = SystemRecord.NEXT_EPOCH.tree_key()
 
 
-def make_epoch_proof(certificate: CheckpointCertificate, state: Snapshot) -> bytes:
+def make_epoch_proof(certificate: CheckpointCertificate, state: ProvableState) -> bytes:
     """Create an epoch-change proof from the last checkpoint of the epoch that is ending."""
-    return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(prove(state, _RECORD))))
+    return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(state.prove(_RECORD))))
 
 
 def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate:

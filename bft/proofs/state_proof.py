@@ -27,10 +27,9 @@ from bft.proofs.certified_state import (
 from bft.proofs.envelope import FILE_BYTES_MAX, ProofFile, ProofKind, Provenance, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
-from bft.state.merkle_proof import prove
-from bft.state.snapshot import Snapshot
-from bft.state.store import application_key
+from bft.state.merkle_proof import ProvableState
 from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 
 _TIME_BYTES: Final = 8
 _CLOCK: Final = SystemRecord.WALL_CLOCK.tree_key()  # the time of the last batch
@@ -77,7 +76,7 @@ class StateProof(ProofFile):
         cls,
         config: ClusterConfig,
         certificate: CheckpointCertificate,
-        state: Snapshot,
+        state: ProvableState,
         key: bytes,
         refers_to: Callable[[bytes, bytes], bytes | None] = lambda *_: None,
     ) -> Self:
@@ -91,10 +90,10 @@ class StateProof(ProofFile):
             Provenance(config.cluster, config.epoch),
             key,
             signed_checkpoints(certificate),
-            prove(state, application_key(key)),
-            prove(state, _CLOCK),
+            state.prove(application_key(key)),
+            state.prove(_CLOCK),
             referred,
-            prove(state, application_key(referred)) if referred else (),
+            state.prove(application_key(referred)) if referred else (),
         )
 
     # --- from and to bytes

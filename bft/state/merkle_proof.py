@@ -9,16 +9,21 @@ A proof therefore reveals no other values, although a proof of absence reveals t
 """
 
 from hashlib import sha256
-from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
-from bft.state.nodes import HASH_BYTES, INNER, LEAF, NAME_BYTES, RECORD, outline_of, record_outline
-from bft.state.snapshot import Snapshot
-from bft.state.tree import child_for
+from bft.state.nodes import HASH_BYTES, INNER, LEAF, NAME_BYTES, RECORD
 
 _HEIGHT_MAX: Final = 32  # after 2^64 insertions
 PROOF_PARTS_MAX: Final = 2 * (_HEIGHT_MAX + 2)
 _LINK_BYTES: Final = {LEAF: HASH_BYTES, INNER: NAME_BYTES}
+
+
+class ProvableState(Protocol):
+    """The part of a `Snapshot` that creates proofs.  Verifying one does not require the tree's code."""
+
+    def get(self, key: bytes) -> bytes | None: ...
+
+    def prove(self, key: bytes) -> tuple[bytes, ...]: ...
 
 
 class _Path(NamedTuple):
@@ -27,29 +32,6 @@ class _Path(NamedTuple):
     key: bytes
     value_hash: bytes
     places: list[tuple[int, int]]  # in each node, from the top: how many links are before and after the path's link
-
-
-def prove(snapshot: Snapshot, key: bytes) -> tuple[bytes, ...]:
-    """Return a proof of the value of `key` in the snapshot, or of its absence.  Raises StateDamage."""
-    value = snapshot.get(key)
-    if value is not None:
-        return (*_path_to(snapshot, key), value)
-    sides = (snapshot.runs(b"", key, reverse=True), snapshot.runs(key, None))
-    neighbours = [each for runs in sides for each in islice((leaf.keys[at[0]] for leaf, at in runs if at), 1)]
-    if not neighbours:
-        return (outline_of(snapshot.blocks.read(snapshot.name)),)
-    return tuple([outline for neighbour in neighbours for outline in _path_to(snapshot, neighbour)])
-
-
-def _path_to(snapshot: Snapshot, key: bytes) -> list[bytes]:
-    outlines = []
-    name = snapshot.name
-    while True:
-        outlines.append(outline_of(snapshot.blocks.read(name)))
-        node = snapshot.blocks.node(name)
-        if not node.height:
-            return [*outlines, record_outline(key, snapshot.value_at(node, node.keys.index(key)))]
-        name = node.links[child_for(node, key)]
 
 
 def verify_proof(root: bytes, key: bytes, proof: tuple[bytes, ...]) -> bytes | None:

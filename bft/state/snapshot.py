@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final, Self
 
 from bft.state.blocks import Blocks
@@ -15,7 +16,9 @@ from bft.state.nodes import (
     is_sound,
     name_of,
     names_in,
+    outline_of,
     record_key,
+    record_outline,
 )
 from bft.state.tree import Tree, child_for
 
@@ -79,6 +82,27 @@ class Snapshot(Tree):
                 return False
             link = node.links[child_for(node, sought.keys[0])]
         return True
+
+    def prove(self, key: bytes) -> tuple[bytes, ...]:
+        """Return a proof of the value of `key` in the snapshot, or of its absence.  Raises StateDamage."""
+        value = self.get(key)
+        if value is not None:
+            return (*self._path_to(key), value)
+        sides = (self.runs(b"", key, reverse=True), self.runs(key, None))
+        neighbours = [each for runs in sides for each in islice((leaf.keys[at[0]] for leaf, at in runs if at), 1)]
+        if not neighbours:
+            return (outline_of(self.blocks.read(self.name)),)
+        return tuple([outline for neighbour in neighbours for outline in self._path_to(neighbour)])
+
+    def _path_to(self, key: bytes) -> list[bytes]:
+        outlines = []
+        name = self.name
+        while True:
+            outlines.append(outline_of(self.blocks.read(name)))
+            node = self.blocks.node(name)
+            if not node.height:
+                return [*outlines, record_outline(key, self.value_at(node, node.keys.index(key)))]
+            name = node.links[child_for(node, key)]
 
     def keys_differing_in(self, other: "Snapshot", low: bytes = b"", high: bytes | None = None) -> Iterator[bytes]:
         """Yield the keys in a range that are missing from `other` or have a different value there, in order.

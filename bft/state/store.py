@@ -1,6 +1,7 @@
 """The replicated working state: application keys, events, system keys, their Merkle root, and the kept snapshots."""
 
 import sys
+from collections.abc import Iterator
 from copy import copy
 from hashlib import sha256
 from typing import Final, Self
@@ -17,29 +18,13 @@ from bft.state.overlay import Overlay
 from bft.state.remnants import Remnants
 from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import APPLICATION_PREFIX, EVENT_PREFIX, SYSTEM_PREFIX
 from bft.state.working_tree import WorkingTree
 
-_APPLICATION_PREFIX: Final = b"a"
-_EVENT_PREFIX: Final = b"e"
-_SYSTEM_PREFIX: Final = b"s"
 # A changed node is hashed as late as possible, because it may change again.  But the checkpoint must not stall clients,
 # so only as many nodes wait as the remaining batches can hash at this rate, in addition to their own changes.
 _HASHED_A_BATCH: Final = 640
-
-
-def application_key(key: bytes) -> bytes:
-    """Return the tree key under which a service's `key` is stored, as it appears in proofs."""
-    return _APPLICATION_PREFIX + key
-
-
-def event_key(key: bytes) -> bytes:
-    """Return the tree key under which the event log's `key` is stored."""
-    return _EVENT_PREFIX + key
-
-
-def system_key(key: bytes) -> bytes:
-    """Return the tree key under which the system record `key` is stored."""
-    return _SYSTEM_PREFIX + key
 
 
 class Tally(Struct, frozen=True):
@@ -74,9 +59,9 @@ class Store:
         self._garbage: Final = GarbageCollector(self.blocks)
         self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
         self._overlay: Overlay | None = None  # of a scratch copy
-        self.application = KeySpace(_APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
-        self.events = KeySpace(_EVENT_PREFIX, self._tree, work_max=sys.maxsize)
-        self.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
+        self.application = KeySpace(APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
+        self.events = KeySpace(EVENT_PREFIX, self._tree, work_max=sys.maxsize)
+        self.system = KeySpace(SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
 
     def scratch(self) -> Self:
         """Return a copy for a dry run of the next batch.  Only its key spaces may be used."""
@@ -84,7 +69,7 @@ class Store:
         scratch._overlay = overlay = Overlay(self._tree)
         scratch.application = self.application.scratch(overlay)
         scratch.events = self.events.scratch(overlay)
-        scratch.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)  # never committed
+        scratch.system = KeySpace(SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)  # never committed
         scratch.begin_batch()
         return scratch
 
@@ -201,3 +186,24 @@ class Store:
 
     def _tops(self) -> list[bytes | TreeNode]:
         return [self._tree.top, *[snapshot.name for snapshot in self.kept()]]
+
+
+class SystemRecords:
+    """The system records of one state.  They are covered by its Merkle root, but the service cannot access them."""
+
+    def __init__(self, keys: KeySpace) -> None:
+        self._keys: Final = keys
+
+    def get(self, kind: SystemRecord, suffix: bytes = b"") -> bytes | None:
+        return self._keys.get(kind.prefix + suffix)
+
+    def put(self, kind: SystemRecord, value: bytes | None, suffix: bytes = b"") -> None:
+        """Write a system record, or delete it if `value` is None."""
+        self._keys.set(kind.prefix + suffix, value)
+
+    def items(self, kind: SystemRecord) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the suffix and value of each record of a kind, ordered by suffix."""
+        for key, value in self._keys.range(kind.prefix):
+            if not key.startswith(kind.prefix):
+                return
+            yield key.removeprefix(kind.prefix), value

@@ -3,13 +3,13 @@
 Every system record needs a row in this table, which forces a decision on whether it survives a restore.
 """
 
-from collections.abc import Iterator
 from enum import Enum, unique
+from struct import Struct
 from typing import Final
 
-from bft.state.keyspace import KeySpace
-from bft.state.store import system_key
+from bft.state.tree_keys import system_key
 
+SEQ: Final = Struct(">Q")  # the record `NEXT_EPOCH` begins with the last sequence number of the epoch
 _KEPT: Final = True  # a cluster that is restored from a backup inherits the record
 _DROPPED: Final = False
 
@@ -63,24 +63,3 @@ class SystemRecord(Enum):
             if tree_key == kind.tree_key() or (kind.prefix.endswith(b"/") and tree_key.startswith(kind.tree_key())):
                 return kind
         raise ValueError(f"unknown system record with the key {tree_key[:64].hex()}")
-
-
-class SystemRecords:
-    """The system records of one state.  They are covered by its Merkle root, but the service cannot access them."""
-
-    def __init__(self, keys: KeySpace) -> None:
-        self._keys: Final = keys
-
-    def get(self, kind: SystemRecord, suffix: bytes = b"") -> bytes | None:
-        return self._keys.get(kind.prefix + suffix)
-
-    def put(self, kind: SystemRecord, value: bytes | None, suffix: bytes = b"") -> None:
-        """Write a system record, or delete it if `value` is None."""
-        self._keys.set(kind.prefix + suffix, value)
-
-    def items(self, kind: SystemRecord) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the suffix and value of each record of a kind, ordered by suffix."""
-        for key, value in self._keys.range(kind.prefix):
-            if not key.startswith(kind.prefix):
-                return
-            yield key.removeprefix(kind.prefix), value

@@ -31,7 +31,7 @@ from bft.service import StateMachine
 from bft.service.loader import load_service
 from bft.service.results import Ok, decode_result
 from bft.service.typed import objections_to
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from bft.testing.harness import grant, set_version
 from bft.testing.machine_zones import report_machine_zones, reported_zone
 

@@ -29,8 +29,8 @@ from bft_crypto.compaction import Issued, ListPlanner, revoked_among
 from bft_crypto.cutoffs import EXPIRED, OLDEST, Cutoffs, Holder
 from bft_crypto.files import locked, replace, write_new
 from bft_crypto.gateway_certificates import GatewayCertificate, GatewayKey
-from bft_crypto.key_files import Protection, SigningKey, create_key, library_key, open_key
-from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.key_files import Protection, create_key, library_key, open_key
+from bft_crypto.keys import InvalidKey, PublicKey, SigningKey
 from bft_crypto.names import is_member_name
 from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 from bft_crypto.revocation import ENTRIES_MAX, RevocationList, verify_revocations

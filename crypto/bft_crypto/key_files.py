@@ -15,7 +15,7 @@ import secrets
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final, NoReturn, Protocol, Self
+from typing import Any, Final, NoReturn, Self
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -32,7 +32,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from bft_crypto.asn1 import element, integer, sequence
 from bft_crypto.files import UnsafeFile, read_secret, replace, write_new
-from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
+from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey, SigningKey
 from bft_crypto.passphrases import NEW_PASSPHRASE, PASSPHRASE, choose_passphrase, with_passphrase
 from bft_crypto.pkcs11_keys import SCHEME, TokenKey, Uri, no_keys_left_on_failure
 
@@ -45,17 +45,6 @@ _SCRYPT: Final = bytes.fromhex("06092b06010401da47040b")
 _AES_256_CBC: Final = bytes.fromhex("060960864801650304012a")
 # N, r and p, as OWASP recommends for 16 MiB.  OpenSSL refuses to read a key that needs 32 MiB.
 _SCRYPT_COST: Final = (2**14, 8, 5)
-
-
-class SigningKey(Protocol):
-    """A key that can sign, regardless of where its secret is stored. `PrivateKey` is one implementation."""
-
-    @property
-    def public(self) -> PublicKey:
-        """The public key, which is available without a passphrase or token."""
-
-    def sign(self, data: bytes) -> bytes:
-        """Sign exactly `data` with the key for `public`, prompting on the terminal if needed. Raises InvalidKey."""
 
 
 @dataclass(frozen=True, slots=True)

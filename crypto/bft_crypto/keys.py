@@ -6,7 +6,7 @@ Signatures are verified by `bft_crypto.verifier`.
 import secrets
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn, Self
+from typing import NoReturn, Protocol, Self
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -100,6 +100,17 @@ def _refusal(raw: bytes) -> str | None:
     if not crypto_core_ed25519_is_valid_point(raw):
         return "public key is not a point of the prime-order subgroup of edwards25519"
     return None
+
+
+class SigningKey(Protocol):
+    """A key that can sign, regardless of where its secret is stored. `PrivateKey` is one implementation."""
+
+    @property
+    def public(self) -> PublicKey:
+        """The public key, which is available without a passphrase or token."""
+
+    def sign(self, data: bytes) -> bytes:
+        """Sign exactly `data` with the key for `public`, prompting on the terminal if needed. Raises InvalidKey."""
 
 
 class PrivateKey:

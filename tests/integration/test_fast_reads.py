@@ -25,7 +25,7 @@ from bft.sim.linearizability.history import (
     RangeAction,
     RecordedCall,
 )
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from tests.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (

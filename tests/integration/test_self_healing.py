@@ -9,7 +9,7 @@ from bft.errors import DivergedError
 from bft.kv import KeyValue, encode_get, encode_put, stored_key
 from bft.node import Node, scrub
 from bft.state.blocks import StateDamage
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from bft.storage.snapshot import report_damage
 from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster

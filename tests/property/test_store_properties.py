@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from bft.state.blocks import Blocks
-from bft.state.merkle_proof import prove, verify_proof
+from bft.state.merkle_proof import verify_proof
 from bft.state.snapshot import Snapshot
 from bft.state.store import Store
 from bft.state.transfer import answer_for
@@ -101,7 +101,7 @@ def test_differences_can_be_limited_to_a_range(old, new, data):
 @given(HISTORIES, KEYS, KEYS)
 def test_a_proof_shows_the_content_and_nothing_else(history, key, other):
     snapshot = after(history)
-    proof = prove(snapshot, key)
+    proof = snapshot.prove(key)
     assert verify_proof(snapshot.root, key, proof) == snapshot.get(key)
     try:
         shown = verify_proof(snapshot.root, other, proof)

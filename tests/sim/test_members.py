@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from bft.governance.admin_commands import AdminCommands
-from bft.governance.pending_commands import PendingCommands
 from bft.governance.policy import Policy
+from bft.governance.proposal_store import PendingCommands
 from bft.governance.revocations import Revocations
 from bft.rules.limits import PROPOSALS_PER_MEMBER_MAX, TIMEOUTS
 from bft.service import ApplicationError

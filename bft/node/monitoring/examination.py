@@ -18,7 +18,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.execution.trace import ALIAS, Step
 from bft.messagepack import pack
 from bft.protocol.messages import Seq
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from bft.storage.recent_results import RecentResults
 from bft_crypto.names import member_of
 

@@ -18,7 +18,7 @@ from bft.service.schema import Schema, alternatives
 from bft.service.tables import split_stamp
 from bft.state.keyspace import KeySpace
 from bft.state.snapshot import Snapshot
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from bft.state.working_tree import WorkingTree
 
 ID: Final = "bft_id"

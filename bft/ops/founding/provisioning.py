@@ -18,8 +18,8 @@ from bft.storage.files import sync_directory, sync_tree
 from bft.storage.scratch import scratch_directory
 from bft_crypto.ca import LEAF_DAYS, REVOCATIONS_FILE, CertificateAuthority, host_name
 from bft_crypto.certificates import Role
-from bft_crypto.key_files import Protection, SigningKey, create_key, open_key
-from bft_crypto.keys import PrivateKey
+from bft_crypto.key_files import Protection, create_key, open_key
+from bft_crypto.keys import PrivateKey, SigningKey
 from bft_crypto.names import OWNER, is_member_name
 from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 

@@ -41,7 +41,7 @@ from bft.storage.backup import read_genesis
 from bft.storage.block_file import scratch_blocks
 from bft.storage.first_start import Marker
 from bft_crypto.certificates import Role
-from bft_crypto.key_files import SigningKey
+from bft_crypto.keys import SigningKey
 
 _ANSWER_S: Final = 4.0
 _POLL_S: Final = 0.5

@@ -37,8 +37,8 @@ from bft.proofs.changes import MemberChange
 from bft.rules.limits import BESIDE_BYTES_MAX
 from bft_crypto import ca, files
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
-from bft_crypto.key_files import SigningKey, create_key, open_key, protection_of
-from bft_crypto.keys import PublicKey
+from bft_crypto.key_files import create_key, open_key, protection_of
+from bft_crypto.keys import PublicKey, SigningKey
 from bft_crypto.names import member_of
 
 RENEWED: Final = "renewed"  # in a member's directory: new certificates for holders on other machines

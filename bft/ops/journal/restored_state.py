@@ -20,8 +20,9 @@ from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Seq
 from bft.state.keyspace import KeySpace
 from bft.state.snapshot import Snapshot
-from bft.state.store import system_key
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import SystemRecords
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import system_key
 from bft.state.working_tree import WorkingTree
 
 

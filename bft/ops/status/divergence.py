@@ -35,7 +35,7 @@ from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
 from bft.service.canonical import readable_call
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from bft.storage.recent_results import read_trace
 
 P = TypeVar("P")

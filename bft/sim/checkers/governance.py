@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from bft.execution.executor import BatchExecutor
-from bft.governance.pending_commands import PendingCommands
+from bft.governance.proposal_store import PendingCommands
 from bft.governance.settings import encode_settings
 from bft.governance.versions import Versions
 from bft.protocol.messages import Authenticated, Digest, Outcome, Request, Seq

@@ -15,8 +15,8 @@ from bft.proofs.envelope import Provenance
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
-from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from bft.storage import backup
 from bft_crypto.keys import PrivateKey
 from tests.restored import snapshot_of

@@ -17,7 +17,7 @@ from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
 from bft.service.results import encode_error, encode_ok
-from bft.state.store import application_key, system_key
+from bft.state.tree_keys import application_key, system_key
 from bft_crypto import merkle
 from bft_crypto.keys import PrivateKey
 from tests.restored import snapshot_of

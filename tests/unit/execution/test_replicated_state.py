@@ -23,11 +23,11 @@ from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_o
 from bft.service.store_hooks import StoreHooks
 from bft.service.wording import SENTENCES
 from bft.state.blocks import StateDamage
-from bft.state.merkle_proof import prove, verify_proof
+from bft.state.merkle_proof import verify_proof
 from bft.state.nodes import is_record, names_in
-from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
 from bft.state.transfer import TOP
+from bft.state.tree_keys import application_key
 from tests.checkpoints import blocks_at, content_at
 from tests.restored import snapshot_of
 
@@ -511,7 +511,7 @@ def test_a_key_is_provable_against_a_checkpoint(bench):
     bench.put(b"k", b"v")
     bench.put(b"l", b"w")
     root = bench.state.checkpoints.take(10)
-    proof = prove(bench.state.checkpoints.snapshot_at(10), application_key(b"k"))
+    proof = bench.state.checkpoints.snapshot_at(10).prove(application_key(b"k"))
     assert verify_proof(root, application_key(b"k"), proof) == b"v"
 
 

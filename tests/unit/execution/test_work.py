@@ -18,8 +18,8 @@ from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from bft.service.store_hooks import StoreHooks
 from bft.service.wording import SENTENCES
-from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from tests.checkpoints import content_at
 from tests.golden.executions.script import Script
 

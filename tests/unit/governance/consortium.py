@@ -23,7 +23,6 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy, Rule
-from bft.governance.reconfiguration import SEQ
 from bft.governance.roll_call import ready_statement
 from bft.kv import KeyValue
 from bft.node.member_keys import CertifiedMemberKeys
@@ -33,7 +32,7 @@ from bft.protocol.messages import Authenticated, Batch, Evidence, Outcome, Reply
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import StateMachine
 from bft.service.results import NotOk, Ok, decode_result
-from bft.state.system_records import SystemRecord
+from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem
 from bft_crypto.digests import sha256

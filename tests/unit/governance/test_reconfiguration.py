@@ -13,7 +13,6 @@ from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import PendingCommand
-from bft.governance.reconfiguration import SEQ
 from bft.kv import KeyValue
 from bft.protocol.messages import (
     CheckpointCertificate,
@@ -26,7 +25,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Beginning
 from bft.service.results import NotOk, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from bft.state.system_records import SystemRecord
+from bft.state.system_records import SEQ, SystemRecord
 from tests.paper.stage import TENANT, Stage, executed, sent
 from tests.unit.core.requests import outcomes, register
 from tests.unit.governance.reconfigurations import CHANGE, change, over, put

@@ -8,7 +8,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
 from bft.service import CLOCK_ERROR_NS
 from bft.service.results import NotOk, Ok, decode_result
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from tests.checkpoints import content_at
 
 SECOND = 10**9

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from bft.governance.policy import Policy
-from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from tests.unit.node.examined import Examined
 
 KEY = application_key(b"stamps/a")

@@ -12,8 +12,7 @@ from bft.kv import KeyValue
 from bft.node.memory import memory_bytes
 from bft.protocol.parameters import Parameters
 from bft.service import OPERATION_WORK_MAX
-from bft.state.store import Store
-from bft.state.system_records import SystemRecords
+from bft.state.store import Store, SystemRecords
 from tests.traced import traced
 from tests.unit.execution.session_tables import execute, opened, request, table
 

@@ -12,8 +12,8 @@ from bft.errors import DataDirectoryError, ForeignDataError
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.node.recovery import recover
-from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from bft.storage import backup
 from bft.storage.directory import Recovered
 from tests.restored import snapshot_of

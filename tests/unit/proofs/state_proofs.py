@@ -5,7 +5,7 @@ from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.parameters import Parameters
 from bft.state.snapshot import Snapshot
-from bft.state.store import application_key, system_key
+from bft.state.tree_keys import application_key, system_key
 from tests.restored import snapshot_of
 from tests.unit.client.world import REPLICA_KEYS, cluster_of
 

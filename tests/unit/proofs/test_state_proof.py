@@ -11,8 +11,7 @@ from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt
 from bft.proofs.state_proof import ProvenState, StateProof, is_state_proof
 from bft.protocol.parameters import Parameters
-from bft.state.merkle_proof import prove
-from bft.state.store import application_key
+from bft.state.tree_keys import application_key
 from tests.restored import snapshot_of
 from tests.unit.client.world import cluster_of
 from tests.unit.proofs.state_proofs import CLOCK, CLUSTER, CONTENT, PROOF, STATE, TIME_NS, certificate, proof_of
@@ -103,7 +102,7 @@ def test_the_time_has_to_be_that_of_the_certified_state():
     """Otherwise a replica could pass off an old value as today's."""
     later = snapshot_of(CONTENT | {CLOCK: (2 * TIME_NS).to_bytes(8, "big")})
     with pytest.raises(VerificationFailed, match="do not lead"):
-        replace(PROOF, clock=prove(later, CLOCK)).verify(CLUSTER)
+        replace(PROOF, clock=later.prove(CLOCK)).verify(CLUSTER)
 
 
 # --- a value that refers to another record
@@ -116,7 +115,7 @@ def test_a_proof_shows_the_record_that_the_value_refers_to():
 
 def test_the_referred_record_has_to_be_that_of_the_certified_state():
     other = snapshot_of(CONTENT | {application_key(b"k30"): b"forged"})
-    for nodes in (prove(other, application_key(b"k30")), ()):
+    for nodes in (other.prove(application_key(b"k30")), ()):
         with pytest.raises(VerificationFailed, match="do not lead"):
             replace(REFERRING, referred_nodes=nodes).verify(CLUSTER)
 

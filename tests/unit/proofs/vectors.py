@@ -41,9 +41,8 @@ from bft.protocol import messages as m
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service.loader import KEY_VALUE
 from bft.service.results import encode_error, encode_ok
-from bft.state.merkle_proof import prove
-from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import application_key
 from bft_crypto import merkle
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.digests import sha256, tagged
@@ -538,7 +537,7 @@ def _forged_changes(w: Consortium) -> Named:
 
 def _state_proofs(w: Consortium) -> Named:
     def path_to(key: bytes) -> tuple[bytes, ...]:
-        return prove(STATE, application_key(key))[:-1]
+        return STATE.prove(application_key(key))[:-1]
 
     true, long = w.state_proof(b"k100"), w.state_proof(b"klong")
     yield "a stored value", w.true(true, '"100"', '"value 100"', "2027-01-15 08:00:00 UTC", "and east (replica 2)")
@@ -547,8 +546,8 @@ def _state_proofs(w: Consortium) -> Named:
     yield "a value after three changes", w.true(w.state_proof(b"k100", epoch=3, seq=384), "centre (replica 1)")
     yield "nothing between two keys", w.true(w.state_proof(b"k101"), "held: nothing")
     yield "nothing before all keys", w.true(w.state_proof(b"c"), "The record", "held: nothing")
-    nowhere, absent = "do not lead", prove(STATE, application_key(b"w"))
-    later = prove(snapshot_of({_CLOCK: (2 * TIME_NS).to_bytes(8)}), _CLOCK)
+    nowhere, absent = "do not lead", STATE.prove(application_key(b"w"))
+    later = snapshot_of({_CLOCK: (2 * TIME_NS).to_bytes(8)}).prove(_CLOCK)
     elsewhere = w.sign(w.configs[0], m.Checkpoint(128, _A, 2))
     changes: dict[str, tuple[dict[str, Any], str]] = {
         "another key": ({"key": b"k102"}, nowhere),

@@ -4,13 +4,13 @@ from itertools import product
 
 import pytest
 
-from bft.state.merkle_proof import prove, verify_proof
+from bft.state.merkle_proof import verify_proof
 from bft.state.nodes import record_outline
 from tests.unit.state.trees import changed, content_of, height_of, key, snapshot_of
 
 CONTENT = content_of(40)
 SNAPSHOT = snapshot_of(CONTENT)
-PATHS = {each: prove(SNAPSHOT, each)[:-1] for each in CONTENT}
+PATHS = {each: SNAPSHOT.prove(each)[:-1] for each in CONTENT}
 CASES = {"short value": key(2), "long value": key(10), "before all": b"", "after all": b"z", "between": key(31)}
 
 
@@ -25,30 +25,30 @@ def is_refused(sought: bytes, proof: tuple[bytes, ...], root: bytes = SNAPSHOT.r
 def test_every_value_and_every_gap_is_provable_also_between_leaves_and_subtrees():
     assert height_of(SNAPSHOT) >= 2
     for each in (b"", *map(key, range(80)), b"z"):
-        assert verify_proof(SNAPSHOT.root, each, prove(SNAPSHOT, each)) == CONTENT.get(each)
+        assert verify_proof(SNAPSHOT.root, each, SNAPSHOT.prove(each)) == CONTENT.get(each)
 
 
 @pytest.mark.parametrize("gone", [range(30), range(14, 50), range(50, 80), range(1, 80), range(80)], ids=str)
 def test_absence_is_provable_where_leaves_and_subtrees_were_deleted(gone):
     snapshot = changed(snapshot_of(CONTENT), dict.fromkeys(map(key, gone)))
     for number in gone:
-        assert verify_proof(snapshot.root, key(number), prove(snapshot, key(number))) is None
+        assert verify_proof(snapshot.root, key(number), snapshot.prove(key(number))) is None
 
 
 def test_an_empty_value_is_not_taken_for_absence():
     snapshot = snapshot_of({b"k": b""})
-    assert verify_proof(snapshot.root, b"k", prove(snapshot, b"k")) == b""
+    assert verify_proof(snapshot.root, b"k", snapshot.prove(b"k")) == b""
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_a_proof_contains_no_other_value(case):
-    shown = b"".join(prove(SNAPSHOT, CASES[case]))
+    shown = b"".join(SNAPSHOT.prove(CASES[case]))
     assert shown.count(b"value-") == (CASES[case] in CONTENT)
 
 
 def test_a_proof_contains_no_other_key_than_the_neighbours_of_an_absent_key():
     for sought, keys in ((key(30), [key(30)]), (key(31), [key(30), key(32)])):
-        shown = b"".join(prove(SNAPSHOT, sought))
+        shown = b"".join(SNAPSHOT.prove(sought))
         assert [each for each in CONTENT if each in shown] == keys
 
 
@@ -63,7 +63,7 @@ def test_another_value_is_refused(claimed):
 
 def test_the_proof_of_one_key_shows_nothing_about_a_present_key_but_that_key():
     for number in range(80):
-        proof = prove(SNAPSHOT, key(number))
+        proof = SNAPSHOT.prove(key(number))
         assert all(is_refused(each, proof) for each in CONTENT if each != key(number))
 
 
@@ -75,7 +75,7 @@ def test_two_paths_show_absence_only_if_they_are_neighbours_in_order():
 
 
 def test_neighbours_show_no_absence_outside_their_gap():
-    proof = prove(SNAPSHOT, key(31))
+    proof = SNAPSHOT.prove(key(31))
     assert all(is_refused(key(number), proof) for number in (29, 30, 32, 33))
 
 
@@ -90,7 +90,7 @@ def test_one_path_shows_absence_only_before_the_first_and_after_the_last_key():
 @pytest.mark.parametrize("case", CASES)
 def test_a_shortened_or_extended_proof_is_refused(case):
     sought = CASES[case]
-    proof = prove(SNAPSHOT, sought)
+    proof = SNAPSHOT.prove(sought)
     for at in range(len(proof)):
         assert is_refused(sought, proof[:at])
         assert is_refused(sought, proof[:at] + proof[at + 1 :])
@@ -101,7 +101,7 @@ def test_a_shortened_or_extended_proof_is_refused(case):
 
 @pytest.mark.parametrize("case", ["short value", "between"])
 def test_a_proof_with_any_byte_changed_is_refused(case):
-    proof = prove(SNAPSHOT, CASES[case])
+    proof = SNAPSHOT.prove(CASES[case])
     for at, part in enumerate(proof):
         for byte in range(len(part)):
             flipped = part[:byte] + bytes([part[byte] ^ 1]) + part[byte + 1 :]
@@ -111,12 +111,12 @@ def test_a_proof_with_any_byte_changed_is_refused(case):
 @pytest.mark.parametrize("case", CASES)
 def test_a_proof_against_another_root_is_refused(case):
     other = changed(snapshot_of(CONTENT), {key(60): b"changed"})
-    assert is_refused(CASES[case], prove(SNAPSHOT, CASES[case]), other.root)
+    assert is_refused(CASES[case], SNAPSHOT.prove(CASES[case]), other.root)
 
 
 def test_only_the_empty_snapshot_is_shown_as_empty():
     empty, one = snapshot_of({}), snapshot_of({b"k": b"value"})
-    assert is_refused(b"k", prove(empty, b"k"), one.root)
-    assert is_refused(b"k", prove(one, b"k")[:1], one.root)
+    assert is_refused(b"k", empty.prove(b"k"), one.root)
+    assert is_refused(b"k", one.prove(b"k")[:1], one.root)
     assert is_refused(b"k", (), empty.root)
-    assert is_refused(b"k", prove(empty, b"k") * 2, empty.root)
+    assert is_refused(b"k", empty.prove(b"k") * 2, empty.root)

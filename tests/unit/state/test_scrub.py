@@ -5,8 +5,9 @@ import pytest
 from bft.state.blocks import StateDamage
 from bft.state.nodes import decode_node, encode_node
 from bft.state.scrub import Scrub
-from bft.state.store import Store, application_key
+from bft.state.store import Store
 from bft.state.transfer import StateSync, answer_for
+from bft.state.tree_keys import application_key
 from tests.unit.state.trees import (
     ANY_BYTES,
     KINDS,

@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from bft.state.store import Store, application_key, system_key
+from bft.state.store import Store
+from bft.state.tree_keys import application_key, system_key
 from tests.unit.state.trees import LONG, content_of, copy_of, key, operate, snapshot_of
 
 Changes = dict[bytes, bytes | None]

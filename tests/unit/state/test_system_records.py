@@ -4,8 +4,9 @@ from itertools import permutations
 
 import pytest
 
-from bft.state.store import Store, system_key
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.store import Store, SystemRecords
+from bft.state.system_records import SystemRecord
+from bft.state.tree_keys import system_key
 from tests.restored import restored_content
 
 WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_OFFSETS, SystemRecord.JOURNAL_FOLLOWS)

@@ -16,7 +16,7 @@ from bft.protocol.parameters import Parameters
 from bft.state.blocks import Blocks
 from bft.state.nodes import is_record
 from bft.state.snapshot import Snapshot
-from bft.state.store import application_key, system_key
+from bft.state.tree_keys import application_key, system_key
 from bft.storage import backup
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain

@@ -11,8 +11,9 @@ from bft.state import blocks, garbage, remnants, transfer, working_tree
 from bft.state import store as store_module
 from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot, named_blocks
-from bft.state.store import Store, application_key, system_key
+from bft.state.store import Store
 from bft.state.transfer import TOP, StateSync, answer_for
+from bft.state.tree_keys import application_key, system_key
 from bft.storage.block_file import BlockFile
 from bft.storage.block_format import HEAD
 from bft.storage.disk_space import DiskSpace

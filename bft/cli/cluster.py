@@ -26,12 +26,12 @@ from bft.cli.options import (
     settings_options,
 )
 from bft.cli.output import Group, examples, print_table, show_members, show_transfer
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
 from bft.protocol.voting import Obstacle
 from bft.rules.limits import STORE_BYTES_MAX
 from bft.rules.versions import NEWEST
-from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
     from bft.config.status import JournalExtent

@@ -3,11 +3,11 @@
 The client cannot refuse such an operation itself, because a service with any name may extend the key-value service.
 """
 
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError
 from bft.kv.operations import decode
 from bft.rules.refusals import BAD_OPERATION
-from bft.service.calls import malformed_call
-from bft.service.loader import KEY_VALUE
+from bft.service.call_encoding import malformed_call
 
 
 def not_typed() -> ApplicationError:

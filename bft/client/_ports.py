@@ -1,8 +1,14 @@
-"""The interface through which the components of a client reach the replicas."""
+"""The interfaces through which the components of a client reach the replicas and its key."""
 
 from typing import Protocol
 
-from bft.protocol.messages import ReplicaId
+from bft.protocol.messages import Authenticated, ReplicaId, Request
+
+
+class Signer(Protocol):
+    """Signs a client's requests."""
+
+    def sign(self, message: Request) -> Authenticated[Request]: ...
 
 
 class ReplicaConnections(Protocol):

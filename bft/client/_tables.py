@@ -12,12 +12,12 @@ from msgspec import Struct
 
 from bft.client._result import Read
 from bft.config import ClusterConfig
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, tables_need_upgrade
 from bft.rules.refusals import DENIED, RefusalKind, TypedRefusal
-from bft.service.calls import Method, encode_call
-from bft.service.loader import KEY_VALUE
+from bft.service.call_encoding import encode_call
 from bft.service.scalars import scalar_writer
-from bft.service.table_queries import LIST
+from bft.service.table_calls import ARGUMENTS, LIST
 
 _NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
@@ -59,10 +59,10 @@ class _Client(Protocol):
     async def query(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Read: ...
 
 
-def encode_query(method: Method, **arguments: object) -> bytes:
+def encode_query(query: str, **arguments: object) -> bytes:
     """Encode one of the queries in `bft.service.table_queries`. Raises ApplicationError."""
     given = {name: value for name, value in arguments.items() if value is not None}
-    return encode_call(method.name, given, method.arguments.schema(1))
+    return encode_call(query, given, ARGUMENTS[query])
 
 
 def as_part(value: object) -> object:

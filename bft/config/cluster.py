@@ -59,6 +59,7 @@ from bft_crypto.names import is_name
 from bft_crypto.revocation import verify_revocations
 from bft_crypto.signatures import Domain
 
+KEY_VALUE: Final = "bft.kv:KeyValue"  # the built-in service
 FILE_NAME: Final = "cluster.toml"
 _ROOT_BYTES: Final = 32
 _KEYS: Final = (

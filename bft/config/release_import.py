@@ -19,11 +19,13 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Final
 
+from bft.config.cluster import KEY_VALUE
 from bft.config.release import Release, find_release
 from bft.config.release_dependencies import neighbouring_libraries
 from bft.config.release_path import Isolation
+from bft.kv import KeyValue  # noqa: F401 (loaded on first use, which must not be in the middle of a call)
 from bft.service import StateMachine
-from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, service_class
+from bft.service.loader import ServiceNotFound, load_service, service_class
 from bft.service.typed import objections_to
 
 COPY_PREFIX: Final = "release-"  # the name prefix of the folders that contain private copies

@@ -9,6 +9,7 @@ from typing import Final
 
 from bft.client import Client
 from bft.gateways.credentials import GatewayCredentials
+from bft.kv import KeyValue  # noqa: F401 (a gateway leaves nothing to import later, when the files may be newer)
 from bft.net.log_output import protect_output
 from bft.net.tcp import allow_open_files
 

@@ -5,6 +5,8 @@
 See docs/coding/key-value.md.
 """
 
+from typing import TYPE_CHECKING
+
 from bft.kv.encoding import (
     decode_alarm,
     decode_cas,
@@ -47,7 +49,6 @@ from bft.kv.encoding import (
     encode_txn,
 )
 from bft.kv.records import decode_entry, stored_key
-from bft.kv.service import KeyValue
 from bft.kv.types import (
     CasResult,
     Compare,
@@ -90,6 +91,20 @@ from bft.rules.limits import (
     TXN_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
 )
+
+if TYPE_CHECKING:
+    from bft.kv.service import KeyValue
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the service when it is first used, because a client needs only the encoding."""
+        if name != "KeyValue":
+            raise AttributeError(f"module 'bft.kv' has no attribute {name!r}")
+        from bft.kv.service import KeyValue  # noqa: PLC0415 (see above)
+
+        globals()[name] = KeyValue
+        return KeyValue
+
 
 __all__ = [
     "KEY_BYTES_MAX",

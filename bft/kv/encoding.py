@@ -56,7 +56,7 @@ from bft.rules.limits import (
     TXN_NESTED_MAX,
     TXN_OPERATIONS_MAX,
 )
-from bft.service import Offset
+from bft.service.events import Offset
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVENTS_MAX  # in one answer
 

@@ -20,10 +20,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bft.config import load_replica
+from bft.config.cluster import KEY_VALUE
 from bft.config.release import top_level_of
 from bft.config.release_path import isolated_environment
 from bft.errors import BftError
-from bft.service.loader import KEY_VALUE, ServiceNotFound
+from bft.service.loader import ServiceNotFound
 from bft_crypto.passphrases import SECRET_VARIABLES
 
 PID_FILE: Final = "replica.pid"

@@ -10,8 +10,9 @@ import msgspec.json
 from msgspec import UNSET, Struct, defstruct
 
 from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
+from bft.rules.limits import DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
+from bft.service.call_encoding import encode_call, malformed_call
 from bft.service.call_stack import own_code
 from bft.service.canonical import (
     BACKSLASH,
@@ -25,7 +26,7 @@ from bft.service.marks import require_version
 from bft.service.newer_values import as_json, holds_newer
 from bft.service.python_values import require_python_type
 from bft.service.scalars import with_scalars
-from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
+from bft.service.schema import Mismatch, Schema, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
 from bft.service.values import Codec
 
@@ -192,16 +193,3 @@ class Method:
             return own_code(self._decode_call)(call)[1]
         except ValueError:  # a record's own `__post_init__`
             raise TypedRefusal.ARGUMENTS_REJECTED.error(name=self.name) from None
-
-
-def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
-    """Encode a call whose arguments are decoded JSON.  Raises ApplicationError if a replica would refuse them."""
-    try:
-        return dumps_in_order([name, conform(arguments, schema, name)])
-    except Mismatch as mismatch:
-        raise mismatch.refusal from None
-
-
-def malformed_call() -> ApplicationError:
-    """Return the refusal for bytes that are not a call in canonical form."""
-    return TypedRefusal.CALL_MALFORMED.error(depth_max=JSON_DEPTH_MAX, digits_max=DIGITS_MAX)

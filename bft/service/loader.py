@@ -2,11 +2,8 @@
 
 import importlib
 from collections.abc import Mapping
-from typing import Final
 
 from bft.service.state_machine import StateMachine
-
-KEY_VALUE: Final = "bft.kv:KeyValue"  # the built-in service
 
 
 class ServiceNotFound(ValueError):

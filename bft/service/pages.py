@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, TypeVar
 
-from bft.rules.limits import PAGE_ROW_BYTES_MAX, PAGE_ROWS_MAX, PAGE_WORK_MAX, STORE_KEY_BYTES_MAX
+from bft.rules.limits import PAGE_ROW_BYTES_MAX, PAGE_WORK_MAX, STORE_KEY_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import work_of
 from bft.service.scalars import scalars_in
@@ -42,11 +42,6 @@ def after_cursor(cursor: str | None, prefix: bytes, start: bytes, end: bytes, *,
         raise TypedRefusal.CURSOR_MALFORMED.error()
     last = prefix + bytes.fromhex(cursor)
     return (start, min(end, last)) if reverse else (max(start, last + b"\0"), end)
-
-
-def page_size(limit: int) -> int:
-    """Clamp the limit that a client requested to the allowed number of rows in a page."""
-    return min(max(limit, 1), PAGE_ROWS_MAX)
 
 
 def page_of(

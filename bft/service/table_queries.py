@@ -12,12 +12,14 @@ from msgspec.structs import asdict
 
 from bft.rules.limits import SELECTED_PARTS_MAX
 from bft.rules.refusals import TypedRefusal, quoted_name
-from bft.service.calls import Method, malformed_call
+from bft.service.call_encoding import malformed_call
+from bft.service.calls import Method
 from bft.service.canonical import NAME, dumps_in_order, work_of
 from bft.service.grants import ALL_TABLES
 from bft.service.migrations import report_on
-from bft.service.pages import Page, after_cursor, page_of, page_size
+from bft.service.pages import Page, after_cursor, page_of
 from bft.service.state_machine import ReadContext, StateMachine
+from bft.service.table_calls import page_size
 from bft.service.table_selection import Part, index_range, key_as_json, key_parts
 from bft.service.tables import Index, Table, split_stamp
 from bft.service.typed import Service

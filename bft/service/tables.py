@@ -19,8 +19,9 @@ from bft.service.call_stack import own_code, stop_counting, uncounted, uncounted
 from bft.service.keys import KeyPart, key_part, sortable
 from bft.service.marks import require_version
 from bft.service.migration_progress import progress_of
-from bft.service.pages import Page, after_cursor, page_of, page_size
+from bft.service.pages import Page, after_cursor, page_of
 from bft.service.state_machine import Context, ReadContext, ReadStore
+from bft.service.table_calls import page_size
 from bft.service.values import Codec
 
 K = TypeVar("K")

@@ -13,9 +13,9 @@ from typing import Final
 from unittest.mock import patch
 
 import bft
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from bft.service.loader import KEY_VALUE
 from tests.e2e.harness import Cluster, make, make_patient, stop, wait_until
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN

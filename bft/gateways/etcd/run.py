@@ -5,6 +5,7 @@ from pathlib import Path
 
 from bft.client import Client, connect
 from bft.config import Address, load_cluster
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, ConfigurationError
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.etcd.gateway import Gateway
@@ -14,7 +15,6 @@ from bft.gateways.etcd.routes import routes_of
 from bft.gateways.probes import serving_probes, why_not_ready
 from bft.gateways.process import begin
 from bft.rules.refusals import RefusalKind
-from bft.service.loader import KEY_VALUE
 
 
 async def run(

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from bft.codec import Limits, MessageType, encode_body
 from bft.config import ClusterConfig
+from bft.config.cluster import KEY_VALUE
 from bft.config.runtime import Runtime, runtime_of
 from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
 from bft.governance.versions import Versions
@@ -35,7 +36,6 @@ from bft.proofs.evidence import open_evidence
 from bft.proofs.journal import JournalBatch, read_batch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
-from bft.service.loader import KEY_VALUE
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.storage import backup as backups

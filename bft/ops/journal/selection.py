@@ -10,6 +10,7 @@ from itertools import groupby
 from typing import NamedTuple, TypeAlias
 
 from bft.config import ClusterConfig
+from bft.config.cluster import KEY_VALUE
 from bft.errors import InvalidArgument
 from bft.journal.entries import JournalEntry
 from bft.journal.records import JournalEvent
@@ -21,7 +22,6 @@ from bft.ops.journal.words import Described, describe
 from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Seq
-from bft.service.loader import KEY_VALUE
 from bft.storage.archive import Archive
 
 Moment: TypeAlias = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive

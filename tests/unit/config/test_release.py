@@ -10,12 +10,13 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from bft.config.cluster import KEY_VALUE
 from bft.config.release import Release, find_release
 from bft.config.release_import import LoadedService, loaded
 from bft.config.runtime import runtime_of
 from bft.governance.releases import encode_files
 from bft.rules.limits import RELEASE_BYTES_MAX
-from bft.service.loader import KEY_VALUE, ServiceNotFound
+from bft.service.loader import ServiceNotFound
 
 SERVICE = "mint.bank:Bank"
 BANK = """

@@ -20,6 +20,7 @@ from bft.codec import MessageType, encode_payload
 from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig
 from bft.config.cards import Card, CardReplica
+from bft.config.cluster import KEY_VALUE
 from bft.config.members import Member
 from bft.config.policy import read_policy
 from bft.core.quorum import Quorums
@@ -39,7 +40,6 @@ from bft.proofs.receipt import Receipt, Voucher
 from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
 from bft.protocol.parameters import SECOND, Parameters
-from bft.service.loader import KEY_VALUE
 from bft.service.results import encode_error, encode_ok
 from bft.state.system_records import SystemRecord
 from bft.state.tree_keys import application_key

@@ -17,9 +17,9 @@ from bft.governance.policy import Policy
 from bft.governance.releases import ReleaseCommand, digest_of, encode_files
 from bft.governance.versions import Versions
 from bft.ops.descriptions.policy_effects import policy_effects
-from bft.service import Context, Service, StateMachine, Table, operation
+from bft.service import Context, Service, StateMachine, Table, operation, table_queries
 from bft.service.results import NotOk, decode_result
-from bft.service.table_queries import GET, LIST, PAGE
+from bft.service.table_calls import ARGUMENTS, GET, LIST, PAGE
 from bft.service.users import for_user
 from bft.testing.harness import set_version
 from tests.golden.executions.table_reads import DAMAGED, POLICY, SCALARS, Yard
@@ -259,3 +259,8 @@ class Echo(StateMachine):
 async def test_the_sdk_says_why_a_cluster_has_no_tables_to_read(service, version, reason):
     with pytest.raises(ApplicationError, match=reason):
         await Client.table_page(client_of(stocked(service(), version=version)), "crates")
+
+
+def test_clients_and_replicas_agree_on_the_arguments_and_their_order():
+    methods = (table_queries.LIST, table_queries.GET, table_queries.PAGE)
+    assert json.dumps(ARGUMENTS) == json.dumps({each.name: each.arguments.schema(1) for each in methods})

@@ -21,7 +21,7 @@ from bft.service import (
     operation,
     query,
 )
-from bft.service.calls import malformed_call
+from bft.service.call_encoding import malformed_call
 from bft.service.results import encode_ok
 from bft.service.typed import DESCRIBE
 from bft.testing import ServiceHarness

@@ -1,0 +1,69 @@
+"""The public names of `bft.service`."""
+
+from msgspec import Meta
+
+from bft.errors import ApplicationError
+from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
+from bft.rules.refusals import DENIED
+from bft.service.events import EventRetention, Offset, ServiceEvent
+from bft.service.grants import ROOT, Access, Grants
+from bft.service.key_directory import KeyDirectory
+from bft.service.marks import retired, since
+from bft.service.newer_values import OlderClassWarning, Unknown
+from bft.service.pages import Item, Page
+from bft.service.scalars import places
+from bft.service.schema import Record
+from bft.service.sealed import Opening, PublicKey, Seal, Sealed
+from bft.service.state_machine import Context, DueTimes, ReadContext, ReadStore, ReadWriteStore, StateMachine
+from bft.service.tables import Index, Table
+from bft.service.time_zones import TimeZones
+from bft.service.timers import Timer, timer
+from bft.service.topics import Topic, TopicEvent
+from bft.service.typed import Service, operation, query
+from bft.service.users import ACT_FOR_USERS
+from bft_crypto.names import tenant_of
+
+__all__ = [
+    "ACT_FOR_USERS",
+    "CLOCK_ERROR_NS",
+    "DENIED",
+    "OPERATION_WORK_MAX",
+    "ROOT",
+    "Access",
+    "ApplicationError",
+    "Context",
+    "DueTimes",
+    "EventRetention",
+    "Grants",
+    "Index",
+    "Item",
+    "KeyDirectory",
+    "Meta",
+    "Offset",
+    "OlderClassWarning",
+    "Opening",
+    "Page",
+    "PublicKey",
+    "ReadContext",
+    "ReadStore",
+    "ReadWriteStore",
+    "Record",
+    "Seal",
+    "Sealed",
+    "Service",
+    "ServiceEvent",
+    "StateMachine",
+    "Table",
+    "TimeZones",
+    "Timer",
+    "Topic",
+    "TopicEvent",
+    "Unknown",
+    "operation",
+    "places",
+    "query",
+    "retired",
+    "since",
+    "tenant_of",
+    "timer",
+]

@@ -1,6 +1,9 @@
-"""OpenTelemetry spans for a client's calls. There is no overhead unless the `tracing` extra is installed."""
+"""OpenTelemetry spans for a client's calls. There is no overhead unless the program has a tracer provider."""
 
+import os
+import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from bft.client._result import Read, Result
@@ -12,23 +15,21 @@ if TYPE_CHECKING:
 T = TypeVar("T", Result, Read)
 
 
+# A program sets up its provider either through this variable or by importing OpenTelemetry itself.
+if "OTEL_PYTHON_TRACER_PROVIDER" in os.environ:
+    with suppress(ImportError):
+        import opentelemetry.trace  # noqa: F401 (for `tracer`)
+
+
 def tracer() -> "Tracer | None":
-    """Return the process's tracer, or None if OpenTelemetry is not installed."""
-    try:
-        from opentelemetry import trace  # noqa: PLC0415 (an optional dependency)
-    except ImportError:
+    """Return the process's tracer, or None if the program has not set up a tracer provider yet."""
+    if sys.modules.get("opentelemetry.trace") is None:
+        return None
+    from opentelemetry import trace  # noqa: PLC0415 (an optional dependency)
+
+    if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
         return None
     return trace.get_tracer("bft.client")
-
-
-def has_provider() -> bool:
-    """Return whether the program has set up a tracer provider. Without one, creating spans would only waste time.
-
-    Call this only if `tracer` found OpenTelemetry.
-    """
-    from opentelemetry import trace  # noqa: PLC0415 (as above)
-
-    return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
 async def traced(tracer: "Tracer", name: str, call: Callable[[], Awaitable[T]], *, cluster: str, operation: bytes) -> T:

@@ -1,5 +1,6 @@
 """Spans of calls, with OpenTelemetry's API and without it."""
 
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +11,7 @@ from opentelemetry import trace
 
 import bft
 from bft.client import Read, Result
-from bft.client._tracing import has_provider, traced, tracer
+from bft.client._tracing import traced, tracer
 
 
 class Recorder:
@@ -61,12 +62,18 @@ async def test_a_call_that_fails_is_a_span_that_says_how():
 
 
 def test_without_opentelemetry_there_is_no_tracer(monkeypatch):
-    assert tracer() is not None
+    monkeypatch.delitem(sys.modules, "opentelemetry.trace")
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
     assert tracer() is None
 
 
 def test_only_with_a_provider_a_call_needs_a_span(monkeypatch):
-    assert not has_provider()
+    assert tracer() is None
     monkeypatch.setattr(trace, "get_tracer_provider", trace.NoOpTracerProvider)  # any provider but the proxy
-    assert has_provider()
+    assert tracer() is not None
+
+
+def test_a_provider_that_the_environment_names_is_used(monkeypatch):
+    monkeypatch.setenv("OTEL_PYTHON_TRACER_PROVIDER", "default_tracer_provider")
+    script = "from bft.client._tracing import tracer; assert tracer() is not None"
+    subprocess.run([sys.executable, "-c", script], check=True)

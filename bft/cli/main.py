@@ -1,5 +1,6 @@
 """The entry point of the `bft` command, which runs a subcommand and turns any failure into a message and exit code."""
 
+import gc
 import os
 import signal
 import sys
@@ -173,7 +174,9 @@ def main() -> NoReturn:
     # imitates the default action.  A command that needs to clean up replaces it with its own.
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
-    sys.exit(run(sys.argv[1:]))
+    exit_code = run(sys.argv[1:])
+    gc.freeze()  # otherwise the interpreter searches all modules for garbage just before it exits
+    sys.exit(exit_code)
 
 
 def run(arguments: list[str]) -> int:

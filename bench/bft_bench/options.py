@@ -33,6 +33,7 @@ class BenchOptions:
     identities: int = 1  # certificates, each for a different tenant; assigned to the clients in rotation
     concurrency: int = 64  # operations in flight, across all clients
     bundle: int | None = None  # operations in a signed request; None: the SDK bundles the waiting operations
+    is_typed: bool = False  # whether the load calls a typed service instead of the store; only the suite sets this
     value_size: int = 100
     reads: float = 0.0  # the fraction of operations that are reads
     ordered_reads: bool = False  # False: the SDK's default

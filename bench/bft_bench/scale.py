@@ -31,7 +31,9 @@ ROWS: Final = {
     "memory_peak_mb": "its peak, also in restart and transfer, MiB",
     "disk_mb": "a member's files, MiB",
     "load_per_s": "new keys a second",
+    "load_servers_us": "CPU time of all servers for a new key, us",
     "overwrites_per_s": "random overwrites a second",
+    "overwrite_servers_us": "CPU time of all servers for an overwrite, us",
     "overwrite_server_us": "CPU time of the busiest server for an overwrite, us",
     "overwrite_thread_us": "CPU time of the busiest thread for an overwrite, us",
     "pause_ms": "longest pause under load, ms",
@@ -89,7 +91,7 @@ async def _measure(
     async with _peak_memory(system.pids) as peak:
         load = _Load(system, session, options)
         step(f"writing {options.keys:,} keys")
-        found["load_per_s"] = await load.fill()
+        found |= await load.fill()
         step("overwriting random keys")
         found |= await load.overwrite()
         found["pause_ms"] = 1000 * load.longest_pause_s
@@ -134,8 +136,8 @@ class _Load:
         self.longest_pause_s = 0.0
         self.checked: dict[bytes, bytes] = {}  # the last values of some keys
 
-    async def fill(self) -> float:
-        """Write all keys in order, and return the number of keys written per second."""
+    async def fill(self) -> dict[str, float]:
+        """Write all keys in order, and return the figures."""
         keys = self._options.keys
         firsts = iter(range(0, keys, BUNDLE))
 
@@ -143,9 +145,11 @@ class _Load:
             for first in firsts:
                 await self._write(range(first, min(first + BUNDLE, keys)))
 
-        began_s = self._answered_s = time.monotonic()
+        before = self._now().used
+        self._answered_s = time.monotonic()
         await together(*(write() for _ in range(WRITERS)))
-        return keys / (self._answered_s - began_s)
+        used = self._now().used.since(before)
+        return {"load_per_s": keys / used.seconds, "load_servers_us": sum(filter(None, used.servers_s)) * 1e6 / keys}
 
     async def overwrite(self) -> dict[str, float]:
         """Overwrite random keys, and return the figures.
@@ -161,6 +165,7 @@ class _Load:
         used = last.used.since(first.used)
         return {
             "overwrites_per_s": written / used.seconds,
+            "overwrite_servers_us": sum(filter(None, used.servers_s)) * 1e6 / written,
             "overwrite_server_us": max(filter(None, used.servers_s)) * 1e6 / written,
             "overwrite_thread_us": used.busiest_thread_s * 1e6 / written,
         }

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bft.errors import EnvironmentFailure
-from bft_bench import machine, scale
+from bft_bench import command, machine, scale
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import Fault
@@ -21,6 +21,7 @@ from bft_bench.options import ETCD, PBFT, BenchOptions
 from bft_bench.run import run
 from bft_bench.show import python, rate
 from bft_bench.systems import find, started
+from bft_bench.systems.base import ManagedSystem
 from bft_bench.turns import alternate
 from bft_bench.verdict import Check, require_safe
 
@@ -33,38 +34,52 @@ class Case(NamedTuple):
     title: str
     options: BenchOptions
     rows: Mapping[str, str]  # the title of each figure
+    is_command: bool = False  # whether a command is timed instead of a load
 
 
 _TURN_S: Final = 1.5
 _OVERWRITES_S: Final = 4.0
-_LONE: Final = BenchOptions(clients=1, concurrency=1, bundle=1, keys=200)
+_COMMANDS_PER_TURN: Final = 3
 _PUT: Final = {"p50_ms": "put, p50 ms"}
-_RATE: Final = {"operations_per_s": "puts a second"}
 _GET: Final = {"p50_ms": "linearizable get, p50 ms"}
-_CPU: Final = {
-    "replicas_cpu_us_per_operation": "CPU time of all servers, us/op",
-    "busiest_cpu_us_per_operation": "CPU time of the busiest server, us/op",
-    "thread_cpu_us_per_operation": "CPU time of the busiest thread, us/op",
-}
-_MANY: Final = BenchOptions(clients=12, identities=12, concurrency=200, bundle=1)
+_SERVERS: Final = {"replicas_cpu_us_per_operation": "CPU time of all servers, us/op"}
+_CPU: Final = _SERVERS | {"thread_cpu_us_per_operation": "CPU time of the busiest thread, us/op"}
+_CLIENTS: Final = {"load_cpu_us_per_operation": "CPU time of the clients, us/op"}
+_PUTS: Final = {"operations_per_s": "puts a second"} | _CPU
+_LONE: Final = BenchOptions(clients=1, concurrency=1, keys=200)
+_PROGRAM: Final = BenchOptions(clients=1, concurrency=200)
+_TENANTS: Final = BenchOptions(clients=12, identities=12, concurrency=200)
+_UNBUNDLED: Final = replace(_TENANTS, bundle=1)
 _WAN: Final = replace(_LONE, network=Profile.parse("wan"))
 CASES: Final = (
-    Case("concurrency 1", _LONE, _PUT),
-    Case("concurrency 1, reads", replace(_LONE, reads=1.0), _GET),
+    Case("one client, concurrency 200, the SDK's defaults", _PROGRAM, _PUTS | _CLIENTS),
     Case(
-        "concurrency 200, reads",
-        BenchOptions(clients=2, concurrency=200, bundle=1, reads=1.0),
-        {"operations_per_s": "linearizable gets a second"} | _CPU,
+        "the same, reads",
+        replace(_PROGRAM, reads=1.0),
+        {"operations_per_s": "linearizable gets a second"} | _CPU | _CLIENTS,
     ),
-    Case("concurrency 200, 12 certificates, one put a request", _MANY, _RATE | {"p99_ms": "put, p99 ms"} | _CPU),
-    Case("the same with 200 clients and certificates", replace(_MANY, clients=200, identities=200), _RATE | _CPU),
-    Case("12 certificates, the history at its limit", replace(_MANY, full_history_mib=4), _RATE | _CPU),
-    Case("concurrency 4,096, bundles of 64", BenchOptions(clients=4, concurrency=4096, bundle=64, keys=4096), _RATE),
+    Case(
+        "the same, a typed service",
+        replace(_PROGRAM, is_typed=True),
+        {"operations_per_s": "calls a second, each writing a row"} | _CPU,
+    ),
+    Case("12 clients and certificates, concurrency 200, the SDK's defaults", _TENANTS, _PUTS | _CLIENTS),
+    Case("the same, one put a request", _UNBUNDLED, _PUTS | {"p99_ms": "put, p99 ms"}),
+    Case("the same, one put a request, the history at its limit", replace(_UNBUNDLED, full_history_mib=4), _PUTS),
+    Case("200 clients and certificates, one put at a time each", replace(_TENANTS, clients=200, identities=200), _PUTS),
+    Case(
+        "a command: `bft kv get` or `etcdctl get`",
+        _LONE,
+        {"command_ms": "from start to exit, ms", "command_cpu_ms": "CPU time of the command, ms"},
+        is_command=True,
+    ),
+    Case("concurrency 1", _LONE, _PUT | _SERVERS),
+    Case("concurrency 1, reads", replace(_LONE, reads=1.0), _GET),
     Case("concurrency 1, links of 1 ms, syncs 5 ms slower", replace(_LONE, network=Profile(1), disk=SlowDisk(5)), _PUT),
     Case("concurrency 1, links of 20 ms and 100 Mbit/s", _WAN, _PUT),
     Case("the same, reads", replace(_WAN, reads=1.0), _GET),
     Case(
-        "concurrency 64, the primary equivocates",
+        "concurrency 64, one operation a request, the primary equivocates",
         BenchOptions(
             clients=2,
             concurrency=64,
@@ -74,12 +89,21 @@ CASES: Final = (
             warmup_s=1.0,
             faults=(Fault(0, "equivocate_split", 4.0),),
         ),
-        {"before_per_s": "ops/s before", "since_per_s": "ops/s since", "pause_ms": "longest pause, ms"},
+        {"before_per_s": "ops/s before", "since_per_s": "ops/s since", "pause_ms": "longest pause, ms"} | _SERVERS,
     ),
 )
 _LARGE_ROWS: Final = {
     name: scale.ROWS[name]
-    for name in ("load_per_s", "overwrites_per_s", "overwrite_thread_us", "memory_mb", "restart_s", "rejoin_s")
+    for name in (
+        "load_per_s",
+        "load_servers_us",
+        "overwrites_per_s",
+        "overwrite_servers_us",
+        "overwrite_thread_us",
+        "memory_mb",
+        "restart_s",
+        "rejoin_s",
+    )
 }
 
 
@@ -93,17 +117,17 @@ class SuiteOptions:
 
 
 def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
-    """Return the case's options for each system that supports it.  Raises ConfigurationError.
+    """Return the case's options for each system that supports it.  Raises ConfigurationError."""
+    return [replace(case.options, system=system) for system in systems if _supports(system, case)]
 
-    Only PBFT supports bundles, faults and a history limit.
-    """
+
+def _supports(system: str, case: Case) -> bool:
     options = case.options
-    is_common = options.bundle == 1 and not options.faults and options.full_history_mib is None
-    return [
-        replace(options, system=system)
-        for system in systems
-        if system == PBFT or (is_common and (find(system).can_be_slowed or not options.is_slowed))
-    ]
+    if options.is_typed or options.faults or options.full_history_mib is not None:
+        return system == PBFT
+    if case.is_command:
+        return issubclass(find(system), ManagedSystem)
+    return find(system).can_be_slowed or not options.is_slowed
 
 
 async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
@@ -120,7 +144,7 @@ async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
             if case.options.faults:
                 figures = await _with_fault(*sides)
             else:
-                figures = await _in_turns(sides, options.turns)
+                figures = await _in_turns(case, sides, options.turns)
             cases.append({"title": case.title, "rows": case.rows, "figures": figures})
     large = scale.ScaleOptions(options.keys, _LONE.value_size, _OVERWRITES_S)
     if systems := [system for system in options.systems if system in scale.SYSTEMS]:
@@ -146,14 +170,18 @@ def _etcd_version() -> str:
     return printed.partition("\n")[0].removeprefix("etcd Version: ")
 
 
-async def _in_turns(sides: Sequence[BenchOptions], turns: int) -> Figures:
+async def _in_turns(case: Case, sides: Sequence[BenchOptions], turns: int) -> Figures:
     """Run the systems in turns, and return the median figures of each."""
     async with AsyncExitStack() as stack:
         running = []
         for side in sides:
             scratch = stack.enter_context(workplace())
             running.append((side, await stack.enter_async_context(started(side, scratch))))
-        found = await alternate(running, turns=turns, turn_s=_TURN_S)
+        if case.is_command:
+            managed = {side.system: system for side, system in running if isinstance(system, ManagedSystem)}
+            found = await command.measure(managed, turns * _COMMANDS_PER_TURN)
+        else:
+            found = await alternate(running, turns=turns, turn_s=_TURN_S)
     return {
         system: {name: statistics.median(turn[name] for turn in own) for name in own[0]}
         for system, own in found.items()
@@ -169,6 +197,7 @@ async def _with_fault(options: BenchOptions) -> Figures:
             "before_per_s": figures["before_fault"]["operations_per_s"],
             "since_per_s": figures["since_fault"]["operations_per_s"],
             "pause_ms": 1000 * figures["longest_pause_s"],
+            "replicas_cpu_us_per_operation": figures["cpu_us_per_operation"],
             "others_cores": figures["others_cores"],
         }
     }
@@ -187,7 +216,7 @@ def markdown(document: Mapping[str, Any]) -> str:
 
 def _rows(case: Mapping[str, Any], systems: Sequence[str], ratios: Sequence[str]) -> Iterator[list[str]]:
     for number, (name, title) in enumerate(case["rows"].items()):
-        values = {system: figures[name] for system, figures in case["figures"].items()}
+        values = {system: figures[name] for system, figures in case["figures"].items() if figures[name] is not None}
         etcd = values.get(ETCD)
         yield [
             "" if number else case["title"],
@@ -207,6 +236,7 @@ def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
     )
     yield f"**All servers and the load shared {host['cores']} cores and one disk.**"
     yield f"Values had {_LONE.value_size} bytes."
+    yield "The journal's throttle was off. By default, it limits sustained writes to 4.8 MB/s."
     yield (
         f"The systems worked in turns of {_TURN_S:g} s, {options['turns']} each, and the table has the medians; "
         "the equivocation and the large store are single runs."

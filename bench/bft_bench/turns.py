@@ -105,6 +105,7 @@ async def turn(load: LoadGenerator, system: System, seconds: float) -> dict[str,
         "replicas_cpu_us_per_operation": sum(servers_s) * 1e6 / operations if operations else 0.0,
         "busiest_cpu_us_per_operation": max(servers_s, default=0.0) * 1e6 / operations if operations else 0.0,
         "thread_cpu_us_per_operation": used.busiest_thread_s * 1e6 / operations if operations else 0.0,
+        "load_cpu_us_per_operation": sum(used.load_s) * 1e6 / operations if operations else 0.0,
         "replica_mb": sum(filter(None, used.resident_mb)) / max(1, len(servers_s)),
         "others_cores": used.others_s / (after.seconds - begin_s),
     }

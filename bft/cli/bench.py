@@ -235,8 +235,8 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) -> None:
     """Measure the standard cases side by side with etcd, and print a Markdown table.
 
-    The cases cover low and high concurrency, slow disks and networks, an equivocating primary and a large store. If any
-    run violated safety, the command prints no table and exits with 8.
+    The cases cover the SDK's defaults, typed calls, a command's start, slow disks and networks, an equivocating primary
+    and a large store. If any run violated safety, the command prints no table and exits with 8.
     """
     require_linux()
     from bft_bench.suite import SuiteOptions, markdown, measure

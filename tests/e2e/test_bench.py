@@ -13,8 +13,12 @@ import pytest
 from bft.cli import main
 from bft.client import connect
 from bft.errors import ConfigurationError, ExitCode
-from bft_bench import gateway
+from bft_bench import gateway, suite
+from bft_bench.janitor import workplace
+from bft_bench.options import BenchOptions
 from bft_bench.scale import ROWS
+from bft_bench.systems.pbft import PbftSystem
+from bft_bench.turns import alternate
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, redirected, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -244,3 +248,26 @@ def test_the_gateway_is_measured_in_every_row_beside_etcd(tmp_path: Path, scratc
     assert all(figures["gateway"][name] > 0 for name in gateway.ROWS)
     assert all(figures["etcd"][name] > 0 for name in ("gets_per_s", "puts_per_s", "first_page_ms", "later_page_ms"))
     assert_nothing_is_left(scratch)
+
+
+@pytest.mark.slow
+async def test_a_typed_load_calls_the_service_and_is_found_safe() -> None:
+    options = BenchOptions(clients=1, concurrency=4, keys=50, is_typed=True)
+    with workplace() as directory:
+        system = PbftSystem(directory / "system", options)
+        async with system.running():
+            found = await alternate([(options, system)], turns=1, turn_s=0.5)
+            status = (await system.statuses())[0]
+    assert status is not None
+    assert status["service"]["operations"]["put"]["calls"] > 0
+    assert set(suite.CASES[0].rows) <= set(found["pbft"][0])
+
+
+@pytest.mark.slow
+@pytest.mark.needs("etcd", "etcdctl")
+async def test_the_suite_times_our_command_beside_etcdctl(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suite, "CASES", [case for case in suite.CASES if case.is_command])
+    monkeypatch.setattr("bft_bench.scale.SYSTEMS", ())
+    document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), lambda _: None)
+    case = document["cases"][0]
+    assert all(case["figures"][system][name] > 0 for system in ("pbft", "etcd") for name in case["rows"])

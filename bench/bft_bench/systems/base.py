@@ -77,7 +77,11 @@ class System(ABC):
 
 
 class ManagedSystem(System):
-    """A system that supports `bft bench scale`, which backs it up, and kills and restarts one of its members."""
+    """A system with command-line tools, and with a member that `bft bench scale` can kill and restart."""
+
+    @abstractmethod
+    def get_command(self, key: str) -> list[str]:
+        """Return the command line that reads `key` linearizably and prints only its value."""
 
     @abstractmethod
     def running_at_scale(self) -> AbstractAsyncContextManager[BulkSession]:

@@ -158,6 +158,9 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     async def leader_changes(self) -> int:
         return int((await self._status(self._leader))["raftTerm"])
 
+    def get_command(self, key: str) -> list[str]:
+        return [*self._etcdctl(self._leader), "get", key, "--print-value-only"]
+
     def backup_commands(self, scratch: Path) -> dict[str, list[str]]:
         etcdctl = self._etcdctl(self._leader)
         file = str(scratch / "backup")

@@ -7,7 +7,8 @@ import json
 import os
 import shutil
 import signal
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+import time
+from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -17,7 +18,7 @@ from typing import Any, Final, TypeAlias
 from bft import kv
 from bft.client import Client, ClientSettings, connect
 from bft.config import Address, load_cluster
-from bft.errors import ApplicationError, BftError
+from bft.errors import ApplicationError, BftError, EnvironmentFailure
 from bft.ops import launcher
 from bft.ops.founding.certificates import CertificateRegistry, add_identity
 from bft.ops.free_addresses import free_base_port
@@ -26,6 +27,7 @@ from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, PATIENCE_S, POLL_S, ManagedSystem, System
+from bft_bench.typed_store import TypedStore
 from bft_crypto.certificates import Role
 
 _VICTIM: Final = 2  # not the primary, unless the view changes twice
@@ -69,7 +71,6 @@ class SdkSession:
     """Adapts this project's SDK to the `BulkSession` interface."""
 
     def __init__(self, client: Client, *, ordered_reads: bool = False) -> None:
-        self.put = client.put
         self._get = partial(client.get, ordered=True) if ordered_reads else client.get
         self._client = client
 
@@ -82,6 +83,9 @@ class SdkSession:
     def is_before_checkpoint(self) -> bool:
         interval = self._client.cluster.parameters.checkpoint_interval
         return self._client.status().last_seq % interval >= interval - _BATCHES_SHORT
+
+    def put(self, key: bytes, value: bytes) -> Coroutine[Any, Any, object]:
+        return self._client.put(key, value)
 
     async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None:
         await asyncio.gather(*(self.put(key, value) for key, value in items))
@@ -104,10 +108,25 @@ class SdkSession:
         return False
 
 
+class TypedSession(SdkSession):
+    """A session whose puts and gets are calls of `TypedStore`."""
+
+    def __init__(self, client: Client) -> None:
+        super().__init__(client)
+        self._store = client.service(TypedStore)
+
+    async def put(self, key: bytes, value: bytes) -> None:
+        await self._store.put(key.decode(), value)
+
+    async def get(self, key: bytes) -> bytes | None:
+        return await self._store.get(key.decode())
+
+
 class PbftSystem(ManagedSystem):
     """A cluster created for the run.  Status checks and fault injection are only available for such a cluster."""
 
     can_be_slowed = True
+    start_operations = 0  # executed before any load, to publish the release of a typed service
     _addresses: Sequence[Address] = ()  # each replica's status endpoint, while the cluster is running
 
     @contextlib.asynccontextmanager
@@ -124,6 +143,8 @@ class PbftSystem(ManagedSystem):
                     timed = "" if fault.at_s is None else "@signal"
                     behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
             await self._up(*behaviours)
+            if self.options.is_typed:
+                self.start_operations = await self._operations_once_published()
             yield
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:
@@ -222,6 +243,9 @@ class PbftSystem(ManagedSystem):
     async def leader_changes(self) -> int:
         return max([status["view"] for status in await self.statuses() if status is not None], default=0)
 
+    def get_command(self, key: str) -> list[str]:
+        return [*BFT, "kv", "get", key, "--cluster", str(self.directory)]
+
     def backup_commands(self, scratch: Path) -> dict[str, list[str]]:
         cluster = str(self.directory)
         file = str(scratch / "backup")
@@ -237,6 +261,8 @@ class PbftSystem(ManagedSystem):
         arguments: list[object] = ["--replicas", options.replicas, "--base-port", free_base_port(options.replicas)]
         if self.store_bytes is not None:
             arguments += ["--store-mib", max(_STORE_MIB_MIN, 1 + (self.store_bytes >> 20))]
+        if options.is_typed:
+            arguments += ["--service", f"{TypedStore.__module__}:{TypedStore.__name__}"]
         if options.timeout_ms is not None:
             for name in ("request_timeout_ms", "view_change_timeout_ms"):
                 arguments += ["--protocol", f"{name}={options.timeout_ms}"]
@@ -253,12 +279,25 @@ class PbftSystem(ManagedSystem):
         command = (*prefix_for(self.options.disk), *BFT, "cluster", "up", self.directory, *arguments)
         await output_of(await spawn(*command, BFT_DURABILITY=self.options.durability, BFT_JOURNAL_MINUTES="0"))
 
+    async def _operations_once_published(self) -> int:
+        """Wait until a replica has executed the release's publication, and return its count of operations."""
+        deadline = time.monotonic() + _OPEN_S
+        while time.monotonic() < deadline:
+            for status in await self.statuses():
+                if status is not None and status["release"]["is_published"]:
+                    return int(status["executed_operations"])
+            await asyncio.sleep(POLL_S)
+        raise EnvironmentFailure("`bft cluster up` did not publish the typed service; try again on a quieter machine")
+
     @contextlib.asynccontextmanager
     async def _connect(
         self, identity: str, settings: ClientSettings | None, *, ordered_reads: bool = False
     ) -> AsyncIterator[SdkSession]:
         async with connect(self.directory, identity=identity, timeout=_OPEN_S, settings=settings) as client:
-            yield SdkSession(client, ordered_reads=ordered_reads)
+            if self.options.is_typed:
+                yield TypedSession(client)
+            else:
+                yield SdkSession(client, ordered_reads=ordered_reads)
 
     def _view_events(self, replica: int) -> list[ViewEvent]:
         found = []

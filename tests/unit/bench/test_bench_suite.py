@@ -1,8 +1,13 @@
 """The suite's table says what was measured, where, and whether to trust the figures."""
 
+from dataclasses import fields
 from typing import Any
 
-from bft_bench import suite
+import pytest
+
+from bft.config import ReplicaConfig
+from bft.errors import VerificationFailed
+from bft_bench import command, suite
 from bft_bench.systems import System
 
 
@@ -50,4 +55,31 @@ def test_other_systems_are_left_out_of_cases_that_they_do_not_have():
     def cases_of(system: str) -> int:
         return sum(len(suite.sides_of(case, [system])) for case in suite.CASES)
 
-    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [11, 8, 5]
+    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [14, 11, 7]
+
+
+def test_the_first_case_compares_one_default_client_with_etcd():
+    sides = suite.sides_of(suite.CASES[0], ["pbft", "etcd"])
+    assert [(side.system, side.clients, side.bundle) for side in sides] == [("pbft", 1, None), ("etcd", 1, None)]
+
+
+def test_every_case_with_a_rate_shows_the_cpu_time_of_the_servers():
+    with_rate = [case for case in suite.CASES if any(name.endswith("_per_s") for name in case.rows)]
+    assert with_rate
+    assert [case.title for case in with_rate if "replicas_cpu_us_per_operation" not in case.rows] == []
+
+
+def test_the_table_states_the_rate_that_the_default_throttle_allows():
+    defaults: dict[str, Any] = {field.name: field.default for field in fields(ReplicaConfig)}
+    bytes_per_s = defaults["journal_bytes_max"] / (3 * 60 * defaults["journal_minutes"])
+    assert f"limits sustained writes to {bytes_per_s / 1e6:.1f} MB/s" in suite.markdown(document())
+
+
+async def test_a_command_that_prints_another_value_gets_no_figures():
+    with pytest.raises(VerificationFailed, match="did not print the value"):
+        await command.timed("pbft", ["echo", "old"], b"new")
+
+
+async def test_the_cpu_time_of_a_command_excludes_its_waiting():
+    figures = await command.timed("pbft", ["sleep", "0.2"], b"")
+    assert figures["command_cpu_ms"] < figures["command_ms"] / 2

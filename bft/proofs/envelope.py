@@ -5,9 +5,10 @@ docs/reference/files.md. All future formats will also begin with a short array, 
 """
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
+
+from msgspec import Struct
 
 from bft.codec import Limits, MessageType, decode_payload
 from bft.codec.wire import blob, digest, natural, text
@@ -25,8 +26,7 @@ SIGNATURE_BYTES: Final = 64
 _EPOCH_PROOFS_MAX: Final = 1 << 16
 
 
-@dataclass(frozen=True, slots=True)
-class ProofKind:
+class ProofKind(Struct, frozen=True):
     """A kind of proof file, identified by its magic string."""
 
     name: str  # used in messages, as in "not a receipt"

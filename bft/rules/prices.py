@@ -9,8 +9,10 @@ requests a full batch skips.  They are therefore as much a part of execution as 
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 # --- What a request declares: see `bft.scheduling.cost`.  Replicas use these prices before they know under which
 # --- version a request will be executed, so they are the same in every version.
@@ -23,8 +25,7 @@ RESULT_BYTE_COST: Final = 4
 SMALL: Final = 1 << 19  # the highest cost of a small request: a value of 60 kB, or a bundle of 100 short operations
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Prices:
+class Prices(Struct, frozen=True, kw_only=True):
     """The amount of work that execution charges for each kind of step."""
 
     # --- an operation

@@ -1,9 +1,10 @@
 """Every refusal, price and limit in `bft.rules`, as lines of text."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict
 from enum import EnumType
 from types import FunctionType
+
+from msgspec.structs import asdict
 
 from bft.rules import limits, messages, prices, refusals
 from bft.rules.versions import RULES
@@ -17,7 +18,7 @@ NAME = "rules.txt"
 
 def lines() -> Iterator[str]:
     for version, rules in RULES.items():
-        yield from _lines(f"version {version}:", asdict(rules))
+        yield from _lines(f"version {version}:", asdict(rules) | {"prices": asdict(rules.prices)})
     for module in (prices, limits, refusals, messages):
         constants = {name: value for name, value in vars(module).items() if name[0].isupper()}
         for name, value in constants.items():

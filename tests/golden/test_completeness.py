@@ -2,7 +2,6 @@
 
 import ast
 import inspect
-from dataclasses import fields
 from datetime import time
 from fractions import Fraction
 from typing import Any, NamedTuple, TypedDict
@@ -57,7 +56,7 @@ def test_a_new_method_is_unused_even_if_another_class_has_one_of_that_name(usage
 
 def test_a_recorded_history_reads_every_price_and_every_rule(usage: Usage) -> None:
     only_in_old_encoder = {"checks_python_values", "scalar_walk"}  # the histories are watched under the newest version
-    assert {each.name for each in (*fields(Prices), *fields(Rules))} - usage.fields == only_in_old_encoder, ADVICE
+    assert {*Prices.__struct_fields__, *Rules.__struct_fields__} - usage.fields == only_in_old_encoder, ADVICE
 
 
 def test_a_recorded_history_executes_every_operation_of_the_store(usage: Usage) -> None:

@@ -1,8 +1,7 @@
 """All replicas change the rules of execution at one place of the total order, and none goes on by rules it lacks."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 
 from bft import ApplicationError, kv
 from bft.core.effects import Executed, Rejection, Send
@@ -245,7 +244,7 @@ def test_an_upgrade_with_a_malformed_digest_is_refused(old: Stage, digest: str) 
 
 @pytest.mark.parametrize("version", RULES)
 def test_a_version_refuses_an_operation_of_a_later_version_as_older_code_does(version):
-    rules = replace(RULES[version], opcodes=RULES[version].opcodes - {kv.Opcode.STATUS})
+    rules = structs.replace(RULES[version], opcodes=RULES[version].opcodes - {kv.Opcode.STATUS})
     assert operations.decode(kv.encode_status(), RULES[version]) == operations.Status()
     with pytest.raises(ApplicationError) as refused:
         operations.decode(kv.encode_status(), rules)

@@ -12,7 +12,7 @@ from bft.service.state_machine import Context
 from bft.service.values import Codec
 
 if TYPE_CHECKING:
-    from bft.proofs.event_receipt import EventReceipt
+    import bft  # the proxies of a client return the receipts of the SDK
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ class BlockingTopic(Protocol[T]):
 
     def subscribe(self, key: str | None = None, *, offset: int | None = None) -> Iterator[TopicEvent[T]]: ...
 
-    def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> "EventReceipt": ...
+    def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> "bft.EventReceipt": ...
 
 
 class Topic(Generic[T]):
@@ -95,7 +95,7 @@ class Topic(Generic[T]):
 
         def subscribe(self, key: str | None = None, *, offset: int | None = None) -> AsyncIterator[TopicEvent[T]]: ...
 
-        async def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> "EventReceipt": ...
+        async def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> "bft.EventReceipt": ...
 
         @overload
         def __get__(self, instance: None, owner: type) -> BlockingTopic[T]: ...

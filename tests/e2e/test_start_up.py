@@ -1,0 +1,69 @@
+"""Every module costs a program time at its start.  Counts are not noisy, so growth shows immediately."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import bft.service
+from tests.e2e.harness import ENVIRONMENT, make
+
+pytestmark = [pytest.mark.e2e, pytest.mark.essential]
+
+# Only our own modules are counted, because the others differ between versions of Python and of the libraries.
+CLIENT_MODULES = 163
+KV_GET_MODULES = 173
+ADVICE = "find the new imports with `python -X importtime`, and raise the number only if a client needs them"
+UNUSED_LIBRARIES = {"aiohttp", "lmdb", "lz4", "opentelemetry", "prometheus_client", "rich", "structlog", "yaml"}
+
+
+def modules_after(script: str, *arguments: str | Path) -> set[str]:
+    command = [sys.executable, "-c", f"import sys; {script}; print(); print(*sys.modules)", *arguments]
+    output = subprocess.check_output(command, env=ENVIRONMENT, text=True)
+    return set(output.splitlines()[-1].split())
+
+
+def count_ours(modules: set[str]) -> int:
+    return len([name for name in modules if name.startswith("bft")])
+
+
+@pytest.fixture(scope="module")
+def kv_get(tmp_path_factory) -> set[str]:
+    cluster = make(tmp_path_factory.mktemp("start") / "c")
+    try:
+        cluster.bft("cluster", "up", cluster.directory)
+        cluster.bft("kv", "put", "greeting", "hello", "--cluster", cluster.directory)
+        script = "from bft.cli.main import run; assert run(sys.argv[1:]) == 0"
+        return modules_after(script, "kv", "get", "greeting", "--cluster", cluster.directory)
+    finally:
+        cluster.bft("cluster", "down", cluster.directory)
+
+
+def test_the_modules_of_a_client_have_not_grown_by_a_tenth():
+    assert count_ours(modules_after("from bft import connect")) < 1.1 * CLIENT_MODULES, ADVICE
+
+
+def test_the_modules_of_kv_get_have_not_grown_by_a_tenth(kv_get):
+    assert count_ours(kv_get) < 1.1 * KV_GET_MODULES, ADVICE
+
+
+def test_kv_get_loads_no_library_that_it_does_not_use(kv_get):
+    assert kv_get & UNUSED_LIBRARIES == set()
+
+
+def test_the_blocking_client_loads_no_code_that_executes_a_service():
+    assert "bft.service.state_machine" not in modules_after("import bft.sync")
+
+
+def test_any_public_name_of_the_framework_can_be_used_first(monkeypatch):
+    for name in bft.service.__all__:
+        value = getattr(bft.service, name)
+        monkeypatch.delattr(bft.service, name)
+        assert getattr(bft.service, name) is value
+
+
+def test_a_replica_binds_all_public_names_before_a_service_runs():
+    """Otherwise the first call that uses one would need more frames than it does on the other replicas."""
+    script = "import bft.node.run; assert all({*vars(each)} >= {*each.__all__} for each in (bft.service, bft.kv))"
+    subprocess.run([sys.executable, "-c", script], env=ENVIRONMENT, check=True)

@@ -18,6 +18,7 @@ class TimerKind(IntEnum):
     AHEAD = 6  # the reading of a waiting proposal may have become acceptable
     EXECUTE = 7  # committed batches are left over from the last step
     ACKS = 8  # the new primary stops waiting for VIEW-CHANGE-ACKs
+    DEFERRED = 9  # a throttled tenant may have paid off enough for its next request
 
 
 def earliest(times_ns: Iterable[int | None]) -> int | None:
@@ -48,6 +49,7 @@ class Deadlines:
         ahead_ns: int | None,
         execute_ns: int | None,
         acks_ns: int | None,
+        deferred_ns: int | None,
     ) -> None:
         """Set the deadline of every timer.  Pass None to disarm a timer."""
         self._at = (
@@ -60,6 +62,7 @@ class Deadlines:
             ahead_ns,
             execute_ns,
             acks_ns,
+            deferred_ns,
         )
         self.earliest_ns = earliest(self._at)
 

@@ -6,7 +6,7 @@ A 150-byte request can produce megabytes of results, and the journal keeps both.
    is limited while the reserve lasts.
 2. Beyond that, each tenant owes the bytes that it adds.  The refill is then divided equally among the debtors, and each
    of them is also forgiven `FREE_BYTES_PER_S`.
-3. Requests from a tenant that owes more than `DEBT_BYTES_MAX` are refused, and the client retries them later.
+3. Requests from a tenant that owes more than `DEBT_BYTES_MAX` have to wait (see `DeferredRequests`).
 
 Each tenant has a second account for its administrators' commands, so that a hostile client cannot block its own
 revocation.
@@ -82,6 +82,12 @@ class JournalGuard:
             self._refill(now_ns)
         return self._debts.get(tenant, 0) <= DEBT_BYTES_MAX
 
+    def credit(self, tenant: Tenant, now_ns: int) -> float:
+        """Return how many more bytes the tenant may owe.  The result is negative while it is throttled."""
+        if now_ns > self._refilled_ns:
+            self._refill(now_ns)
+        return DEBT_BYTES_MAX - self._debts.get(tenant, 0)
+
     def take_ration(self, tenant: Tenant, name: str, size: int, now_ns: int) -> bool:
         """Charge `size` bytes to a client without any right.  Returns False, and charges nothing, if it has to wait."""
         if not self._is_on:
@@ -100,7 +106,7 @@ class JournalGuard:
         return True
 
     def throttled(self, now_ns: int) -> list[Tenant]:
-        """Return the tenants whose requests are currently refused."""
+        """Return the tenants whose requests are currently deferred."""
         if not self._debts:
             return []
         self._refill(now_ns)

@@ -107,6 +107,12 @@ class RequestPool:
                 del self._arrivals[pending.tenant]
                 del self.bytes_of[pending.tenant]
 
+    def move(self, pending: PendingRequest, to: RequestPool, tenant: Tenant, now_ns: int) -> None:
+        """Move a request to the end of a tenant's queue in another pool, which must not contain its id."""
+        self.remove(pending.id)
+        to.add(pending.request, tenant, now_ns, pending.foreseen, pending.account)
+        to._by_id[pending.id].was_left_out = pending.was_left_out
+
     def drop_queued(self, tenant: Tenant, client: ClientKey) -> None:
         """Remove all of a client's requests that are still in the tenant's queue."""
         for request_id in [queued for queued in self.queues.get(tenant, ()) if queued[0] == client]:

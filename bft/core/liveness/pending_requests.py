@@ -31,6 +31,7 @@ from bft.protocol.messages import (
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
+from bft.scheduling.deferred_requests import DeferredRequests
 from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
 from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
 from bft.scheduling.request_pool import RequestPool, size_of
@@ -60,6 +61,8 @@ class PendingRequests:
         self.journal = JournalGuard(
             size_bytes=context.parameters.journal_bytes_max, lasts_ns=context.parameters.journal_lasts_ns
         )
+        self.deferred = DeferredRequests(self.pool, self.journal, context.parameters)
+        self._pools = (self.pool, self.deferred.requests)  # no id is in both
         self._begin_anew()
 
     def _begin_anew(self) -> None:
@@ -120,7 +123,8 @@ class PendingRequests:
         size = _REQUEST_BYTES + len(request.payload) + _REFUSAL_BYTES * len(request.message.operations)
         if request.message.kind is RequestKind.REVOKE:  # an old, short list is answered with the latest one
             size += _REVOCATION_LIST_BYTES
-        is_new = self.pool.get(request.message.id) is None
+        is_deferred = request.message.id in self.deferred.requests.queues.get(tenant, ())
+        is_new = not is_deferred and self.pool.get(request.message.id) is None
         if is_new and not self.journal.take_ration(tenant, name, size, self._context.now_ns):
             return Rejection.OVERLOADED
         return self._admit(request, tenant, tenant)
@@ -145,17 +149,27 @@ class PendingRequests:
         """Add a request to the pool, or return the reason for refusing it.
 
         A second request with the same id is the client's fault.  The first is kept, and executing either settles both.
+        A deferred request is refused too, so that its client retransmits it less often and can explain a timeout.
         """
         known = self.pool.get(request.message.id)
         if known is not None:
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
-        if not self.journal.admits(account, self._context.now_ns):
+        if self.deferred.must_wait(account, self._context.now_ns):
+            self.deferred.add(request, account, self._context.now_ns, foreseen)
             return Rejection.OVERLOADED
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
             return Rejection.OVERLOADED
         self.pool.add(request, tenant, self._context.now_ns, foreseen, account)
+        if self.deferred.requests.queues:
+            self.deferred.requests.remove(request.message.id)  # another account may have sent the same id
+            self.deferred.evict()
         self.batcher.on_request(request)
         return None
+
+    def admit_deferred(self) -> None:
+        """Move the deferred requests whose turn has come to the pool."""
+        for request in self.deferred.admit_due(self._context.now_ns, self.refusal):
+            self.batcher.on_request(request)
 
     def on_relay(self, sender: ReplicaId, request: Authenticated[Request]) -> None:
         """Handle a request that was relayed by a peer.
@@ -216,6 +230,9 @@ class PendingRequests:
             pending = self.pool.get(request.message.id)
             is_same = pending is not None and pending.request.digest == request.digest
             self.disk.on_executed(disk_cost, pending.foreseen if pending and is_same else None)
+        if self.deferred.requests.queues:
+            for request in executed.requests:
+                self.deferred.requests.remove(request.message.id)
         if self.pool or self.batcher:
             done = [request.message.id for request in executed.requests]
             # In this state the primary refuses these relays, although a later batch may restore the permission.
@@ -230,17 +247,7 @@ class PendingRequests:
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
         self._drop_for_disk()
-        self._drop_for_journal()
-
-    def _drop_for_journal(self) -> None:
-        """Drop the queued requests of throttled accounts.  Their clients will retry, and running timers continue."""
-        for account in self.journal.throttled(self._context.now_ns):
-            queue = self.pool.queues.get(account.removesuffix(OF_ADMINISTRATORS))
-            if queue is None:
-                continue
-            for pending in list(queue.values()):
-                if pending.account == account:
-                    self.pool.remove(pending.id)
+        self.deferred.take_back(now_ns)
 
     def _journal_shares(self, batch: Batch, executed: BatchOutcomes) -> list[tuple[Tenant, int]]:
         """Return the account to charge for each request's part of the journal, with the number of bytes.
@@ -286,10 +293,12 @@ class PendingRequests:
 
         Running timers continue.  Otherwise a peer could save a faulty primary by changing its disk report.
         """
-        if self.disk.is_low:
-            for pending in [pending for queue in self.pool.queues.values() for pending in queue.values()]:
+        if not self.disk.is_low:
+            return
+        for pool in self._pools:
+            for pending in [pending for queue in pool.queues.values() for pending in queue.values()]:
                 if pending.foreseen is None or not self.disk.admits(pending.foreseen):
-                    self.pool.remove(pending.id)
+                    pool.remove(pending.id)
 
     def on_new_timeouts(self) -> None:
         """Adapt the pace of relays to a new request timeout.  Primary and backups do so after the same batch."""
@@ -304,9 +313,10 @@ class PendingRequests:
         them if necessary.  Otherwise this replica would relay them after every transfer, and the primary would order
         them again and again, which can keep an idle cluster ahead of this replica for ever.
         """
-        for pending in self.pool:
-            if self.refusal(pending.request) or self._executor.tenant_of(pending.request.message) is None:
-                self.pool.remove(pending.id)
+        for pool in self._pools:
+            for pending in pool:
+                if self.refusal(pending.request) or self._executor.tenant_of(pending.request.message) is None:
+                    pool.remove(pending.id)
         self._begin_anew()
 
     def enter_view(self) -> None:
@@ -315,7 +325,8 @@ class PendingRequests:
         A pending upgrade is dropped, and its administrator has to repeat the command.  If too few replicas know the
         next version, no primary can commit the command, so keeping it would cause endless view changes.
         """
-        for pending in self.pool:
-            if self._executor.upgrade_in(pending.request.message) is not None:
-                self.pool.remove(pending.id)
+        for pool in self._pools:
+            for pending in pool:
+                if self._executor.upgrade_in(pending.request.message) is not None:
+                    pool.remove(pending.id)
         self._begin_anew()

@@ -1,4 +1,4 @@
-"""A replica refuses a tenant that fills the journal too fast, and nobody else."""
+"""A replica slows down a tenant that fills the journal too fast, and nobody else."""
 
 from typing import Any
 
@@ -7,14 +7,14 @@ import pytest
 
 from bft.config.status import AccountName
 from bft.core.effects import Rejection
-from bft.core.events import ClientRequest, Received
+from bft.core.events import ClientGone, ClientRequest, Received
 from bft.governance.policy import Policy
 from bft.protocol.messages import Authenticated, Request, RequestKind
-from bft.protocol.parameters import SECOND
-from bft.scheduling.journal_guard import OF_ADMINISTRATORS
+from bft.protocol.parameters import MS, SECOND
+from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, OF_ADMINISTRATORS
 from bft.sim.signatures.symbolic import symbolic_name
 from bft_crypto.names import tenant_of
-from tests.paper.stage import Stage
+from tests.paper.stage import Stage, sent
 from tests.unit.core.refusals import refusals
 from tests.unit.core.requests import operation, register
 from tests.unit.core.tenants import ask, commit, key_of, proposed, request_of, with_tenants
@@ -57,6 +57,105 @@ def test_the_name_of_every_account_fits_into_a_status(client: str):
         assert msgspec.convert(account, AccountName) == account
 
 
+# --- deferred requests
+
+PAID_OFF_NS = 4 * SECOND
+
+
+def throttling(me: int, **overrides: Any) -> Stage:
+    """Tenant 1 has used the numbers up to 4, and is throttled for a little less than `PAID_OFF_NS`."""
+    stage = with_tenants(me, journal_bytes_max=3, journal_lasts_ns=SECOND, **overrides)  # no reserve to speak of
+    for number in range(1, 5):
+        request = request_of(1, number, result=DEBT_BYTES_MAX // 4 + 60_000)
+        if me:
+            stage.order(1 + number, request)
+        else:
+            commit(stage, ask(stage, request))
+    assert stage.replica.journal_guard.throttled(stage.now.monotonic_ns)
+    return stage
+
+
+def serve(primary: Stage, duration_ns: int) -> dict[int, int]:
+    """Commit every proposal for a while, and return when each request number was proposed."""
+    proposed_ns: dict[int, int] = {}
+    for _ in range(duration_ns // (10 * MS)):
+        happened = primary.wait(10 * MS)
+        while requests := proposed(happened):
+            proposed_ns |= {request.message.number: primary.now.monotonic_ns for request in requests}
+            happened = commit(primary, happened)
+    return proposed_ns
+
+
+@pytest.mark.parametrize("shape", [{"size": 20_000}, {"result": 20_000}])
+def test_a_throttled_writer_is_served_in_order_at_an_even_pace(shape: dict[str, int]):
+    primary = throttling(0)
+    ask(primary, *[request_of(1, number, **shape) for number in range(5, 15)])
+    proposed_ns = serve(primary, 2 * PAID_OFF_NS)
+    assert list(proposed_ns) == list(range(5, 15))
+    for number in range(5, 14):
+        pause_ns = proposed_ns[number + 1] - proposed_ns[number]
+        assert pause_ns == pytest.approx(20_000 * SECOND / FREE_BYTES_PER_S, rel=0.15)
+
+
+def test_neither_new_requests_nor_retransmissions_overtake_a_deferred_request():
+    primary = throttling(0)
+    ask(primary, request_of(1, 5), request_of(1, 6), request_of(1, 5))
+    while primary.replica.journal_guard.throttled(primary.now.monotonic_ns):
+        assert not proposed(primary.wait(MS))
+    assert not proposed(ask(primary, request_of(1, 7), request_of(1, 6)))
+    assert list(serve(primary, SECOND)) == [5, 6, 7]
+
+
+def test_requests_that_were_queued_when_the_throttling_began_keep_their_place():
+    primary = throttling(0, pipeline_depth=1)
+    ask(primary, *[request_of(1, number, result=20_000) for number in range(5, 15)])
+    while not proposed(happened := primary.wait(10 * MS)):
+        pass
+    primary.wait(60 * MS)
+    assert primary.replica.sizes["pending"] > 1
+    assert not proposed(commit(primary, happened))
+    assert list(serve(primary, PAID_OFF_NS)) == list(range(6, 15))
+
+
+def test_a_backup_times_a_deferred_request_only_once_the_debt_is_paid():
+    backup = throttling(1)
+    ask(backup, request_of(1, 5))
+    assert not sent(backup.wait(PAID_OFF_NS - SECOND), Request)
+    assert not backup.replica.waits_ns(backup.now.monotonic_ns)
+    assert sent(backup.wait(PAID_OFF_NS + 2 * SECOND), Request)  # an expensive request is relayed after a delay
+    assert backup.replica.view == 0
+
+
+def test_a_backup_forgets_a_deferred_request_that_the_primary_has_ordered():
+    backup = throttling(1)
+    ask(backup, request_of(1, 5))
+    backup.order(6, request_of(1, 5))
+    assert backup.replica.sizes["pending_bytes"] == 0
+
+
+def test_a_departed_clients_deferred_requests_are_dropped():
+    primary = throttling(0)
+    ask(primary, request_of(1, 5))
+    primary.step(ClientGone(key_of(1), symbolic_name(key_of(1))))
+    assert not serve(primary, PAID_OFF_NS)
+
+
+def test_a_throttled_tenant_cannot_delay_anothers_request_by_sending_it_first():
+    primary = throttling(0)
+    primary.step(ClientRequest(request_of(2, 1), symbolic_name(key_of(1))))
+    assert proposed(ask(primary, request_of(2, 1))) == [request_of(2, 1)]
+
+
+def test_deferred_requests_give_up_their_memory_to_the_tenants_administrator():
+    limit = 64 << 10
+    primary = throttling(0, pending_bytes_max=limit, pending_bytes_per_tenant_max=limit)
+    ask(primary, *[request_of(1, number) for number in range(5, 25)])
+    assert primary.replica.sizes["pending_bytes"] == limit
+    command = ClientRequest(register(client=key_of(99)), symbolic_name(key_of(1)), is_administrator=True)
+    assert proposed(primary.step(command))
+    assert primary.replica.sizes["pending_bytes"] == limit
+
+
 # --- clients without any right
 
 LARGE = request_of(1, 2, size=200_000)
@@ -87,6 +186,14 @@ def test_a_short_revocation_list_is_charged_for_the_long_one_in_its_result():
     requests = [operation(number, b"old list", kind=RequestKind.REVOKE) for number in range(1, 4)]
     refused = [bool(refusals(send(stage, request, "north/eve"))) for request in requests]
     assert refused == [False, True, True]
+
+
+def test_an_id_deferred_for_another_account_does_not_bypass_the_ration():
+    stage = throttling(1)
+    ask(stage, request_of(1, 6))
+    stage.executor.state.in_force.set_policy(Policy([("access-control",)]))
+    assert not refusals(send(stage, request_of(1, 5, size=200_000)))
+    assert refusals(send(stage, request_of(1, 6, size=200_000))) == [Rejection.OVERLOADED]
 
 
 def test_a_retransmission_needs_no_ration():

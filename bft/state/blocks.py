@@ -13,6 +13,7 @@ from bft.state.nodes import TreeNode, decode_node
 
 REMNANTS: Final = b"remnants"  # the name of a row that is not a block: see `bft.state.remnants`
 CACHE_BYTES_MAX: Final = 88 << 20  # the memory for all decoded nodes, including the changed ones
+_OFFERED_PART: Final = 0.98  # of that memory; see `offer_node`
 
 
 class StateDamage(BaseException):
@@ -111,6 +112,14 @@ class Blocks:
         if name not in self._cache:
             self._cache[name] = node
             self._cached_bytes += node.memory_bytes
+
+    def offer_node(self, name: bytes, node: TreeNode) -> None:
+        """Cache a newly written node like `keep_node`, but only in memory that would otherwise stay unused.
+
+        Room for a few more nodes is left, so that the next reads do not have to evict any.
+        """
+        if self._cached_bytes + self._lent_bytes + node.memory_bytes <= _OFFERED_PART * CACHE_BYTES_MAX:
+            self.keep_node(name, node)
 
     def lend_memory(self, size: int) -> None:
         """Set aside `size` bytes of the cache's memory for the working tree's changed nodes."""

@@ -41,7 +41,7 @@ from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
 CHANGED_BYTES_MAX: Final = 72 << 20  # the memory for changed nodes, which is borrowed from the node cache
-CHANGED_NODES_MAX: Final = 10_240  # about this many full leaves fit in that memory; a status request hashes them all
+CHANGED_NODES_MAX: Final = 12_288  # about this many full leaves fit in that memory; a status request hashes them all
 _USUAL_NODE_BYTES: Final = 8 << 10  # of memory, for a full leaf with values of 100 bytes
 _BORROWED_AHEAD_BYTES: Final = 1 << 20
 _NEARLY_FULL: Final = 0.95  # of either limit on the changed nodes
@@ -164,7 +164,8 @@ class WorkingTree(Tree):
         if not is_as_long:
             self._split_if_large(leaf, at)
         if not stays_changed:
-            self._write_node(leaf)
+            name = self._write_node(leaf)
+            self.blocks.offer_node(name, leaf)
         elif is_as_long and not is_same and len(hot) < _HOT_KEYS_MAX:
             hot[leaf.keys[at]] = value, size
         if self.changed_bytes > self._borrowed_bytes:

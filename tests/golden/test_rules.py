@@ -51,7 +51,7 @@ NOT_RULES = {
     "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
     "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
     "service/typed.py": "_HEAD_BYTES_MAX",
-    "state/blocks.py": "CACHE_BYTES_MAX",
+    "state/blocks.py": "CACHE_BYTES_MAX _OFFERED_PART",
     "state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
     "state/keyspace.py": "_KEY_CREDIT _PUT_DEBIT _REMEMBERED_BYTES_MAX",
     "state/merkle_proof.py": "_HEIGHT_MAX PROOF_PARTS_MAX",

@@ -349,6 +349,17 @@ def test_a_leaf_that_finds_the_memory_full_is_stored_and_evicts_no_other(monkeyp
     assert len(set(after) - set(before)) <= 1
 
 
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_leaf_that_is_stored_immediately_is_cached_only_in_unused_memory(monkeypatch, has_room: bool):
+    tree = tree_with_full_memory(monkeypatch)
+    if not has_room:
+        monkeypatch.setattr("bft.state.blocks.CACHE_BYTES_MAX", tree.blocks._cached_bytes + tree.blocks._lent_bytes)
+    leaf = tree._leaf_for(key(3000))
+    tree.put(key(3000), b"b" * 500)
+    assert leaf not in tree._changed
+    assert (tree._leaf_for(key(3000)) is leaf) == has_room
+
+
 def test_a_leaf_that_is_written_often_stays_in_memory_although_the_memory_is_full(monkeypatch):
     tree = tree_with_full_memory(monkeypatch)
     for number in range(40):

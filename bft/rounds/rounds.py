@@ -4,7 +4,8 @@ One pass through the loop is a *round*, which reads input, lets the core settle,
 
 1. The peers and the tenants get their turns (`turns`).  Each frame passes through the `gate` and goes to the core or
    to `answers`.
-2. The core consumes the replica's own events, settles, and checks its timers.
+2. The core consumes the replica's own events, settles, and checks its timers.  Roll calls, releases and the
+   journal are attended to only if they are due or something has happened that concerns them (`_keep_up`).
 3. The round's records are written to the WAL, and its messages wait until they are durable (`outgoing`).
 4. A stable checkpoint is written to disk (`saves`), after its part of the `journal`.
 """

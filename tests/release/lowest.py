@@ -12,7 +12,7 @@ def pins(pyproject: str) -> list[str]:
     extras = [each for extra, listed in project["optional-dependencies"].items() if extra != "docs" for each in listed]
     pinned = set()
     for requirement in (*project["dependencies"], *extras):
-        if not (bound := re.match(r"([\w.-]+)>=([\w.]+)", requirement)):
+        if not (bound := re.match(r"([\w.\[\]-]+)>=([\w.]+)", requirement)):
             raise ValueError(f"{requirement} has no lower bound")
         pinned.add(f"{bound[1]}=={bound[2]}")
     return sorted(pinned)

@@ -109,6 +109,10 @@ def test_the_lowest_versions_are_the_lower_bounds_with_the_extras():
     assert pins('[project]\ndependencies = ["a>=1.2,<2"]\noptional-dependencies.x = ["b>=3"]') == ["a==1.2", "b==3"]
 
 
+def test_a_lower_bound_may_name_an_extra():
+    assert pins('[project]\ndependencies = ["a[b]>=1"]\noptional-dependencies = {}') == ["a[b]==1"]
+
+
 def test_a_dependency_without_a_lower_bound_is_refused():
     with pytest.raises(ValueError, match="a has no lower bound"):
         pins('[project]\ndependencies = ["a"]\noptional-dependencies = {}')

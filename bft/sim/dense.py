@@ -17,7 +17,7 @@ from typing import Any, Final
 from bft.protocol.parameters import Thresholds
 from bft.sim.liar import STANDING_LIES
 from bft.sim.options import SimOptions, draw_limits
-from bft.sim.scheduler import MS
+from bft.sim.scheduler import MS, SECOND
 from bft.sim.small_limits import with_small_limits
 
 #: The relative frequency of each cluster size.  The cost of a run grows with n², and small clusters reveal most bugs.
@@ -25,6 +25,7 @@ SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
 _BARE: Final = 0.4  # the fraction of runs without machine faults, which are the cheapest
 _CLIENT_FAULTS: Final = 0.3  # the fraction of runs in which calls time out, and sessions and results are lost
 _BLANK: Final = 0.15  # the fraction of runs with machine faults in which founders wait for a BEGIN
+_THROTTLED: Final = 0.15  # the fraction of runs in which tenants fill the journal too fast
 _TYPED: Final = 0.05  # the fraction of runs that upgrade a typed service
 _KEYED_EVERY: Final = 7  # one seed in this many uses real signatures, frames and WAL records
 
@@ -138,6 +139,8 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         options = with_client_faults(options)
     if random.Random(f"blank volumes {seed}").random() < _BLANK and not is_bare:
         options = with_blank_volumes(options)
+    if random.Random(f"throttle {seed}").random() < _THROTTLED and not has_ballast:
+        options = with_throttle(options)
     if random.Random(f"typed service {seed}").random() < _TYPED:
         return with_typed_service(options)
     return options
@@ -159,6 +162,20 @@ def with_blank_volumes(options: SimOptions) -> SimOptions:
     spare = (options.n - 1) // 3 - len(faulty)
     late = blank[: chance.choice((spare, chance.randint(0, spare)))]
     return replace(options, blank=tuple(sorted(blank)), begun_late=tuple(sorted(late)), prologue=True, latecomers=())
+
+
+def with_throttle(options: SimOptions) -> SimOptions:
+    """Turn on the journal's throttle, so that a tenant can afford about one request in each status interval."""
+    chance = random.Random(f"journal debts {options.seed}")
+    interval_ns = options.parameters.status_interval_ns
+    limits = {"journal_bytes_max": chance.choice((3, 6000)), "journal_lasts_ns": 10 * interval_ns}
+    constants = {
+        "scheduling.journal_guard.DEBT_BYTES_MAX": chance.choice((0, 0, 600)),
+        "scheduling.journal_guard.FREE_BYTES_PER_S": chance.choice((300, 600, 1200)) * SECOND // interval_ns,
+    }
+    return replace(
+        options, limits=(*options.limits, *limits.items()), constants=(*options.constants, *constants.items())
+    )
 
 
 def with_typed_service(options: SimOptions) -> SimOptions:

@@ -651,7 +651,8 @@ class Host:
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
         for record in records:
-            self._registry.check_record(record)
+            if self.correct:  # a faulty primary records its own malformed proposals
+                self._registry.check_record(record)
             self.disk.append(record)
         self._after_sync(partial(self.rounds.outgoing.on_synced, number))
 

@@ -16,7 +16,7 @@ from bft.scheduling.admission import make_capacity
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
 from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
-from bft.scheduling.request_pool import RequestPool
+from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _CHECKED_EVERY_NS: Final = 20 * MS
 
@@ -73,9 +73,7 @@ class DeferredRequests:
         self.requests.drop_queued(tenant, client)
         self.requests.drop_queued(tenant + OF_ADMINISTRATORS, client)
 
-    def admit_due(
-        self, now_ns: int, refusal: Callable[[Authenticated[Request]], object]
-    ) -> list[Authenticated[Request]]:
+    def admit_due(self, now_ns: int, is_wanted: Callable[[PendingRequest], bool]) -> list[Authenticated[Request]]:
         """Move the oldest requests of each account that is no longer throttled to the pool, and return them.
 
         An account gets one request, and more while its credit covers what its tenant has in the pool.  Admitting the
@@ -87,7 +85,7 @@ class DeferredRequests:
             credit = self._guard.credit(account, now_ns)
             while credit >= 0 and account in self.requests.queues:
                 pending = self.requests.head(account)
-                if refusal(pending.request) or not make_capacity(self._pool, tenant, pending.size, self._limits):
+                if not is_wanted(pending) or not make_capacity(self._pool, tenant, pending.size, self._limits):
                     self.requests.remove(pending.id)
                     continue
                 self.requests.move(pending, self._pool, tenant, now_ns)

@@ -34,7 +34,7 @@ from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.scheduling.deferred_requests import DeferredRequests
 from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
 from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
-from bft.scheduling.request_pool import RequestPool, size_of
+from bft.scheduling.request_pool import PendingRequest, RequestPool, size_of
 from bft_crypto.names import tenant_of
 
 # The journal space that a request needs besides its payload and results, for a signature, a name and an entry.
@@ -168,8 +168,16 @@ class PendingRequests:
 
     def admit_deferred(self) -> None:
         """Move the deferred requests whose turn has come to the pool."""
-        for request in self.deferred.admit_due(self._context.now_ns, self.refusal):
+        for request in self.deferred.admit_due(self._context.now_ns, self._is_still_wanted):
             self.batcher.on_request(request)
+
+    def _is_still_wanted(self, pending: PendingRequest) -> bool:
+        return self._fits_on_disk(pending) and not self.refusal(pending.request)
+
+    def _fits_on_disk(self, pending: PendingRequest) -> bool:
+        if not self.disk.is_low:
+            return True
+        return pending.foreseen is not None and self.disk.admits(pending.foreseen)
 
     def on_relay(self, sender: ReplicaId, request: Authenticated[Request]) -> None:
         """Handle a request that was relayed by a peer.
@@ -292,13 +300,13 @@ class PendingRequests:
         """Drop the queued requests that no dry run admits while disk space is low.  Their clients will retry.
 
         Running timers continue.  Otherwise a peer could save a faulty primary by changing its disk report.
+        Deferred requests are checked only when their turn comes, because thousands of them may outlast many batches.
         """
         if not self.disk.is_low:
             return
-        for pool in self._pools:
-            for pending in [pending for queue in pool.queues.values() for pending in queue.values()]:
-                if pending.foreseen is None or not self.disk.admits(pending.foreseen):
-                    pool.remove(pending.id)
+        for pending in [pending for queue in self.pool.queues.values() for pending in queue.values()]:
+            if not self._fits_on_disk(pending):
+                self.pool.remove(pending.id)
 
     def on_new_timeouts(self) -> None:
         """Adapt the pace of relays to a new request timeout.  Primary and backups do so after the same batch."""

@@ -7,10 +7,11 @@ import pytest
 
 from bft.config.status import AccountName
 from bft.core.effects import Rejection
-from bft.core.events import ClientGone, ClientRequest, Received
+from bft.core.events import ClientGone, ClientRequest, DiskMeasured, Received
 from bft.governance.policy import Policy
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
+from bft.scheduling.disk_guard import DiskUse
 from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, OF_ADMINISTRATORS
 from bft.sim.signatures.symbolic import symbolic_name
 from bft_crypto.names import tenant_of
@@ -60,6 +61,7 @@ def test_the_name_of_every_account_fits_into_a_status(client: str):
 # --- deferred requests
 
 PAID_OFF_NS = 4 * SECOND
+LOW_DISK = DiskMeasured(DiskUse(5 << 20, 0, 0, 0))
 
 
 def throttling(me: int, **overrides: Any) -> Stage:
@@ -138,6 +140,26 @@ def test_a_departed_clients_deferred_requests_are_dropped():
     ask(primary, request_of(1, 5))
     primary.step(ClientGone(key_of(1), symbolic_name(key_of(1))))
     assert not serve(primary, PAID_OFF_NS)
+
+
+def test_on_a_low_disk_only_deferred_requests_with_a_dry_run_are_admitted():
+    backup = throttling(1)
+    ask(backup, request_of(1, 5))
+    backup.step(LOW_DISK)
+    ask(backup, request_of(1, 6))
+    relayed = sent(backup.wait(2 * PAID_OFF_NS + SECOND), Request)
+    assert {request.number for request in relayed} == {6}
+
+
+def test_on_a_low_disk_other_tenants_batches_do_not_recheck_deferred_requests(monkeypatch):
+    backup = throttling(1)
+    backup.step(LOW_DISK)
+    ask(backup, request_of(1, 5))
+    assert backup.replica.sizes["pending_bytes"]
+    checked: list[object] = []
+    monkeypatch.setattr(backup.replica.disk, "admits", checked.append)
+    backup.order(6, request_of(2, 1))
+    assert not checked
 
 
 def test_a_throttled_tenant_cannot_delay_anothers_request_by_sending_it_first():

@@ -34,7 +34,7 @@ class Readiness:
         self._post = post
         self._repeat_ns = executor.parameters.thresholds.roll_call_repeat_ns
         self._due_ns: dict[tuple[Digest, int], int] = {}  # by proposal, and the beginning of its call
-        self._paused_until_ns: dict[tuple[ReplicaId, Digest], int] = {}  # for each peer and change, after a READY
+        self._paused_until_ns: dict[ReplicaId, dict[Digest, int]] = {}  # for each peer and change, after a READY
 
     def answer_if_due(self, now_ns: int) -> int | None:
         """Answer the roll calls that are due, and return when to call again.  Times are monotonic."""
@@ -67,13 +67,14 @@ class Readiness:
         """
         message = statement.message
         now_ns = now.monotonic_ns
-        self._paused_until_ns = {name: until for name, until in self._paused_until_ns.items() if until > now_ns}
-        proposal = self._proposals.waiting.get(message.operations[0])
-        name = (sender, message.operations[0])
+        paused = {digest: until for digest, until in self._paused_until_ns.get(sender, {}).items() if until > now_ns}
+        self._paused_until_ns[sender] = paused
+        change = message.operations[0]
+        proposal = self._proposals.waiting.get(change)
         call = proposal.roll_call if proposal and proposal.is_open(self._executor.time_ns) else None
         is_wanted = call is not None and call.counts(message, now.wall_ns, Spans.of(self._executor.parameters))
-        if is_wanted and name not in self._paused_until_ns:
-            self._paused_until_ns[name] = now_ns + self._repeat_ns // 2
+        if is_wanted and change not in paused:
+            paused[change] = now_ns + self._repeat_ns // 2
             self.submit(sender, statement)
 
     def submit(self, source: ReplicaId, statement: Authenticated[Request]) -> None:

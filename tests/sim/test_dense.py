@@ -115,6 +115,12 @@ def test_a_lost_vote_for_a_checkpoint_that_the_disk_has_saved_is_no_amnesia():
     simulate(options)
 
 
+def test_two_roll_calls_at_once_keep_every_table_within_its_bound():
+    options = draw_dense(2796, 7)
+    assert options.changes == 2
+    simulate(options)
+
+
 @pytest.mark.usefixtures("without_rule_checks")
 class TestEachOracleCanFail:
     def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):

@@ -6,6 +6,8 @@ The blocking client is in `bft.sync`, and the admin calls are in `bft.client.adm
 and every error that an application may need to catch. Modules with a leading underscore are private to this package.
 """
 
+from typing import TYPE_CHECKING
+
 from bft.client._client import Client, connect
 from bft.client._errors import (
     ClientClosed,
@@ -21,18 +23,12 @@ from bft.client._errors import (
     ResultLost,
     UpgradeRefused,
 )
-from bft.client._executed import ExecutedBatch, ExecutedOperation
 from bft.client._feeds import Change, Progress
 from bft.client._kv import KeyValueClient, ProvenEntry
-from bft.client._lease import Lease
-from bft.client._lock import Lock
-from bft.client._receipts import ReceiptClient, WithReceipt
 from bft.client._result import Consistency, Read, Result
 from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
-from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._status import ClientStatus, ReplicaStatus
-from bft.client._tables import TableInfo, TablePage, TableRow
 from bft.config import ClusterConfig
 from bft.errors import (
     ApplicationError,
@@ -48,7 +44,6 @@ from bft.errors import (
     UnreadableResult,
     VerificationFailed,
 )
-from bft.journal.records import JournalEvent
 from bft.kv import (
     CasResult,
     Compare,
@@ -69,12 +64,43 @@ from bft.kv import (
     TxnResult,
 )
 from bft.proofs.envelope import Provenance
-from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
-from bft.proofs.journal_path import JournalPath
-from bft.proofs.receipt import Receipt, Verified
-from bft.proofs.state_proof import ProvenState, StateProof
 from bft.service.events import EventsGone, Offset, ServiceEvent
 from bft.service.results import NotOk, Ok
+
+if TYPE_CHECKING:
+    from bft.client.on_demand import (
+        EventReceipt,
+        ExecutedBatch,
+        ExecutedOperation,
+        JournalEvent,
+        JournalPath,
+        Lease,
+        Lock,
+        ProofCheck,
+        ProvenState,
+        Receipt,
+        ReceiptClient,
+        StateProof,
+        Stored,
+        TableInfo,
+        TablePage,
+        TableRow,
+        Verified,
+        VerifiedEvent,
+        WithReceipt,
+    )
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(f"module 'bft.client' has no attribute {name!r}")
+        from bft.client import on_demand
+
+        return getattr(on_demand, name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "ApplicationError",

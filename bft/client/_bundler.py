@@ -3,13 +3,16 @@
 import math
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import Struct
 
 from bft.client._result import Result
-from bft.client._vouchers import Vouchers
 from bft.protocol.messages import RequestKind
+
+if TYPE_CHECKING:
+    from bft.client._vouchers import Vouchers
+
 
 # MessagePack overhead for each operation, and for the rest of a request's payload.
 OPERATION_OVERHEAD_BYTES: Final = 5
@@ -36,7 +39,7 @@ class PendingCall(Struct, eq=False):
     deadline: float  # in seconds, on the event loop's clock
     waiter: Waiter
     kind: RequestKind = RequestKind.APPLICATION  # all operations in a request must have the same kind
-    vouchers: Vouchers | None = None  # collects the replies if the caller wants a receipt
+    vouchers: "Vouchers | None" = None  # collects the replies if the caller wants a receipt
     goes_alone: bool = False  # the replicas refused a bundle containing this call, possibly because of another call
 
 

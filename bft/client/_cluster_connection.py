@@ -8,18 +8,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
 from bft.client._fast_reads import Agreed, FastReader
-from bft.client._journal_receipts import JournalReceipts
 from bft.client._renewal import POLL_S, Renewal
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._result import NOTHING, Result
 from bft.client._settings import ClientSettings
-from bft.client._stale_reads import StaleReader
 from bft.client._status import ReplicaStatus
 from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
@@ -31,7 +29,12 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, RolledBack, Timeout
 from bft.net.connection import ConnectionSettings
 from bft.proofs.epochs import Epochs
-from bft.service.declarations import DECLARATIONS
+from bft.service.canonical import DECLARATIONS
+
+if TYPE_CHECKING:
+    from bft.client._journal_receipts import JournalReceipts
+    from bft.client._stale_reads import StaleReader
+
 
 # The reasons for which a replica temporarily rejects a connection, each with advice for the user.
 _NOT_NOW: Final[dict[str, str]] = {
@@ -74,11 +77,11 @@ class ClusterConnection:
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
         self.fast_reads: Final = FastReader(quorums, self, self.dispatcher.seen, self.dispatcher.on_rolled_back)
-        self.stale_reads: Final = StaleReader(epochs, self, self.watches.nonces)
-        self.receipts: Final = JournalReceipts(self, self.watches.nonces)
+        self._stale_reads: StaleReader | None = None
+        self._receipts: JournalReceipts | None = None
         self._readers: Final[dict[int, Callable[[int, Any], None]]] = {
-            MessageType.PROOF: self.stale_reads.on_proof,
-            MessageType.RECEIPT: self.receipts.on_answer,
+            MessageType.PROOF: _drop_unrequested,
+            MessageType.RECEIPT: _drop_unrequested,
             MessageType.QUERY_ANSWER: self.fast_reads.on_answer,
             MessageType.WATCH_ANSWER: self._on_watch_answer,
             MessageType.WATCH_PROGRESS: self.watches.on_progress,
@@ -90,6 +93,26 @@ class ClusterConnection:
         self._send_due = False
         self._has_lost = False  # whether a connection was lost since `_check_for_rollback` last got an answer
         self._timer = DeadlineTimer(self._on_timeout)
+
+    # --- the components that are imported and created on first use
+
+    @property
+    def stale_reads(self) -> "StaleReader":
+        if self._stale_reads is None:
+            from bft.client._stale_reads import StaleReader
+
+            self._stale_reads = StaleReader(self._epochs, self, self.watches.nonces)
+            self._readers[MessageType.PROOF] = self._stale_reads.on_proof
+        return self._stale_reads
+
+    @property
+    def receipts(self) -> "JournalReceipts":
+        if self._receipts is None:
+            from bft.client._journal_receipts import JournalReceipts
+
+            self._receipts = JournalReceipts(self, self.watches.nonces)
+            self._readers[MessageType.RECEIPT] = self._receipts.on_answer
+        return self._receipts
 
     # --- opening and closing
 
@@ -306,7 +329,8 @@ class ClusterConnection:
         self.dispatcher.on_connected(replica, self._now())
         self.watches.on_connected(replica)
         self.fast_reads.on_connected(replica)
-        self.stale_reads.on_connected()
+        if self._stale_reads is not None:
+            self._stale_reads.on_connected()
         if self._when_connected is not None and not self._when_connected.done():
             self._when_connected.set_result(NOTHING)
         self._arm()
@@ -342,7 +366,8 @@ class ClusterConnection:
         self.dispatcher.enter_epoch(epochs, KeySigner(self._renewal.identity.key, cluster.domain))
         self.watches.enter_epoch(quorums)
         self.fast_reads.enter_epoch(quorums)
-        self.stale_reads.enter_epoch(epochs)
+        if self._stale_reads is not None:
+            self._stale_reads.enter_epoch(epochs)
         self._dial()
         self._look_at_files()  # the new epoch may have added the CA of a new certificate, or removed the old CA
         self._after_event()
@@ -444,6 +469,10 @@ class ClusterConnection:
             return NoQuorum(text, replies=up)
         text = "timed out waiting for the replicas to open a session"
         return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)
+
+
+def _drop_unrequested(_replica: int, _answer: object) -> None:
+    """Drop an answer for a component that does not exist yet. A malformed answer has already been rejected."""
 
 
 async def _save_epochs(epochs: Epochs, store: Path, *, after: asyncio.Task[None] | None) -> None:

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+import bft
 from bft.errors import ApplicationError, BftError, ExitCode, VerificationFailed
-from bft.proofs.receipt import Receipt
 
 DISK_FULL: Final = "disk_full"  # the ApplicationError code for a call that was refused for lack of disk space
 
@@ -67,7 +67,7 @@ class NoReceipt(VerificationFailed):
 class ProvenRefusal(ApplicationError):
     """Raised when the service refuses a call made through `Client.with_receipt`. `receipt` proves the refusal."""
 
-    def __init__(self, code: str, message: str, receipt: Receipt) -> None:
+    def __init__(self, code: str, message: str, receipt: "bft.Receipt") -> None:
         super().__init__(code, message)
         self.receipt = receipt
 

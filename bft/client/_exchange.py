@@ -2,12 +2,15 @@
 
 import math
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
-from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
 from bft.protocol.messages import Authenticated, ReplicaId, Request, RequestKind, Seq
+
+if TYPE_CHECKING:
+    from bft.client._vouchers import Vouchers
 
 
 @dataclass(slots=True, eq=False)
@@ -41,7 +44,7 @@ class Exchange:
         self.earliest_deadline = min((call.deadline for call in self.calls), default=math.inf)
 
     @property
-    def vouchers(self) -> Vouchers | None:
+    def vouchers(self) -> "Vouchers | None":
         """The vouchers of the request's only call, if the caller wants a receipt."""
         return self.calls[0].vouchers if self.calls else None
 

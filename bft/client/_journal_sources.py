@@ -29,7 +29,7 @@ from bft.errors import InvalidMessage
 from bft.net.tcp import explain
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import ReplicaId, Seq
-from bft.service.declarations import DECLARATIONS
+from bft.service.canonical import DECLARATIONS
 
 ANSWER_S: Final = 10.0  # including the time to connect
 _UNANSWERED_MAX: Final = 128  # requests on one connection, including cancelled ones

@@ -8,9 +8,9 @@ from typing import NamedTuple, SupportsIndex, TypeVar
 
 from msgspec.structs import replace
 
+import bft
 from bft import kv
 from bft.client._result import Consistency, Read, Result
-from bft.client._stale_reads import ProofCheck, Stored
 from bft.errors import ApplicationError, Compacted, VerificationFailed
 from bft.kv import (
     CasResult,
@@ -23,7 +23,6 @@ from bft.kv import (
     TxnOperation,
     TxnResult,
 )
-from bft.proofs.state_proof import ProvenState, StateProof
 
 T = TypeVar("T")
 
@@ -34,10 +33,10 @@ class ProvenEntry(NamedTuple):
     entry: Entry | None
     seq: int
     age_s: float
-    proof: StateProof  #: The proof. Write it to a file with `proof.save(path)` to check it with `bft receipt verify`.
+    proof: "bft.StateProof"  #: The proof. Save it with `proof.save(path)` to check it with `bft receipt verify`.
 
 
-def entry_of(stored: ProvenState) -> Entry | None:
+def entry_of(stored: "bft.ProvenState") -> Entry | None:
     """Return the entry contained in a proof. Raises VerificationFailed if the proven value is not an entry."""
     try:
         return None if stored.value is None else kv.decode_entry(stored.value, stored.referred)
@@ -72,9 +71,9 @@ class KeyValueClient(ABC):
         key: bytes | str,
         *,
         max_age: float | timedelta | None = None,
-        check: ProofCheck | None = None,
+        check: "bft.ProofCheck | None" = None,
         timeout: float | timedelta | None = None,
-    ) -> Stored:
+    ) -> "bft.Stored":
         """Return the value that the service has stored under the store key ``key``, together with a proof."""
 
     async def prove(

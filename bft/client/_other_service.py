@@ -7,7 +7,7 @@ from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError
 from bft.kv.operations import decode
 from bft.rules.refusals import BAD_OPERATION
-from bft.service.call_encoding import malformed_call
+from bft.service.canonical import malformed_call
 
 
 def not_typed() -> ApplicationError:

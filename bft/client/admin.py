@@ -25,7 +25,8 @@ from bft.governance.settings import decode_settings
 from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
-from bft.service.declarations import DECLARATIONS, Declarations
+from bft.service.canonical import DECLARATIONS
+from bft.service.declarations import Declarations
 from bft_crypto.keys import SigningKey
 from bft_crypto.signatures import MemberStatement
 

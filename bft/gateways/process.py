@@ -7,7 +7,7 @@ import signal
 from time import monotonic
 from typing import Final
 
-from bft.client import Client
+from bft.client import Client, on_demand  # noqa: F401 (as for `KeyValue`)
 from bft.gateways.credentials import GatewayCredentials
 from bft.kv import KeyValue  # noqa: F401 (a gateway leaves nothing to import later, when the files may be newer)
 from bft.net.log_output import protect_output

@@ -1,8 +1,5 @@
 """FROZEN: the encoding of a typed call, for code that has its schema but not the service's class."""
 
-from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
-from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps_in_order
 from bft.service.schema import Mismatch, Schema, conform
 
@@ -13,8 +10,3 @@ def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
         return dumps_in_order([name, conform(arguments, schema, name)])
     except Mismatch as mismatch:
         raise mismatch.refusal from None
-
-
-def malformed_call() -> ApplicationError:
-    """Return the refusal for bytes that are not a call in canonical form."""
-    return TypedRefusal.CALL_MALFORMED.error(depth_max=JSON_DEPTH_MAX, digits_max=DIGITS_MAX)

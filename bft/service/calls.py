@@ -12,7 +12,7 @@ from msgspec import UNSET, Struct, defstruct
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.call_encoding import encode_call, malformed_call
+from bft.service.call_encoding import encode_call
 from bft.service.call_stack import own_code
 from bft.service.canonical import (
     BACKSLASH,
@@ -20,6 +20,7 @@ from bft.service.canonical import (
     dumps,
     dumps_in_order,
     loads,
+    malformed_call,
     strings_in,
 )
 from bft.service.marks import require_version

@@ -13,8 +13,10 @@ import msgspec.json
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.prices import Prices
+from bft.rules.refusals import TypedRefusal
 from bft.service.users import USER, Roles, split_roles
 
+DECLARATIONS: Final = b'["$declarations",{}]'  # the query for the declarations in force
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # a valid name for an operation, a table or a field
 BACKSLASH: Final = ord("\\")  # searching bytes for an int is several times faster than for a one-byte string
 _QUOTE: Final = ord('"')
@@ -150,3 +152,8 @@ def on_behalf(user: str, roles: Roles | None) -> str:
     if roles is None:
         return f"for its user {user}: "
     return f"for its user {user} with at most the roles [{', '.join(roles)}]: "
+
+
+def malformed_call() -> ApplicationError:
+    """Return the refusal for bytes that are not a call in canonical form."""
+    return TypedRefusal.CALL_MALFORMED.error(depth_max=JSON_DEPTH_MAX, digits_max=DIGITS_MAX)

@@ -13,7 +13,6 @@ from bft.service.schema import Schema, alternatives
 
 Declarations: TypeAlias = dict[str, dict[str, dict[str, Any]]]  # by kind, such as "tables", and then by name
 
-DECLARATIONS: Final = b'["$declarations",{}]'  # the query for the declarations in force
 BOUND_KEYWORDS: Final = {  # JSON Schema keywords, mapped to the corresponding arguments of `Meta`
     "exclusiveMinimum": "gt",
     "minimum": "ge",

@@ -12,9 +12,8 @@ from msgspec.structs import asdict
 
 from bft.rules.limits import SELECTED_PARTS_MAX
 from bft.rules.refusals import TypedRefusal, quoted_name
-from bft.service.call_encoding import malformed_call
 from bft.service.calls import Method
-from bft.service.canonical import NAME, dumps_in_order, work_of
+from bft.service.canonical import NAME, dumps_in_order, malformed_call, work_of
 from bft.service.grants import ALL_TABLES
 from bft.service.migrations import report_on
 from bft.service.pages import Page, after_cursor, page_of

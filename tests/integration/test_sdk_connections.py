@@ -7,7 +7,7 @@ import pytest
 
 import bft
 from bft.client import ClientSettings, RetryPolicy
-from bft.codec import Replies, encode_frame
+from bft.codec import ProofAnswer, Replies, encode_frame
 from bft.errors import EnvironmentFailure
 from bft.protocol.messages import Outcome
 from tests.integration.fake_replicas import (
@@ -50,6 +50,16 @@ async def test_one_faulty_replica_changes_no_result(tmp_path, cluster, behaviour
         results = await asyncio.gather(*(client.call(b"%d" % i) for i in range(50)))
         assert [result.value for result in results] == [b"%d" % i for i in range(50)]
         assert client.status().session == SESSION
+
+
+async def test_a_proof_that_the_client_never_asked_for_is_dropped(tmp_path, cluster):
+    async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
+        await until(lambda: all(replicas.connections[replica] for replica in range(4)))
+        connections = [replicas.connections[replica][0] for replica in range(4)]
+        for connection in connections:
+            connection.send(encode_frame(ProofAnswer(1, b"forged")))
+        assert (await client.call(b"a")).value == b"a"
+        assert [replicas.connections[replica][0] for replica in range(4)] == connections
 
 
 async def test_a_client_that_opens_promptly_logs_nothing(tmp_path, cluster, caplog):

@@ -41,7 +41,7 @@ from bft.ops.copy.writer import CopyWriter, Head
 from bft.ops.directory import local_epochs
 from bft.ops.progress import Report
 from bft.ops.sql.database import Database, DatabaseUnavailable
-from bft.service.declarations import DECLARATIONS
+from bft.service.canonical import DECLARATIONS
 from bft.service.typed import DESCRIBE
 from bft.state.blocks import StateDamage
 from bft.state.snapshot import Snapshot

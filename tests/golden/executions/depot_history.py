@@ -27,7 +27,7 @@ from bft.protocol.parameters import SECOND
 from bft.rules.versions import RULES
 from bft.sealing import SealingKey, seal, unseal
 from bft.service import ACT_FOR_USERS, OlderClassWarning, Sealed, TopicEvent, Unknown
-from bft.service.declarations import DECLARATIONS
+from bft.service.canonical import DECLARATIONS
 from bft.service.events import EventPage, Subscription, decode_answer
 from bft.service.typed import DESCRIBE, WITH_OFFSET
 from tests.golden.executions.depot import first, probes, second

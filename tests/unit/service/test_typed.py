@@ -21,7 +21,7 @@ from bft.service import (
     operation,
     query,
 )
-from bft.service.call_encoding import malformed_call
+from bft.service.canonical import malformed_call
 from bft.service.results import encode_ok
 from bft.service.typed import DESCRIBE
 from bft.testing import ServiceHarness

@@ -1,0 +1,41 @@
+"""The features that the SDK imports on first use: receipts, proofs, the journal, typed services, leases and locks.
+
+Only a call of the application causes such an import, never a message from a replica. A server imports this module at
+its start, because a newer release may be installed while it runs.
+"""
+
+from bft.client import _journal, _journal_receipts, _typed  # noqa: F401 (they have no public names)
+from bft.client._executed import ExecutedBatch, ExecutedOperation
+from bft.client._lease import Lease
+from bft.client._lock import Lock
+from bft.client._receipts import ReceiptClient, WithReceipt
+from bft.client._stale_reads import ProofCheck, Stored
+from bft.client._tables import TableInfo, TablePage, TableRow
+from bft.journal.records import JournalEvent
+from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
+from bft.proofs.journal_path import JournalPath
+from bft.proofs.receipt import Receipt, Verified
+from bft.proofs.state_proof import ProvenState, StateProof
+from bft.service import stand_ins  # noqa: F401 (it has no public names)
+
+__all__ = [
+    "EventReceipt",
+    "ExecutedBatch",
+    "ExecutedOperation",
+    "JournalEvent",
+    "JournalPath",
+    "Lease",
+    "Lock",
+    "ProofCheck",
+    "ProvenState",
+    "Receipt",
+    "ReceiptClient",
+    "StateProof",
+    "Stored",
+    "TableInfo",
+    "TablePage",
+    "TableRow",
+    "Verified",
+    "VerifiedEvent",
+    "WithReceipt",
+]

@@ -1,6 +1,5 @@
 """Helpers for the commands that call a cluster: common options, connecting, and printing bytes."""
 
-import gc
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -211,13 +210,9 @@ def _run_operation(
     session: bool,
 ) -> tuple[T, int, BftError | OSError | None]:
     """Return the result, its sequence number, and the error that prevented the receipt from being saved, if any."""
-    gc.disable()  # importing creates many objects and hardly any garbage
-    try:
-        import asyncio
+    import asyncio
 
-        from bft.client import NoReceipt, ProvenRefusal
-    finally:
-        gc.enable()
+    from bft.client import NoReceipt, ProvenRefusal
 
     if receipt is not None:  # before the operation is executed
         check_output_path(receipt)

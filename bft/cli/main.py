@@ -19,6 +19,10 @@ from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
 from bft.ops.escaping import plain
 
 _INTERRUPTED: Final = 130  # 128 + SIGINT, as in shells
+# These commands spend most of their time importing, which creates many objects and hardly any garbage.  With these
+# thresholds they usually end before the first collection, and one that keeps running still collects.
+_SHORT_COMMANDS: Final = ("kv", "call", "query", "table")
+_COLLECTOR_THRESHOLDS: Final = (100_000, 1, 1)
 
 # heading -> name -> (module, attribute, summary).  Modules are imported on demand so that `bft --help` is fast.
 _SECTIONS: Final = {
@@ -174,7 +178,10 @@ def main() -> NoReturn:
     # imitates the default action.  A command that needs to clean up replaces it with its own.
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
-    exit_code = run(sys.argv[1:])
+    arguments = sys.argv[1:]
+    if arguments and arguments[0] in _SHORT_COMMANDS:
+        gc.set_threshold(*_COLLECTOR_THRESHOLDS)
+    exit_code = run(arguments)
     gc.freeze()  # otherwise the interpreter searches all modules for garbage just before it exits
     sys.exit(exit_code)
 

@@ -13,6 +13,7 @@ A string inside a tuple is limited in characters, so the message's `check` must 
 
 from collections.abc import Callable
 from enum import Flag, auto
+from functools import cached_property
 from typing import Any, Final, TypeVar
 
 from msgspec import Meta, Struct, inspect
@@ -108,7 +109,10 @@ class _Field:
 
 
 class Declaration:
-    """Everything that the codec knows about one flat message.  See `flat` for the arguments."""
+    """Everything that the codec knows about one flat message.  See `flat` for the arguments.
+
+    The size limit and the reader are derived on first use, because most programs receive only a few types of message.
+    """
 
     def __init__(
         self,
@@ -123,12 +127,22 @@ class Declaration:
         self.message: Final = message
         self._check = check
         self._frame_bytes_max = frame_bytes_max
+
+    @cached_property
+    def _fields(self) -> list[_Field]:
+        message = self.message
         described = inspect.type_info(message)
         if not isinstance(described, inspect.StructType) or len(described.fields) > _SHORT_ARRAY_MAX:
             raise TypeError(f"{message.__name__} must be a Struct with at most {_SHORT_ARRAY_MAX} fields")
-        self._fields = [_Field(field) for field in described.fields]
-        self._checked = [(index, field) for index, field in enumerate(self._fields) if field.needs_check]
-        self._shape = Shape("message", **{field.name: _wire_type(field.kind) for field in self._fields})
+        return [_Field(field) for field in described.fields]
+
+    @cached_property
+    def _checked(self) -> list[tuple[int, _Field]]:
+        return [(index, field) for index, field in enumerate(self._fields) if field.needs_check]
+
+    @cached_property
+    def _shape(self) -> Shape:
+        return Shape("message", **{field.name: _wire_type(field.kind) for field in self._fields})
 
     def read(self, body: bytes) -> Struct:
         """Decode the body of a frame, raising InvalidMessage if it is malformed."""

@@ -6,9 +6,11 @@ from their declarations.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from functools import cached_property
 from types import MappingProxyType
 from typing import Final, Self
+
+from msgspec import Struct
 
 from bft.codec.flat import Channel, flat_bounds
 from bft.codec.sizes import DIGEST, HEAD, INTEGER, NODE_NAME_BYTES, REPLY, SIGNATURE, VERSION_AND_TYPE
@@ -32,8 +34,7 @@ def signed(payload: int) -> int:
 PREPARE: Final = 1 + signed(PRE_PREPARE) + INTEGER
 
 
-@dataclass(frozen=True, slots=True)
-class Limits:
+class Limits(Struct, frozen=True, dict=True):
     """The limits on the size of messages in one cluster.
 
     `peer`, `client` and `sdk` map each frame type that is accepted on that kind of connection to its maximum size,
@@ -50,10 +51,7 @@ class Limits:
     view_change: int  # payload of one VIEW-CHANGE
     new_view: int  # payload of one NEW-VIEW
     parameters: Parameters  # the source of all bounds
-    peer: Mapping[int, int]  # between replicas
-    roll_call: Mapping[int, int]  # between a replica and a newcomer
-    client: Mapping[int, int]  # from a client to a replica
-    sdk: Mapping[int, int]  # from a replica to a client
+    not_flat: Mapping[Channel, dict[int, int]]  # the limits of the messages that are not flat
 
     @classmethod
     def of(cls, parameters: Parameters) -> Self:
@@ -127,8 +125,33 @@ class Limits:
             nodes_max=p.transfer_nodes_max,
             view_change=view_change,
             new_view=new_view,
-            peer=MappingProxyType(flat_bounds(Channel.PEER, p) | framed),
-            roll_call=MappingProxyType(flat_bounds(Channel.ROLL_CALL, p) | {MessageType.REQUEST: 256}),
-            client=MappingProxyType(flat_bounds(Channel.CLIENT, p) | from_clients),
-            sdk=MappingProxyType(flat_bounds(Channel.SDK, p) | to_clients),
+            not_flat={
+                Channel.PEER: framed,
+                Channel.ROLL_CALL: {MessageType.REQUEST: 256},
+                Channel.CLIENT: from_clients,
+                Channel.SDK: to_clients,
+            },
         )
+
+    @cached_property
+    def peer(self) -> Mapping[int, int]:
+        """The frames between replicas."""
+        return self._table(Channel.PEER)
+
+    @cached_property
+    def roll_call(self) -> Mapping[int, int]:
+        """The frames between a replica and a newcomer."""
+        return self._table(Channel.ROLL_CALL)
+
+    @cached_property
+    def client(self) -> Mapping[int, int]:
+        """The frames from a client to a replica."""
+        return self._table(Channel.CLIENT)
+
+    @cached_property
+    def sdk(self) -> Mapping[int, int]:
+        """The frames from a replica to a client."""
+        return self._table(Channel.SDK)
+
+    def _table(self, channel: Channel) -> Mapping[int, int]:
+        return MappingProxyType(flat_bounds(channel, self.parameters) | self.not_flat[channel])

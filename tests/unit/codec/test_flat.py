@@ -28,7 +28,7 @@ from bft.codec import (
     encode_body,
     encode_frame,
 )
-from bft.codec.flat import Channel, Declaration, Flat, at_most, flat
+from bft.codec.flat import DECLARATIONS, Channel, Declaration, Flat, at_most, flat
 from bft.errors import InvalidMessage
 from bft.messagepack import pack
 from bft.protocol.messages import QueryStable, Refusal
@@ -124,9 +124,15 @@ class Fraction(Flat, frozen=True):
 
 
 @pytest.mark.parametrize("message", [UnlimitedBytes, UnlimitedItems, Fraction])
-def test_a_field_without_a_limit_or_an_encoding_cannot_be_declared(message):
+def test_a_field_without_a_limit_or_an_encoding_cannot_be_read(message):
     with pytest.raises(TypeError, match="flat message"):
-        Declaration(message, MessageType.INSPECT, Channel.CLIENT, None, None)
+        Declaration(message, MessageType.INSPECT, Channel.CLIENT, None, None).read(b"")
+
+
+def test_a_reader_can_be_derived_from_every_declaration():
+    for declaration in DECLARATIONS.values():
+        with pytest.raises(InvalidMessage, match="malformed message"):
+            declaration.read(b"")
 
 
 def test_two_messages_cannot_share_a_type():

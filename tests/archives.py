@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from bft.client.admin import BadResponse
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
 from bft.journal.entries import JournalEntry
 from bft.journal.hashes import HashTree, Run

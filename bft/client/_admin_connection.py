@@ -10,9 +10,9 @@ from typing import Any, Final
 from bft.client.identity import ClientIdentity
 from bft.codec import FrameMessage, Inspect, Limits, MessageType, Poll, decode_body, encode_frame, introduced_in
 from bft.config import ClusterConfig, ReplicaEntry
-from bft.core.effects import Rejection
 from bft.errors import InvalidMessage
 from bft.net.connection import ConnectionSettings, TlsConnection
+from bft.protocol.rejections import Rejection
 from bft.rounds.greeting import ConnectionRefused
 from bft_crypto.certificates import Role
 

@@ -22,13 +22,14 @@ from bft.client._status import ReplicaStatus
 from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, WatchAnswer, decode_body
-from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.replies import open_early_reply, open_refusal, open_replies
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
-from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, RolledBack, Timeout
 from bft.net.connection import ConnectionSettings
 from bft.proofs.epochs import Epochs
+from bft.protocol.rejections import Rejection
 from bft.service.canonical import DECLARATIONS
 
 if TYPE_CHECKING:
@@ -63,7 +64,6 @@ class ClusterConnection:
         self._renewed: ClientIdentity | None = None  # adopted as soon as the outstanding requests have finished
         self._poll_timer: asyncio.TimerHandle | None = None
         self._limits = Limits.of(cluster.parameters)
-        self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
         self.dispatcher: Final = Dispatcher(
             epochs=epochs,
             settings=settings,
@@ -361,7 +361,6 @@ class ClusterConnection:
         self._cluster = epochs.current
         cluster = self._cluster
         self._limits = Limits.of(cluster.parameters)
-        self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
         quorums = Quorums.of(cluster.parameters.n)
         self.dispatcher.enter_epoch(epochs, KeySigner(self._renewal.identity.key, cluster.domain))
         self.watches.enter_epoch(quorums)
@@ -380,11 +379,11 @@ class ClusterConnection:
         try:
             for frame_type, body in frames:
                 if frame_type == MessageType.REPLIES:
-                    self.dispatcher.on_replies(replica, self._authenticator.open_replies(replica, body), now)
+                    self.dispatcher.on_replies(replica, open_replies(replica, body, self._limits), now)
                 elif frame_type == MessageType.EARLY_REPLY:
-                    self.dispatcher.on_early_reply(replica, self._authenticator.open_early_reply(body), now)
+                    self.dispatcher.on_early_reply(replica, open_early_reply(body, self._limits), now)
                 elif frame_type == MessageType.REFUSAL:
-                    refusal = self._authenticator.open_refusal(body)
+                    refusal = open_refusal(body, self._limits)
                     if refusal.reason in _NOT_NOW:
                         self._connections[replica].close(_NOT_NOW[refusal.reason])
                     else:

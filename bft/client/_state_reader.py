@@ -11,7 +11,6 @@ from bft.client._stragglers import wait_for_answers
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
-from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.core.recovery.state_transfer import Pace
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
@@ -19,6 +18,7 @@ from bft.net.resolver import unanswered
 from bft.net.tcp import explain
 from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from bft.state.blocks import Blocks
 from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot

@@ -1,4 +1,4 @@
-"""The only entry point for signed messages, which ensures that no caller sees one before its signatures are verified.
+"""A replica's only entry point for signed messages: no caller sees one before its signatures are verified.
 
 `bft.codec` first decodes the message and checks its shape, which is cheap.  This produces a list of all its signatures,
 including nested ones, which are then verified here.  Verified statements are cached, as are the replica's own.  As a
@@ -7,17 +7,19 @@ client and from a backup.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from bft.codec import (
     Claim,
     Decoded,
     Limits,
     MessageType,
-    Replies,
     decode_body,
     encode_payload,
     message_type,
+)
+from bft.codec.signer import (
+    VerifiedStatements,
 )
 from bft.core.evidence import proves
 from bft.core.new_view import valid_new_view, valid_view_change
@@ -26,18 +28,15 @@ from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     Authenticated,
     Batches,
-    BatchResult,
     Bodies,
     ClientKey,
     Commit,
     Digest,
-    EarlyReply,
     Evidence,
     NewView,
     PeerMessage,
     Prepare,
     Proposal,
-    Refusal,
     ReplicaId,
     Reply,
     ReplyStable,
@@ -47,21 +46,14 @@ from bft.protocol.messages import (
     StableCheckpoint,
     ViewChange,
 )
-from bft.protocol.parameters import Parameters
 from bft_crypto import merkle
-from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
+from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.signatures import Domain
 from bft_crypto.verifier import verify
 
-S = TypeVar("S", bound=SignedMessage)
-
 _REQUEST: Final = MessageType.REQUEST  # looking up a member of an Enum is slow
-_REQUESTS_MAX: Final = 24_576  # half as many are enough for a full table of pending requests
-_REQUEST_KEY_BYTES: Final = 200  # the memory used by a request's cache key
-_STATEMENT_KEY_BYTES: Final = 360  # the same for a replica's statement; the key of a PREPARE is the longest
 _BAD_NEW_VIEW: Final = "invalid NEW-VIEW: it does not follow from the VIEW-CHANGEs that it contains"
 _BAD_CHECKPOINT: Final = "invalid checkpoint certificate: expected matching CHECKPOINTs from a quorum of replicas"
-_SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not valid later
     {
         MessageType.SHORT_NEW_VIEW,
@@ -84,93 +76,6 @@ _NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not v
         MessageType.RECEIPT,
     }
 )
-
-
-class RecentKeys:
-    """A set of at most `capacity` keys that always contains the `capacity // 2` most recently used ones.
-
-    It is implemented with a young and an old generation, which is faster than an LRU list.
-    """
-
-    __slots__ = ("_generation", "_old", "_young", "capacity")
-
-    def __init__(self, capacity: int) -> None:
-        self.capacity = capacity
-        self._generation = capacity // 2
-        self._young: set[bytes] = set()
-        self._old: set[bytes] = set()
-
-    def __len__(self) -> int:
-        return len(self._young | self._old)
-
-    def add(self, key: bytes) -> None:
-        if len(self._young) >= self._generation:
-            self._old = self._young
-            self._young = set()
-        self._young.add(key)
-
-    def knows(self, key: bytes) -> bool:
-        """Return whether the key is in the set and, if so, mark it as recently used."""
-        if key in self._young:
-            return True
-        if key not in self._old:
-            return False
-        self.add(key)
-        return True
-
-
-class VerifiedStatements:
-    """A cache of the signatures that were recently verified or created in one cluster and epoch.
-
-    Each nested statement has its own entry.  Requests are cached separately from the replicas' statements, so that no
-    amount of load can evict the votes of the current window, which are presented again during a view change.
-    """
-
-    __slots__ = ("_of_replicas", "_requests")
-
-    def __init__(self, parameters: Parameters) -> None:
-        self._requests = RecentKeys(_REQUESTS_MAX)
-        # A window has 2 n votes for each batch, and n more leave room for the VIEW-CHANGEs and for a new view's votes.
-        self._of_replicas = RecentKeys(2 * 3 * parameters.n * parameters.window)
-
-    def __len__(self) -> int:
-        return len(self._requests) + len(self._of_replicas)
-
-    @property
-    def memory_bytes_max(self) -> int:
-        """The maximum amount of memory that the cache can use, in bytes."""
-        return self._requests.capacity * _REQUEST_KEY_BYTES + self._of_replicas.capacity * _STATEMENT_KEY_BYTES
-
-    def table(self, kind: int) -> RecentKeys:
-        """Return the set that holds the keys of verified statements of this kind."""
-        return self._requests if kind == _REQUEST else self._of_replicas
-
-    @staticmethod
-    def key(kind: int, statement: Authenticated[Any]) -> bytes:
-        """Return the cache key for a statement, which covers its kind, payload (including the signer) and signature."""
-        if kind == _REQUEST:
-            return statement.digest  # the request holds the digest anyway
-        return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
-
-
-class KeySigner:
-    """Signs the statements of a replica or a client with its private key.  Implements the core's `Signer`."""
-
-    def __init__(self, key: PrivateKey, domain: Domain, verified: VerifiedStatements | None = None) -> None:
-        self._key = key
-        self._domain = domain
-        self._verified = verified
-        self.made = 0  # the number of signatures created
-
-    def sign(self, message: S) -> Authenticated[S]:
-        """Encode and sign a message, and cache the signature so that this replica does not have to verify it later."""
-        kind = message_type(message)
-        payload = encode_payload(message)
-        self.made += 1
-        statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
-        if self._verified is not None and type(message) is not BatchResult:  # replicas never receive these
-            self._verified.table(kind).add(VerifiedStatements.key(kind, statement))
-        return statement
 
 
 class Authenticator:
@@ -260,30 +165,7 @@ class Authenticator:
         """Decode a frame that is not meant for the core.  It is unsigned, so only the connection authenticates it."""
         return decode_body(frame_type, body, self.limits).unverified
 
-    # --- the SDK
-
-    def open_replies(self, sender: ReplicaId, body: bytes) -> tuple[Reply, ...]:
-        """Decode a REPLIES frame from replica `sender`, without verifying the signature on `result`.
-
-        The connection authenticates the sender, and f + 1 matching outcomes from distinct connections prove the
-        outcome.  If you need a receipt, also call `verify_reply`.
-        """
-        decoded: Decoded[Replies] = decode_body(MessageType.REPLIES, body, self.limits)
-        replies = decoded.unverified.replies
-        signer = replies[0].result.message.replica
-        if signer != sender:
-            raise InvalidMessage(f"replica {sender} sent a reply that claims to come from replica {signer}")
-        return replies
-
-    def open_early_reply(self, body: bytes) -> EarlyReply:
-        """Decode an EARLY-REPLY frame.  It is unsigned, so only the connection authenticates it."""
-        reply: EarlyReply = decode_body(MessageType.EARLY_REPLY, body, self.limits).unverified
-        return reply
-
-    def open_refusal(self, body: bytes) -> Refusal:
-        """Decode a REFUSAL frame.  It is unsigned, so only the connection authenticates it."""
-        refusal: Refusal = decode_body(MessageType.REFUSAL, body, self.limits).unverified
-        return refusal
+    # --- signatures
 
     def verify_reply(self, reply: Reply) -> bool:
         """Return whether the replica signed the root and the root includes the outcome, as a receipt requires."""
@@ -291,8 +173,6 @@ class Authenticator:
         if not self.is_genuine(result):
             return False
         return merkle.verify_inclusion(result.message.root, reply.outcome.leaf, reply.index, reply.count, reply.path)
-
-    # --- signatures
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
         """Return whether a statement was signed by the replica that it specifies.  Nested ones are not checked."""

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from bft.core import effects
 from bft.core.context import ReplicaContext
-from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of
 from bft.protocol.messages import (
     Authenticated,
@@ -16,6 +15,7 @@ from bft.protocol.messages import (
     ReplicaId,
     Seq,
 )
+from bft.protocol.rejections import Rejection
 
 
 class Checkpoints:

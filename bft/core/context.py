@@ -5,18 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeVar
 
-from bft.core.effects import (
-    Broadcast,
-    Effect,
-    EvidenceFound,
-    Persist,
-    Proven,
-    Record,
-    Rejected,
-    Rejection,
-    Send,
-    SendReply,
-)
+from bft.core.effects import Broadcast, Effect, EvidenceFound, Persist, Proven, Record, Rejected, Send, SendReply
 from bft.core.events import Instant
 from bft.core.evidence import EvidenceBook, proves
 from bft.core.ports import Signer
@@ -35,6 +24,7 @@ from bft.protocol.messages import (
     View,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.rejections import Rejection
 
 S = TypeVar("S", bound=SignedMessage)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from bft.core import effects, new_view
 from bft.core.context import CurrentView, ReplicaContext
-from bft.core.effects import Rejection, ViewChangeCause
+from bft.core.effects import ViewChangeCause
 from bft.core.evidence import evidence_of
 from bft.core.held_batches import HeldBatch, HeldBatches
 from bft.core.view_change_acks import ViewChangeAcks
@@ -24,6 +24,7 @@ from bft.protocol.messages import (
     ViewChange,
     ViewChangeAck,
 )
+from bft.protocol.rejections import Rejection
 
 
 class ViewChanges:

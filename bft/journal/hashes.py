@@ -15,6 +15,7 @@ from functools import cached_property
 from typing import Final, Protocol, Self
 
 from bft.journal.segments import Head, NotKept
+from bft.journal.sizes import RUN_HASHES_MAX
 from bft.journal.tiles import WIDTH
 from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Digest
@@ -22,8 +23,6 @@ from bft_crypto import merkle
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.merkle import Edge
 
-RUN_HASHES_MAX: Final = 1024
-RUN_BYTES_MAX: Final = 32 + (64 + RUN_HASHES_MAX) * DIGEST_SIZE
 _UNKNOWN: Final = bytes(DIGEST_SIZE)
 _read_run: Final = typed_reader(tuple[bytes, bytes])
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from hashlib import sha256
 from typing import Final, NamedTuple
 
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.protocol.messages import Digest
 
-NOTE_BYTES_MAX: Final = 1 << 16
 _ED25519: Final = b"\x01"
 _KEY_ID_BYTES: Final = 4
 _TEXT: Final = re.compile(rb"([!-~]+)\n(0|[1-9][0-9]{0,18})\n([A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)\n")

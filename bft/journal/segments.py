@@ -15,22 +15,17 @@ from functools import cached_property, lru_cache
 from hashlib import sha256
 from typing import Final, Protocol, Self
 
-from bft.journal.entries import ENTRY_BYTES_MAX, JournalEntry
+from bft.journal.entries import JournalEntry
+from bft.journal.sizes import CHUNK_BYTES, head_bytes_max
 from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Digest, Seq
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 
-CHUNK_BYTES: Final = 256 << 10  # the most bytes of journal records in one answer
 _TRAILER: Final = struct.Struct(">32sI")  # the head's hash and length
 _HEADS_CACHED: Final = 16
 _SUBTREES_CACHED: Final = 1024
 _read_head: Final = typed_reader(tuple[bytes, tuple[bytes, ...]])
-
-
-def head_bytes_max(interval: int) -> int:
-    """Return the maximum size in bytes of the head of a segment with `interval` batches."""
-    return 32 + 64 * 32 + interval * (ENTRY_BYTES_MAX + 3)
 
 
 class NotKept(Exception):

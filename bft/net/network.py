@@ -13,13 +13,13 @@ from typing import Final, NoReturn, Protocol
 from bft.codec import Limits
 from bft.config import ClusterConfig, ReplicaConfig
 from bft.config.first_values import first_values
-from bft.core.effects import Rejection
 from bft.net.connection import RECORD_BYTES, SILENT, ConnectionHandler, ConnectionSettings, TlsConnection
 from bft.net.dialer import Dialer
 from bft.net.listener import Listener
 from bft.net.schedule import Schedule
 from bft.net.tcp import cannot_listen, keep_little_unsent, listen
 from bft.net.warning_log import WarningLog
+from bft.protocol.rejections import Rejection
 from bft.rounds import connections, strangers
 from bft.rounds.remote import Remote
 from bft.rounds.strangers import Strangers, network_of

@@ -7,7 +7,7 @@ allocator's overhead.
 from typing import Final
 
 from bft.codec import Limits, MessageType
-from bft.codec.auth import VerifiedStatements
+from bft.codec.signer import VerifiedStatements
 from bft.core.equivocation import NEW_VIEWS_MAX, VIEW_CHANGES_MAX
 from bft.core.held_batches import REQUEST_ID
 from bft.core.memory import answer_bytes_max, early_proposal_bytes_max, sizes_max, step_bytes_max

@@ -19,7 +19,7 @@ from msgspec import to_builtins
 
 from bft import __version__
 from bft.codec import AskReady, Begin, Inspection, Limits, decode_body, encode_frame
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Member, ReplicaConfig
 from bft.config.cards import Card
 from bft.config.release_import import LoadedService

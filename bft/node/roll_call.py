@@ -11,7 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from bft.codec import AskReady, Limits, MessageType, encode_frame
-from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.auth import Authenticator
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
 from bft.config.first_values import first_values
 from bft.errors import InvalidMessage

@@ -8,7 +8,7 @@ from bft.codec.wire import blob, natural
 from bft.config import ClusterConfig
 from bft.errors import VerificationFailed
 from bft.journal.entries import ENTRY_BYTES_MAX, JournalEntry
-from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal import verify_checkpoint
 from bft.protocol.messages import Digest, ReplicaId

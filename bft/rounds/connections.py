@@ -10,10 +10,10 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from bft.codec import Limits
-from bft.core.effects import Rejection
 from bft.core.events import ClientGone, Connected, Event
 from bft.governance.ports import RevokedCertificates
 from bft.protocol.messages import ClientKey, Refusal, ReplicaId
+from bft.protocol.rejections import Rejection
 from bft.rounds.accounts import OUTGOING, AccountedConnection, Accounts
 from bft.rounds.ports import Ports, Transport
 from bft.rounds.remote import Remote

@@ -17,7 +17,8 @@ from typing import Final
 from bft.codec import Entries, FetchEntries, FetchRecords, Records
 from bft.journal.kept import KeptJournal
 from bft.journal.records import RecordsCheck
-from bft.journal.segments import CHUNK_BYTES, Head
+from bft.journal.segments import Head
+from bft.journal.sizes import CHUNK_BYTES
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.parameters import MS, SECOND
 from bft_crypto.merkle import Edge

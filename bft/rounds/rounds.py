@@ -15,7 +15,7 @@ from typing import Final, cast
 
 from bft.codec import FrameMessage, Limits, MessageType
 from bft.core import effects as fx
-from bft.core.effects import Effect, Record, Rejection
+from bft.core.effects import Effect, Record
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.core.replica import Replica
 from bft.core.timers import earliest
@@ -23,6 +23,7 @@ from bft.execution.executor import BatchExecutor
 from bft.governance.releases import IsApproved, subject_of
 from bft.protocol.messages import Authenticated, CheckpointCertificate, NewView, Request, RequestKind, ShortNewView
 from bft.protocol.parameters import MS, Parameters
+from bft.protocol.rejections import Rejection
 from bft.rounds.accounts import AccountedConnection, Frame
 from bft.rounds.answers import Answers
 from bft.rounds.connections import Connections

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from bft.errors import EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
-from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.journal.tiles import Tile
 from bft.messagepack import pack, typed_reader
 from bft.proofs.cosignatures import NoteKey, split_note

@@ -27,7 +27,7 @@ from bft.codec import (
     decode_body,
     encode_frame,
 )
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.codec.sizes import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
 from bft.config.first_values import first_values

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.codec import encode_frame
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import load_replica
 from bft.core.effects import Effect
 from bft.core.events import Event, Instant, Start

@@ -10,7 +10,7 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import Final
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import load_cluster
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import ClientRequest, Event, Received

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import patch
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.core.ports import BatchOutcomes
 from bft.errors import BftError
 from bft.execution.executor import BatchExecutor

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.governance.pending_commands import CommandKind, encode_decision
 from bft.governance.releases import Override, Runs
 from bft.governance.roll_call import ready_statement

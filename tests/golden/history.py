@@ -14,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 from bft import kv
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, Member
 from bft.config.cards import Card, CardReplica
 from bft.execution.executor import BatchExecutor

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Final
 
 from bft.client import NotAuthorised
-from bft.core.effects import Rejection
 from bft.errors import ApplicationError, NoQuorum, Overloaded, Timeout
 from bft.gateways import etcd
 from bft.gateways.etcd import errors
 from bft.gateways.etcd.errors import GrpcStatus, Refused, refusal_of
+from bft.protocol.rejections import Rejection
 from tests.golden.promises import Promises
 
 #: The members of `Rejection` that a replica sends in a REFUSAL frame.  The others are only counted.

@@ -18,7 +18,7 @@ from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import ClientIdentity, load_identity
 from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, WatchAnswer, decode_body, encode_frame
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
 from bft.core.effects import Effect
 from bft.core.events import Event, Instant

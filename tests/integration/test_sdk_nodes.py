@@ -16,6 +16,7 @@ from bft.client import _dispatcher as dispatcher
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.core import effects as fx
 from bft.core.liveness.pending_requests import PendingRequests
+from bft.protocol.rejections import Rejection
 from bft.rounds import connections
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
@@ -245,7 +246,7 @@ async def test_a_large_call_that_replicas_refuse_only_because_they_are_behind_ex
     def as_if_behind(self, request):
         if self._context.id in behind and request.message.number == 1 and len(request.payload) > 100_000:
             refused.add(self._context.id)
-            return fx.Rejection.NO_SESSION
+            return Rejection.NO_SESSION
         return refusal(self, request)
 
     monkeypatch.setattr(PendingRequests, "refusal", as_if_behind)

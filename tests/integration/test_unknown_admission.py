@@ -10,14 +10,14 @@ import bft
 from bft.client._admin_connection import connected
 from bft.client.admin import Admin, BadResponse, inspect
 from bft.codec import AskEventReceipt, AskReceipt, Inspect, Prove, Query, Watch
-from bft.codec.auth import KeySigner
-from bft.core.effects import Rejection
+from bft.codec.signer import KeySigner
 from bft.core.events import StateDamaged
 from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_get, stored_key
 from bft.node import Node
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import FetchState, Request, RequestKind
+from bft.protocol.rejections import Rejection
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
 from tests.integration.epoch_ending import ending

@@ -30,6 +30,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.rejections import Rejection
 from bft.service import StateMachine
 from bft.sim.machine.recorded_batches import RecordedBatches
 from bft.sim.signatures.symbolic import (
@@ -216,7 +217,7 @@ def sent(happened: list[Any], message_type: type) -> list[Any]:
     return [m for m in inner if isinstance(m, message_type)]
 
 
-def rejections(happened: list[Any]) -> list[effects.Rejection]:
+def rejections(happened: list[Any]) -> list[Rejection]:
     return [e.reason for e in happened if isinstance(e, effects.Rejected)]
 
 

@@ -3,10 +3,10 @@
 import pytest
 
 from bft.core import effects
-from bft.core.effects import Rejection
 from bft.core.events import ClientRequest
 from bft.protocol.messages import NULL_BATCH, Batch, Commit, Evidence, Prepare, Proposal, Reply
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from bft.service import Context, StateMachine
 from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 

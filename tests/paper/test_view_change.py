@@ -3,7 +3,7 @@
 import pytest
 
 from bft.core import effects
-from bft.core.effects import Rejection, ViewChangeCause
+from bft.core.effects import ViewChangeCause
 from bft.core.events import ClientRequest, SnapshotSaved
 from bft.protocol.messages import (
     NULL_DIGEST,
@@ -21,6 +21,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from tests.paper.stage import TENANT, Stage, rejections, sent
 
 

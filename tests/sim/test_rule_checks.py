@@ -31,6 +31,7 @@ from bft.core.replica import Replica
 from bft.core.view_change import ViewChanges
 from bft.core.view_change_acks import ViewChangeAcks
 from bft.protocol import messages as m
+from bft.protocol.rejections import Rejection
 from bft.rounds.accounts import AccountedConnection
 from bft.rounds.answers import Answers
 from bft.rounds.epoch_end import EpochEnd, Succession
@@ -99,7 +100,7 @@ def convict_at_one_replica(self, evidence, convict=ReplicaContext.convict):
 
 
 def refuse_relay(self, sender, request):
-    self._context.reject(sender, request, fx.Rejection.NOT_WANTED)
+    self._context.reject(sender, request, Rejection.NOT_WANTED)
 
 
 def complain_once(self, *, has_reason):

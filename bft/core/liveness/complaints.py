@@ -17,9 +17,9 @@ replicas cannot achieve anything on their own.  A VIEW-CHANGE for a later view i
 from __future__ import annotations
 
 from bft.core.context import CurrentView, ReplicaContext
-from bft.core.effects import Rejection
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import Complaint, ReplicaId, View
+from bft.protocol.rejections import Rejection
 
 
 class Complaints:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from bft.core.context import CurrentView, ReplicaContext
-from bft.core.effects import USEFUL, Proposed, Rejection
+from bft.core.effects import USEFUL, Proposed
 from bft.core.liveness.request_timers import RequestTimers
 from bft.core.ports import BatchOutcomes, Disposition, Executor, Upgrade
 from bft.core.recovery.state_transfer import StateReplacement
@@ -28,6 +28,7 @@ from bft.protocol.messages import (
     RequestKind,
     Seq,
 )
+from bft.protocol.rejections import Rejection
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared

@@ -22,7 +22,6 @@ from typing import Final
 from bft.core import effects
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import CurrentView, ReplicaContext
-from bft.core.effects import Rejection
 from bft.core.equivocation import EquivocationDetector
 from bft.core.execution import Execution
 from bft.core.ordering import Ordering
@@ -40,6 +39,7 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
+from bft.protocol.rejections import Rejection
 
 _GRACE_INTERVALS = 2  # the number of status intervals to wait for the remaining peers
 _VIEW_MAX = (1 << 64) - 1  # the largest view that fits into a message or record

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 
 from bft.core import effects
 from bft.core.context import ReplicaContext
-from bft.core.effects import Rejection
 from bft.core.ports import CheckpointTrees, IncomingState
 from bft.protocol.messages import (
     Batches,
@@ -27,6 +26,7 @@ from bft.protocol.messages import (
     Status,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.rejections import Rejection
 
 _TOP = b""  # the name of the top node
 _BACKUP = -1  # used instead of a replica id for all administrators who are reading a backup

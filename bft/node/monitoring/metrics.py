@@ -9,7 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from bft.config.status import JournalExtent, JournalRisks, ProcessStatus, ReplicaStatus
-from bft.core.effects import Rejection
+from bft.protocol.rejections import Rejection
 
 _GAUGES: Final = {
     "view": "Current view",

@@ -13,8 +13,8 @@ from bft.config.cluster import FILE_NAME
 from bft.config.replica import FILE_NAME as REPLICA_FILE
 from bft.errors import EnvironmentFailure, InvalidArgument, VerificationFailed
 from bft.journal.hashes import HashTree
-from bft.journal.notes import NOTE_BYTES_MAX
 from bft.journal.segments import NotKept, Segments
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.directory import local_epochs
 from bft.ops.progress import Report, ignore
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs

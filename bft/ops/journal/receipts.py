@@ -7,7 +7,7 @@ from typing import Final
 
 from bft.errors import BftError, VerificationFailed
 from bft.journal.entries import JournalEntry
-from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.journal.replay import MissingBatches
 from bft.proofs.envelope import Provenance
 from bft.proofs.event_receipt import EventReceipt, receipt_of_event

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from bft.errors import EnvironmentFailure, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.hashes import HashTree, Run
-from bft.journal.notes import NOTE_BYTES_MAX
 from bft.journal.segments import NotKept
+from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
 from bft.ops.journal.archive import ArchiveExtent, Progress
 from bft.ops.progress import ignore

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 from bft.codec import message_type
-from bft.codec.auth import VerifiedStatements
+from bft.codec.signer import VerifiedStatements
 from bft.core.ports import Signer
 from bft.protocol.messages import (
     Authenticated,

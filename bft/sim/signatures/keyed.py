@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from typing import Any, Self, TypeVar, cast
 
 from bft.codec import FrameMessage, Limits, MessageType, encode_body, encode_payload
-from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.auth import Authenticator
+from bft.codec.replies import open_early_reply, open_refusal, open_replies
+from bft.codec.signer import KeySigner
 from bft.core.effects import Record
 from bft.errors import InvalidMessage
 from bft.invariants import invariant
@@ -120,9 +122,13 @@ class KeyedRegistry(Registry):
         authenticator = self._client_authenticator
         try:
             if frame.kind == MessageType.EARLY_REPLY:
-                return (authenticator.open_early_reply(frame),)
+                return (open_early_reply(frame, authenticator.limits),)
             if frame.kind == MessageType.REFUSAL:
-                return (authenticator.open_refusal(frame),)
-            return [reply for reply in authenticator.open_replies(sender, frame) if authenticator.verify_reply(reply)]
+                return (open_refusal(frame, authenticator.limits),)
+            return [
+                reply
+                for reply in open_replies(sender, frame, authenticator.limits)
+                if authenticator.verify_reply(reply)
+            ]
         except InvalidMessage:
             return ()

@@ -1,6 +1,6 @@
 """Executes fixed batches without a cluster, and without anything that differs from run to run."""
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.errors import ApplicationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState

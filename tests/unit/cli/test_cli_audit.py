@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import load_cluster, load_replica
 from bft.core.effects import Committed
 from bft.errors import ExitCode

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from bft.codec import encode_body
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.founding.certificates import CertificateRegistry

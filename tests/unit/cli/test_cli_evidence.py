@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.proofs.envelope import Provenance

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bft import kv
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.kv.records import next_entry, value_key

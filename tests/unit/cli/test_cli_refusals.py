@@ -12,7 +12,7 @@ import lmdb
 import pytest
 
 from bft.codec import Limits
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Durability, load_replica
 from bft.core import effects as fx
 from bft.errors import ExitCode

@@ -11,7 +11,7 @@ from bft.client import JournalGap, NotAuthorised, _journal
 from bft.client._journal import JournalReader, journal_batches
 from bft.client.admin import AccessDenied
 from bft.errors import NoQuorum, VerificationFailed
-from bft.journal.segments import CHUNK_BYTES
+from bft.journal.sizes import CHUNK_BYTES
 from bft.proofs.epochs import Epochs
 from tests.archives import Down, History, Replica, Replicas, make_world, with_west_replaced
 

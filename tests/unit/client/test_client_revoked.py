@@ -2,8 +2,8 @@
 
 from bft.client._bundler import PendingCall
 from bft.client._errors import NotAuthorised
-from bft.core.effects import Rejection
 from bft.protocol.messages import Refusal, RequestKind
+from bft.protocol.rejections import Rejection
 from tests.unit.client.world import Waiter, World
 
 

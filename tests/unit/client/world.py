@@ -8,7 +8,7 @@ from bft.client._errors import ClientClosed
 from bft.client._result import Result
 from bft.client._settings import ClientSettings
 from bft.codec import WIRE_VERSIONS, Limits, MessageType, decode_body
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.errors import Timeout
 from bft.proofs.epochs import Epochs

@@ -5,7 +5,8 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from bft.codec import Limits, encode_body
-from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.auth import Authenticator
+from bft.codec.signer import KeySigner
 from bft.protocol.messages import (
     Authenticated,
     Batch,

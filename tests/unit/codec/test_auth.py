@@ -7,7 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from bft.codec import MessageType, encode_body, encode_payload, message_type
-from bft.codec.auth import Authenticator, KeySigner, RecentKeys, VerifiedStatements
+from bft.codec.auth import Authenticator
+from bft.codec.signer import KeySigner, RecentKeys, VerifiedStatements
 from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     Authenticated,

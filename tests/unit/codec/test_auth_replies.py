@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from bft.codec import FrameSplitter, Replies, encode_body, encode_frame, encode_payload
+from bft.codec.replies import open_early_reply, open_refusal, open_replies
 from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     EARLY_OPERATIONS_MAX,
@@ -35,14 +36,14 @@ def reply(replica=1, index=1):
 class TestReplies:
     def test_a_reply_is_read_and_fit_for_a_receipt(self):
         _, body = encode_body(Replies((reply(),)))
-        (opened,) = gate().open_replies(1, body)
+        (opened,) = open_replies(1, body, gate().limits)
         assert opened == reply()
         assert gate().verify_reply(opened)
 
     def test_a_reply_in_another_replicas_name_is_refused(self):
         _, body = encode_body(Replies((reply(replica=1),)))
         with pytest.raises(InvalidMessage, match=r"replica 2 sent a reply .* from replica 1"):
-            gate().open_replies(2, body)
+            open_replies(2, body, gate().limits)
 
     @pytest.mark.parametrize(
         "wrong",
@@ -67,7 +68,7 @@ class TestReplies:
     def test_a_refusal_is_read(self):
         refused = Refusal(1, 2, "overloaded")
         _, body = encode_body(refused)
-        assert gate().open_refusal(body) == refused
+        assert open_refusal(body, gate().limits) == refused
 
 
 class TestEarlyReplies:
@@ -76,13 +77,13 @@ class TestEarlyReplies:
         results, name = (result,) * EARLY_OPERATIONS_MAX, "n" * NAME_LENGTH_MAX
         early = EarlyReply(most, Outcome(D, most, most, D, most, ReplyStatus.EXECUTED, results, name, most))
         ((_, body),) = FrameSplitter(gate().limits.sdk).feed(encode_frame(early))
-        assert gate().open_early_reply(body) == early
+        assert open_early_reply(body, gate().limits) == early
 
     @pytest.mark.parametrize("count", [0, EARLY_OPERATIONS_MAX + 1])
     def test_an_early_reply_without_a_result_or_with_too_many_is_refused(self, count):
         _, body = encode_body(EarlyReply(0, replace(outcome(1), results=(b"ok",) * count)))
         with pytest.raises(InvalidMessage):
-            gate().open_early_reply(body)
+            open_early_reply(body, gate().limits)
 
     def test_a_client_reads_no_long_early_reply(self):
         frame = encode_frame(EarlyReply(0, replace(outcome(1), results=(bytes(2 * EARLY_RESULT_BYTES_MAX),))))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bft.codec import WIRE_VERSIONS, Limits, MessageType, encode_frame
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.protocol.messages import NULL_DIGEST, Batch, Commit, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft_crypto.keys import PrivateKey

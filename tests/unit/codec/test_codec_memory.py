@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from bft.codec import Limits, MessageType, decode_body, encode_body, encode_payload
-from bft.codec.auth import VerifiedStatements
 from bft.codec.limits import PREPARE
+from bft.codec.signer import VerifiedStatements
 from bft.core.memory import answer_bytes_max
 from bft.errors import InvalidMessage
 from bft.messagepack import pack

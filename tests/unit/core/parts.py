@@ -3,9 +3,10 @@
 from typing import Any
 
 from bft.core.context import ReplicaContext
-from bft.core.effects import Rejected, Rejection
+from bft.core.effects import Rejected
 from bft.core.events import Instant
 from bft.protocol.parameters import Parameters
+from bft.protocol.rejections import Rejection
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner
 
 

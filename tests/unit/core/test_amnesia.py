@@ -6,7 +6,6 @@ import pytest
 
 from bft.codec.frames import encode_frame
 from bft.core import effects as fx
-from bft.core.effects import Rejection
 from bft.core.events import Instant, Tick
 from bft.protocol.messages import (
     GENESIS,
@@ -25,6 +24,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import MS
+from bft.protocol.rejections import Rejection
 from bft.storage.records import encode_record
 from tests.paper.stage import sent
 from tests.unit.core.restarted import NONCE, Restarted

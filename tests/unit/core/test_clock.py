@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.core.effects import Rejection
 from bft.core.events import ClientRequest, Instant, Received
 from bft.core.recovery.rejoin_help import AmnesiacHelper
 from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Complaint, Prepare, Proposal, Status
 from bft.protocol.parameters import MS, SECOND
+from bft.protocol.rejections import Rejection
 from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
 from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 from tests.unit.core.cluster import Cluster

@@ -2,10 +2,10 @@
 
 import pytest
 
-from bft.core.effects import Rejection
 from bft.core.events import Connected, Received
 from bft.protocol.messages import Complaint
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from tests.paper.stage import Stage, left, rejections, sent
 from tests.unit.core.cluster import Cluster
 

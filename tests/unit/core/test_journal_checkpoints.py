@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.core.effects import Rejection
 from bft.core.recovery.rejoin_help import AmnesiacHelper
 from bft.governance.versions import Versions
 from bft.protocol.messages import Batch, Proposal
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from tests.paper.stage import Stage, rejections, sent
 from tests.unit.core.requests import operation
 from tests.unit.core.tenants import ask, commit

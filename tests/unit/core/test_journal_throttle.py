@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from bft.config.status import AccountName
-from bft.core.effects import Rejection
 from bft.core.events import ClientGone, ClientRequest, DiskMeasured, Received
 from bft.governance.policy import Policy
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
+from bft.protocol.rejections import Rejection
 from bft.scheduling.disk_guard import DiskUse
 from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, OF_ADMINISTRATORS
 from bft.sim.signatures.symbolic import symbolic_name

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from bft import kv
-from bft.core import effects as fx
 from bft.core.events import ClientRequest, DiskMeasured
 from bft.protocol.messages import NO_OP, Authenticated, Batch, DiskRoom, Prepare, Request, Status
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.signatures.symbolic import symbolic_name
 from tests.paper.stage import CLIENT, Stage, left, sent
@@ -52,7 +52,7 @@ def test_all_refuse_a_large_write_once_no_quorum_has_space_and_the_view_stays(lo
     send(cluster, delete := operation(3, kv.encode_delete(b"flag")))
     cluster.pass_time(6 * SECOND)
     assert (has_executed(cluster, write), has_executed(cluster, delete)) == (len(low) == 1, True)
-    assert [refusals(stage.effects) for stage in cluster.stages] == [[fx.Rejection.DISK_FULL] * (len(low) > 1)] * 4
+    assert [refusals(stage.effects) for stage in cluster.stages] == [[Rejection.DISK_FULL] * (len(low) > 1)] * 4
     assert [stage.replica.view for stage in cluster.stages] == [0] * 4
 
 
@@ -98,7 +98,7 @@ def test_the_primary_takes_a_relay_that_it_would_refuse_from_the_client():
     primary = replica(0)
     primary.step(DiskMeasured(LOW))
     request = operation(2, KEEP)
-    assert refusals(ask(primary, request)) == [fx.Rejection.DISK_FULL]
+    assert refusals(ask(primary, request)) == [Rejection.DISK_FULL]
     assert proposed(primary.receive(1, request)) == [request]
 
 
@@ -132,7 +132,7 @@ def test_a_request_for_a_session_that_is_about_to_open_is_not_admitted_without_a
     primary = replica(0)
     primary.step(DiskMeasured(LOW))
     happened = ask(primary, opening := register(2), operation(1, KEEP, session=3 << 16))
-    assert (refusals(happened), finish(primary, happened)) == ([fx.Rejection.NO_SESSION], [opening])
+    assert (refusals(happened), finish(primary, happened)) == ([Rejection.NO_SESSION], [opening])
 
 
 @pytest.mark.parametrize("session", [1 << 16, 9 << 16], ids=["open", "evicted"])

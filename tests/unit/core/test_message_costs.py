@@ -5,8 +5,9 @@ from copy import copy
 import pytest
 
 from bft.codec import Limits
-from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.auth import Authenticator
 from bft.codec.frames import encode_body
+from bft.codec.signer import KeySigner
 from bft.core.effects import USEFUL
 from bft.core.events import Received
 from bft.protocol.messages import (

@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
-from bft.core.effects import Broadcast, Executed, Proposed, Rejection, Send
+from bft.core.effects import Broadcast, Executed, Proposed, Send
 from bft.core.events import ClientGone, ClientRequest, Instant, Received, Throttled, Tick
 from bft.core.ports import Disposition, Upgrade
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
+from bft.protocol.rejections import Rejection
 from bft.sim.signatures.symbolic import symbolic_name, symbolic_proposal
 from tests.paper.stage import TENANT, Stage, left, rejections, sent
 from tests.unit.core.requests import SESSION, operation, outcomes, register

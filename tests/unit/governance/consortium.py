@@ -13,7 +13,7 @@ from unittest.mock import patch
 import msgpack.fallback
 from cryptography import x509
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
 from bft.config.addresses import Address
 from bft.config.cards import Card, CardReplica

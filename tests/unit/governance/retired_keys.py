@@ -1,6 +1,6 @@
 """A cluster that has replaced a replica, and so has retired a key."""
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs, make_epoch_proof

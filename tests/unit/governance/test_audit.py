@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.errors import VerificationFailed
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance import audit_trail

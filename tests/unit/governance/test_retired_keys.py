@@ -8,7 +8,7 @@ import pytest
 
 from bft.cli.main import run
 from bft.codec import encode_body
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.errors import ExitCode
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import AuditTrail

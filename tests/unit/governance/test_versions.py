@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 
 from bft import ApplicationError, kv
-from bft.core.effects import Executed, Rejection, Send
+from bft.core.effects import Executed, Send
 from bft.core.events import ClientRequest
 from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
@@ -24,6 +24,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import SECOND
+from bft.protocol.rejections import Rejection
 from bft.rules.versions import NEWEST, RULES
 from bft.service import Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result, encode_refusal

@@ -17,7 +17,6 @@ import uvloop
 
 from bft.codec import FIRST_WIRE_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, alpn_protocols, encode_frame
 from bft.config import Address, load_replica
-from bft.core.effects import Rejection
 from bft.errors import EnvironmentFailure
 from bft.kv import encode_get
 from bft.net import connection as connections
@@ -25,6 +24,7 @@ from bft.net.connection import RECORD_BYTES, ConnectionSettings, TlsConnection
 from bft.net.lazy_socket import LazySocket
 from bft.node import Node
 from bft.protocol.messages import Batch, Bodies, FetchBatches, Refusal
+from bft.protocol.rejections import Rejection
 from bft.rounds.strangers import EVICTED, STRANGER_BYTES, STRANGERS_BYTES_MAX, Strangers
 from bft_crypto import asn1, tls
 from bft_crypto.ca import CertificateAuthority

@@ -11,8 +11,9 @@ from structlog.testing import capture_logs
 
 from bft.client._admin_connection import connected
 from bft.codec import MessageType, encode_frame
-from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.auth import Authenticator
 from bft.codec.frames import version_notice
+from bft.codec.signer import KeySigner
 from bft.config import Address
 from bft.protocol.messages import FetchBatches
 from tests.integration.fake_replicas import until

@@ -8,13 +8,13 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from bft.config.status import JournalExtent, ProcessStatus
-from bft.core.effects import Rejection
 from bft.node.monitoring import metrics
 from bft.ops.copy import metrics as copy_metrics
 from bft.ops.copy.copier import CopyStatus
 from bft.ops.copy.writer import Head
 from bft.ops.journal.metrics import registry_of
 from bft.ops.journal.sync import Synced
+from bft.protocol.rejections import Rejection
 from tests.unit.ops.reports import up
 
 MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"

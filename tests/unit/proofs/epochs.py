@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, Member
 from bft.config.cards import Card, CardReplica
 from bft.core.quorum import Quorums

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
 from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, SignedPath, make_receipt

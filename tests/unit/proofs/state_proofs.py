@@ -1,6 +1,6 @@
 """A small certified state, and proofs of its keys."""
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.parameters import Parameters

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import structs
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import VerificationFailed

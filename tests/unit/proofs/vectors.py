@@ -17,7 +17,7 @@ from nacl import bindings
 
 from bft import kv
 from bft.codec import MessageType, encode_payload
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig
 from bft.config.cards import Card, CardReplica
 from bft.config.cluster import KEY_VALUE

@@ -19,7 +19,6 @@ from bft.codec import (
     Records,
     Resume,
 )
-from bft.core.effects import Rejection
 from bft.core.events import ReleaseCheckpoint
 from bft.core.recovery.restart import Recovery
 from bft.core.replica import Replica
@@ -27,6 +26,7 @@ from bft.governance.policy import Policy
 from bft.kv import encode_get, encode_put, stored_key
 from bft.protocol.messages import FetchState, Refusal, StateChunk
 from bft.protocol.parameters import MS
+from bft.protocol.rejections import Rejection
 from bft.rounds.accounts import TENANT_MAX, WAITING
 from bft_crypto.certificates import Role
 from tests.unit.rounds.checkpoints import reach_checkpoint

@@ -5,10 +5,10 @@ from unittest.mock import Mock
 import pytest
 
 from bft.codec import EpochProofs, Hello, Query, Replies, Watch
-from bft.core.effects import Rejection
 from bft.core.events import ClientGone, ClientRequest, Connected, Received
 from bft.kv import encode_events, encode_get, encode_put
 from bft.protocol.messages import Batches, FetchBatches, Refusal, RequestKind
+from bft.protocol.rejections import Rejection
 from bft.rounds.accounts import CONNECTIONS, TENANTS_MAX
 from bft.rounds.connections import CONNECTIONS_PER_CLIENT_MAX, EVICTED, REPLACED
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage, client_refusal, peer_refusal

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from bft.codec import AskJournal, Entries, FetchEntries, FetchRecords, JournalNote, JournalSignature, Records
 from bft.journal.kept import KeptJournal
 from bft.journal.notes import JournalCheckpoint, read_note
-from bft.journal.segments import CHUNK_BYTES
+from bft.journal.sizes import CHUNK_BYTES
 from bft.protocol.messages import Checkpoint
 from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.rounds.journal_fetch import ANSWER_NS, JournalFetch

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
 from bft.proofs.epochs import Epochs
 from bft.protocol import messages as m

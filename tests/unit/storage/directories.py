@@ -1,7 +1,7 @@
 """Open a replica's data directory, and create records for its WAL."""
 
 from bft.codec import Limits
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Durability
 from bft.config.replica import FIRST_START
 from bft.core import effects as fx

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bft.codec import Limits
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.state.blocks import Blocks

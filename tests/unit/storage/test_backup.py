@@ -6,7 +6,7 @@ import os
 import pytest
 
 from bft.codec import encode_body
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.errors import DataDirectoryError, EnvironmentFailure, VerificationFailed
 from bft.execution.position import restored_state

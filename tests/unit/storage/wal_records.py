@@ -1,6 +1,6 @@
 """Sample records of the WAL."""
 
-from bft.codec.auth import KeySigner
+from bft.codec.signer import KeySigner
 from bft.core import effects as fx
 from bft.protocol import messages as m
 from bft_crypto.keys import PrivateKey

@@ -21,19 +21,20 @@ from bft.protocol.messages import (
     StateChunk,
     ViewChange,
 )
+from bft.protocol.rejections import Rejection
 from bft.sim.checkers.rules.base import Moment, Rules, when
 
 _SENDERS_FAULT = frozenset(
     {
-        fx.Rejection.OUTSIDE_WATERMARKS,
-        fx.Rejection.NOT_PRIMARY,
-        fx.Rejection.PRIMARY_PREPARE,
-        fx.Rejection.WRONG_DIGEST,
-        fx.Rejection.BAD_BATCH,
-        fx.Rejection.BAD_CERTIFICATE,
-        fx.Rejection.BAD_NEW_VIEW,
-        fx.Rejection.WRONG_SIGNER,
-        fx.Rejection.NOT_EVIDENCE,
+        Rejection.OUTSIDE_WATERMARKS,
+        Rejection.NOT_PRIMARY,
+        Rejection.PRIMARY_PREPARE,
+        Rejection.WRONG_DIGEST,
+        Rejection.BAD_BATCH,
+        Rejection.BAD_CERTIFICATE,
+        Rejection.BAD_NEW_VIEW,
+        Rejection.WRONG_SIGNER,
+        Rejection.NOT_EVIDENCE,
     }
 )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bft.core import effects as fx
 from bft.core.events import ClientGone, ClientRequest, DiskMeasured, Start, Throttled, Tick
 from bft.protocol.messages import DiskRoom, ReplicaId, Reply, Request, RequestId, RequestKind, Seq, Status
+from bft.protocol.rejections import Rejection
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
@@ -182,7 +183,7 @@ class ProposalRules(Rules):
             self._relays.add(request.id)
         reasons = {effect.reason for effect in known.effects if type(effect) is fx.Rejected}
         is_owed = sender not in self.facts.faulty and known.may_execute and not known.is_repairing
-        if is_owed and reasons & {fx.Rejection.NOT_WANTED, fx.Rejection.DISK_FULL}:
+        if is_owed and reasons & {Rejection.NOT_WANTED, Rejection.DISK_FULL}:
             self.fail(f"refused a relay from correct replica {sender}")
 
     @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)

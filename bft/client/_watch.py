@@ -8,9 +8,10 @@ changes. The client merely records that position, and a watch consults it when i
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, Generic, Protocol
+
+from msgspec import Struct
 
 from bft.client._event_merger import EventMerger, T
 from bft.client._feeds import Feed, position_of
@@ -41,8 +42,7 @@ class NoEvents(ValueError):
     """A well-formed answer contained no events, so the replica should be asked again later."""
 
 
-@dataclass(slots=True)
-class _Source:
+class _Source(Struct):
     """The state of one watch at one replica."""
 
     nonce: int | None = None  # of the pending request

@@ -3,11 +3,12 @@
 import logging
 import ssl
 import time
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from shlex import join
 from typing import Final
+
+from msgspec import Struct
 
 from bft.codec import alpn_protocols
 from bft.errors import ConfigurationError, EnvironmentFailure
@@ -23,8 +24,7 @@ KEY_FILE: Final = "client.key"
 _log = logging.getLogger("bft.client")
 
 
-@dataclass(frozen=True, slots=True)
-class ClientIdentity:
+class ClientIdentity(Struct, frozen=True):
     """A client's private key, and the certificate that authenticates it to the cluster."""
 
     key: PrivateKey

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
+
+from msgspec import Struct
 
 from bft.protocol.messages import (
     CertifiedBatch,
@@ -22,8 +23,7 @@ class _Ordered(Protocol):
 _Claim = TypeVar("_Claim", bound=_Ordered)
 
 
-@dataclass(frozen=True, slots=True)
-class Quorums:
+class Quorums(Struct, frozen=True):
     """The quorum sizes for n replicas, of which f = (n - 1) // 3 may be arbitrarily faulty.
 
     Any two quorums share at least f + 1 replicas, and the n - f correct replicas can form a quorum on their own.  That

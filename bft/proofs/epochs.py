@@ -11,9 +11,10 @@ can therefore be derived from cluster.toml and the proofs since then.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
+
+from msgspec import Struct
 
 from bft.codec import Limits, MessageType
 from bft.codec.wire import blob
@@ -65,8 +66,7 @@ def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate
     )
 
 
-@dataclass(frozen=True, slots=True)
-class Epochs:
+class Epochs(Struct, frozen=True):
     """All known epochs, starting with the one in cluster.toml. The last is the current epoch, as far as we know."""
 
     configs: tuple[ClusterConfig, ...]

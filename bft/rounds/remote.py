@@ -1,13 +1,12 @@
 """The other end of a connection, as both replicas and clients see it."""
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from bft.protocol.messages import ReplicaId
 from bft_crypto.certificates import Subject
 
 
-@dataclass(frozen=True, slots=True)
-class Remote:
+class Remote(Struct, frozen=True):
     """The identity of the other end of a connection, according to its verified certificate."""
 
     subject: Subject

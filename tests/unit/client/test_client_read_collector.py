@@ -1,11 +1,11 @@
 """Fast reads: which answers a client believes, and the counter-examples to everything less."""
 
 import random
-from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from bft.client.protocol.read_collector import ReadCollector
 from bft.core.quorum import Quorums

@@ -62,7 +62,7 @@ def test_a_newcomer_needs_a_quorum_that_is_still_in_the_epoch_without_it(epochs,
 
 
 def test_a_replica_of_an_earlier_epoch_is_too_late_although_the_new_epoch_has_no_checkpoint(epochs):
-    later = replace(epochs, configs=(epochs.current, replace(epochs.current, epoch=1)), proofs=(b"",))
+    later = Epochs(configs=(epochs.current, replace(epochs.current, epoch=1)), proofs=(b"",))
     assert judge_timing(later, epochs.current.replica_keys[0], [NEW] * 4) is Timing.TOO_LATE
 
 

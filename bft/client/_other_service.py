@@ -5,7 +5,6 @@ The client cannot refuse such an operation itself, because a service with any na
 
 from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError
-from bft.kv.operations import decode
 from bft.rules.refusals import BAD_OPERATION
 from bft.service.canonical import malformed_call
 
@@ -21,10 +20,10 @@ def not_typed() -> ApplicationError:
 
 def explained(refusal: ApplicationError, operation: bytes, service: str) -> ApplicationError:
     """Return an error with the same code, which names the cluster's `service` if `operation` belongs to another one."""
+    is_typed_call = operation.startswith(b'["')
     if service == KEY_VALUE:
-        is_typed_call = operation.startswith(b'["')
         return not_typed() if is_typed_call and refusal.code == BAD_OPERATION else refusal
-    if not _is_key_value(operation):
+    if is_typed_call or not _is_key_value(operation):
         return refusal
     if refusal.message == malformed_call().message:  # this text is frozen, and only a typed service uses it
         return ApplicationError(
@@ -39,6 +38,8 @@ def explained(refusal: ApplicationError, operation: bytes, service: str) -> Appl
 
 
 def _is_key_value(operation: bytes) -> bool:
+    from bft.kv.operations import decode
+
     try:
         decode(operation)
     except ApplicationError:

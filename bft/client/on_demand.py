@@ -12,6 +12,7 @@ from bft.client._receipts import ReceiptClient, WithReceipt
 from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._tables import TableInfo, TablePage, TableRow
 from bft.journal.records import JournalEvent
+from bft.kv import operations  # noqa: F401 (it has no public names)
 from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
 from bft.proofs.journal_path import JournalPath
 from bft.proofs.receipt import Receipt, Verified

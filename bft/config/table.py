@@ -3,7 +3,6 @@
 import re
 import tomllib
 from collections.abc import Collection, Mapping
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
 
@@ -73,6 +72,8 @@ class Table:
     ) -> None:
         for key in values:
             if key not in keys:
+                from difflib import get_close_matches  # noqa: PLC0415 (a valid file does not need it)
+
                 near = get_close_matches(key, keys, n=1)
                 hint = f'; did you mean "{near[0]}"?' if near else ""
                 raise ConfigurationError(f'{origin}: unknown key "{key}"{hint}')

@@ -14,7 +14,7 @@ from tests.e2e.shop import SERVICE, ShopCode
 from tests.programs import skip_unless_required
 from tests.upgrade import scenario
 from tests.upgrade.mixed_cluster import PATIENT
-from tests.upgrade.releases import NEW, MissingHistory, Release, old_release
+from tests.upgrade.releases import NEW, ROOT, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
@@ -80,3 +80,9 @@ def test_bft_is_not_upgraded_while_a_successor_is_installed_and_going_back_to_th
         assert "now use version 3.2" in new.bft(*upgrade)
     finally:
         stop(shop)
+
+
+@pytest.mark.timeout(900)
+def test_the_part_of_the_benchmark_that_compares_builds_loads_on_0_2_0(old: Release):
+    script = "import bft_bench.systems.pbft, bft_bench.turns, bft_bench.worker"
+    old.with_service(ROOT / "bench").run("-c", script)

@@ -17,10 +17,10 @@ from typing import Any, Final, TypeAlias
 
 from bft import kv
 from bft.client import Client, ClientSettings, connect
+from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
 from bft.config import Address, load_cluster
 from bft.errors import ApplicationError, BftError, EnvironmentFailure
 from bft.ops import launcher
-from bft.ops.founding.certificates import CertificateRegistry, add_identity
 from bft.ops.free_addresses import free_base_port
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import proxied
@@ -28,7 +28,8 @@ from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, PATIENCE_S, POLL_S, ManagedSystem, System
 from bft_bench.typed_store import TypedStore
-from bft_crypto.certificates import Role
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.keys import PrivateKey
 
 _VICTIM: Final = 2  # not the primary, unless the view changes twice
 _BATCHES_SHORT: Final = 10  # the margin before a checkpoint, to leave room for writes that are still in flight
@@ -270,9 +271,17 @@ class PbftSystem(ManagedSystem):
             arguments += ["--service-option", f"history_bytes={options.full_history_mib << 20}"]
         await output_of(await spawn(*BFT, "cluster", "init", self.directory, *arguments, BFT_DURABILITY="fsync"))
         self._addresses = [replica.admin for replica in load_cluster(self.directory).replicas]
-        with CertificateRegistry.open(self.directory) as registry:
-            for name in map(options.identity_of, range(1, options.identities)):
-                add_identity(self.directory / "clients" / name, registry.authority, name, Role.CLIENT, days=1)
+        self._add_identities()
+
+    def _add_identities(self) -> None:
+        """Use only what release 0.2.0 has as well, because `bft bench compare` runs this code with either build."""
+        authority = CertificateAuthority.load(self.directory / "ca")
+        for name in map(self.options.identity_of, range(1, self.options.identities)):
+            home = self.directory / "clients" / name
+            home.mkdir(mode=0o700)
+            key = PrivateKey.generate()
+            key.save(home / KEY_FILE)
+            (home / CERTIFICATE_FILE).write_bytes(authority.issue_client(name, key.public, days=1))
 
     async def _up(self, *arguments: object) -> None:
         """Run `bft cluster up` with the run's durability and disk, and with the journal's throttle disabled."""

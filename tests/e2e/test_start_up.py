@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,8 @@ from tests.e2e.harness import ENVIRONMENT, make
 pytestmark = [pytest.mark.e2e, pytest.mark.essential]
 
 # Only our own modules are counted, because the others differ between versions of Python and of the libraries.
-CLIENT_MODULES = 163
-KV_GET_MODULES = 173
+CLIENT_MODULES = 126
+KV_GET_MODULES = 136
 ADVICE = "find the new imports with `python -X importtime`, and raise the number only if a client needs them"
 UNUSED_LIBRARIES = {"aiohttp", "lmdb", "lz4", "opentelemetry", "prometheus_client", "rich", "structlog", "yaml"}
 
@@ -50,6 +51,19 @@ def test_the_modules_of_kv_get_have_not_grown_by_a_tenth(kv_get):
 
 def test_kv_get_loads_no_library_that_it_does_not_use(kv_get):
     assert kv_get & UNUSED_LIBRARIES == set()
+
+
+@pytest.mark.parametrize(
+    "module", ["client._journal", "client._lease", "proofs.receipt", "proofs.state_proof", "service.schema"]
+)
+def test_kv_get_loads_no_feature_that_it_does_not_use(kv_get, module):
+    assert find_spec(f"bft.{module}") is not None
+    assert f"bft.{module}" not in kv_get
+
+
+def test_the_annotations_of_a_feature_resolve_before_its_first_use():
+    script = "import bft, typing; assert typing.get_type_hints(bft.Client.receipts)['return'] == list[bft.Receipt]"
+    subprocess.run([sys.executable, "-c", script], env=ENVIRONMENT, check=True)
 
 
 def test_the_blocking_client_loads_no_code_that_executes_a_service():

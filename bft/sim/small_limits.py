@@ -43,10 +43,10 @@ CAPACITIES: Final[dict[str, tuple[int, ...]]] = {
     "core.recovery.retransmission._DOUBLINGS": (1, 2),
     "execution.query_answers._COUNTED_MAX": (1,),
     "execution.query_answers._REPEATS_MAX": (1, 2),
-    "journal.hashes.RUN_HASHES_MAX": (3,),  # the checker reads the hashes of a segment as one run
+    "journal.sizes.RUN_HASHES_MAX": (3,),  # the checker reads the hashes of a segment as one run
     "journal.kept._REMOVED_AT_ONCE": (1,),
     "journal.kept._UNPROVEN_MAX": (1, 2),
-    "journal.segments.CHUNK_BYTES": (300, 1000),
+    "journal.sizes.CHUNK_BYTES": (300, 1000),
     "journal.segments._HEADS_CACHED": (1,),
     "journal.segments._SUBTREES_CACHED": (1,),
     "rounds.accounts.PEER_MAX": (2 * _KIB, 16 * _KIB),

@@ -61,6 +61,8 @@ LINES: Final = (
     ("receipt get --seq 1 --out afterwards", "no call or ordered query from", 1),
     ("kv get greeting", "hello", 0),
     ("call nonsense", "", 1),
+    ("table", "has no tables", 1),
+    ("copy --once", "has the state after batch", 0),
     ("backup take --out backup", "at checkpoint", 0),
     ("backup verify backup", "valid", 0),
     ("restore backup --out restored", "replicas that begin", 0),

@@ -242,8 +242,12 @@ def test_a_rebuild_does_not_drop_what_a_view_or_an_index_uses(table: str, additi
 @pytest.mark.usefixtures("registry")
 def test_a_new_table_does_not_replace_one_of_the_user(reports: Reports):
     reports.rows("CREATE TABLE mine (value text)")
-    with pytest.raises(ConfigurationError, match="table or view mine"):
+    reports.rows("INSERT INTO mine VALUES ('kept')")
+    with pytest.raises(ConfigurationError, match=r"table or view mine.*rename it"):
         Copied(one_table(int, int, "mine"), reports).update()
+    reports.rows("ALTER TABLE mine RENAME TO still_mine")
+    Copied(one_table(int, int, "mine"), reports).update()
+    assert reports.records("still_mine") == [{"value": "kept"}]
 
 
 def test_a_dropped_table_is_loaded_again(registry: Copied, reports: Reports):

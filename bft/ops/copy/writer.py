@@ -121,9 +121,9 @@ class CopyWriter:
             if foreign_keys:
                 raise self._obstacle(f"foreign key {foreign_keys[0]}", f"the rows of {table.sql.name} get replaced")
 
-    def _obstacle(self, what: str, why: str) -> ConfigurationError:
+    def _obstacle(self, what: str, why: str, remedy: str = "drop it") -> ConfigurationError:
         return ConfigurationError(
-            f"{self._database.name}: the {what} is in the way, because {why}; drop it, and try again"
+            f"{self._database.name}: the {what} is in the way, because {why}; {remedy}, and try again"
         )
 
     # --- tables and columns
@@ -168,11 +168,17 @@ class CopyWriter:
             database.create(table)
             return
         if not own_columns:
-            raise self._obstacle(f"table or view {table.name}", "the service now has a table with that name")
+            raise self._obstacle(
+                f"table or view {table.name}", "the service now has a table with that name", "rename it"
+            )
         database.clear(table)
         for name in existing:
             if name not in own_columns:
-                raise self._obstacle(f"column {name} of {table.name}", "its values would be lost when a row changes")
+                raise self._obstacle(
+                    f"column {name} of {table.name}",
+                    "its values would be lost when a row changes",
+                    "move it to a table of your own",
+                )
             if name not in table.columns:
                 database.drop_column(table.name, name)
         for name, kind in table.columns.items():

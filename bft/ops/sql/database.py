@@ -5,11 +5,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from enum import Enum, auto
 from hashlib import sha256
-from typing import Any, ClassVar, NamedTuple, TypeAlias
+from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from bft.errors import ConfigurationError, EnvironmentFailure
 
 Row: TypeAlias = Sequence[Any]
+# For a statement that the database refuses.  The cause is unknown, so the advice must not lead to losing any data.
+ADVICE_ON_REFUSAL: Final = "if this names a view or an index of yours, drop that and try again"
 
 
 class ColumnType(Enum):

@@ -11,7 +11,17 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
-from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Format, NativeType, Row, SqlTable, quoted
+from bft.ops.sql.database import (
+    ADVICE_ON_REFUSAL,
+    ColumnType,
+    Database,
+    DatabaseUnavailable,
+    Format,
+    NativeType,
+    Row,
+    SqlTable,
+    quoted,
+)
 
 # Both ends notice a dead peer within half a minute.  The server then releases the lock.
 _CONNECTION_DEFAULTS: Final = {
@@ -120,7 +130,7 @@ class PostgresSchema(Database):
                 owner = quoted(self._connection.info.user)
                 advice = f"the user must own the schema, as after `CREATE SCHEMA {self._schema} AUTHORIZATION {owner}`"
                 raise EnvironmentFailure(f"{text}; {advice}") from error
-            raise ConfigurationError(f"{text}; remove what is in the way, and try again") from error
+            raise ConfigurationError(f"{text}; {ADVICE_ON_REFUSAL}") from error
 
     @contextmanager
     def transaction(self) -> Iterator[None]:

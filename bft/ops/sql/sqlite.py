@@ -9,7 +9,17 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Format, NativeType, Row, SqlTable, quoted
+from bft.ops.sql.database import (
+    ADVICE_ON_REFUSAL,
+    ColumnType,
+    Database,
+    DatabaseUnavailable,
+    Format,
+    NativeType,
+    Row,
+    SqlTable,
+    quoted,
+)
 
 _BUSY_S: Final = 30.0
 _WAL_BYTES_KEPT: Final = 16 << 20  # otherwise the file would stay as large as the first load
@@ -81,7 +91,7 @@ class SqliteFile(Database):
             if code in _NO_ACCESS:
                 advice = "check the permissions of the file and its directory"
                 raise EnvironmentFailure(f"{self.name}: {error}; {advice}") from error
-            advice = self.advice_on_new if code in _NO_DATABASE else "remove what is in the way, and try again"
+            advice = self.advice_on_new if code in _NO_DATABASE else ADVICE_ON_REFUSAL
             raise ConfigurationError(f"{self.name}: {error}; {advice}") from error
 
     @contextmanager

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.needs("node")
 
 KEY = SealingKey.generate()
 READERS = {"west": b64encode(KEY.public).decode()}
-LONGEST = "é" * (SEALED_BYTES_MAX // 2 - 1)
+LONGEST_CHARACTERS = (SEALED_BYTES_MAX - 2) // 2  # the JSON has two quotes, and each "é" takes two bytes
+LONGEST = "é" * LONGEST_CHARACTERS
 
 
 def sealed_in_node(*arguments: object) -> Any:

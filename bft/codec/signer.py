@@ -81,7 +81,7 @@ class VerifiedStatements:
         """Return the cache key for a statement, which covers its kind, payload (including the signer) and signature."""
         if kind == _REQUEST:
             return statement.digest  # the request holds the digest anyway
-        return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
+        return kind.to_bytes() + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
 
 class KeySigner:

@@ -179,7 +179,7 @@ Record: TypeAlias = (
 def batch_in(record: Record) -> tuple[Seq, Batch] | None:
     """Return the sequence number and the batch stored in a record, or None if it contains no batch."""
     if type(record) is Accepted:
-        return record.header.message.seq, record.proposal.batch
+        return record.proposal.header.message.seq, record.proposal.batch
     if type(record) is Fetched:
         return record.certified.seq, record.certified.batch
     return (record.seq, record.batch) if type(record) is FetchedBody else None

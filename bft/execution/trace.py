@@ -6,7 +6,7 @@ replicated state and only guard against mistakes, since a faulty replica can rep
 
 from collections.abc import Callable, Iterable
 from itertools import zip_longest
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 from zlib import crc32
 
 from msgspec import Struct
@@ -34,7 +34,7 @@ class Step(Struct, frozen=True, array_like=True, gc=False):
     operations: int = 0  # how many the request has: the SDK sends concurrent calls together
 
 
-class BatchTrace(NamedTuple):
+class BatchTrace(Struct, frozen=True, array_like=True, gc=False):
     """The steps of one batch."""
 
     seq: Seq

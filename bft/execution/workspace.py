@@ -13,7 +13,7 @@ from bft.service import Context, Grants, ReadContext
 from bft.service.call_stack import uncounted
 from bft.service.state_machine import ReadView
 from bft.state.keyspace import KeySpace
-from bft.state.store import Store, SystemRecords
+from bft.state.store import KeySpaces, SystemRecords
 from bft.state.system_records import SystemRecord
 
 
@@ -39,7 +39,7 @@ class _Atomic:
 class Workspace:
     """The state shared by operations, timers and reads.  A dry run has its own workspace."""
 
-    def __init__(self, store: Store, position: Position, in_force: InForce, calls: ServiceCalls) -> None:
+    def __init__(self, store: KeySpaces, position: Position, in_force: InForce, calls: ServiceCalls) -> None:
         self.store: Final = store
         self.position: Final = position
         self.in_force: Final = in_force

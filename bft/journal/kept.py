@@ -287,12 +287,16 @@ class KeptJournal:
     def append(self, first: Seq, data: bytes) -> bool:
         """Append to an open segment.  Returns False if the segment had to be abandoned instead."""
         self._table.put(_State.OPEN, first, self._table.size(_State.OPEN, first) + len(data))
-        if self._is_too_large:
+        has_room = not self._is_too_large
+        if not has_room:
             self._trim(before=first, added=len(data))
-        has_room = not self._is_too_large or any(older < first for older in self.files.firsts[:1])
+            has_room = not self._is_too_large or any(older < first for older in self.files.firsts[:1])
         if has_room:
-            with self._writing():
+            try:
                 self.files.append(first, data)
+            except OSError as error:
+                self._on_write_error(error)
+            else:
                 return True
         self.discard(first)
         return False
@@ -303,8 +307,11 @@ class KeptJournal:
         try:
             yield
         except OSError as error:
-            if error.errno == errno.EDQUOT:  # quotas do not show up in measurements, and the WAL would hit it next
-                self.limit = self._quota = max(0, self.bytes - HEADROOM_BYTES)
+            self._on_write_error(error)
+
+    def _on_write_error(self, error: OSError) -> None:
+        if error.errno == errno.EDQUOT:  # quotas do not show up in measurements, and the WAL would hit it next
+            self.limit = self._quota = max(0, self.bytes - HEADROOM_BYTES)
 
     def seal(self, head: Head) -> None:
         """Complete and seal the open segment that contains the fetched journal records of the certified `head`."""

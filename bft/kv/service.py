@@ -160,8 +160,12 @@ class KeyValue(StoreHooks, StateMachine):
     def due_ns(self, store: ReadStore) -> int | None:
         """Return the time at which the next key or lease expires, or old history is due for removal."""
         head = head_of(store)
-        times_ns = () if head.is_importing else (next_turn_ns(store), head.due_ns)
-        return min([time_ns for time_ns in times_ns if time_ns is not None], default=None)
+        if head.is_importing:
+            return None
+        expiry_ns = next_turn_ns(store)
+        if expiry_ns is None:
+            return head.due_ns
+        return expiry_ns if head.due_ns is None else min(expiry_ns, head.due_ns)
 
     def on_due(self, ctx: Context) -> None:
         """Remove some of the keys and leases that have expired."""

@@ -97,6 +97,16 @@ class ConnectionSettings:
     traffic: Traffic = field(default_factory=Traffic)
 
 
+@dataclass(slots=True)
+class _LastTick:
+    """What a connection saw at its latest tick."""
+
+    number: int = 0
+    silent_ticks: int = 0  # consecutive ticks without a sign of life
+    received_bytes: int = 0
+    acknowledged_bytes: int = 0
+
+
 class TlsConnection:
     """A TLS connection that acts as a `Stranger` until it is open, and as a `Transport` afterwards.
 
@@ -130,12 +140,13 @@ class TlsConnection:
             settings.proofs_since,
         )
         self._splitter: Final = FrameSplitter(settings.bounds)
+        self.wire_version = self._splitter.wire_version
+        self.unfinished_bytes = 0
         self._queue: Final[deque[bytes | memoryview]] = deque()
         self._queued_bytes = 0
         self._in_transit: Final = InTransit()
-        self._written_bytes = self._acknowledged_bytes = 0  # including TLS overhead; the latter as of the last tick
-        self._received_bytes = self._heard_bytes = 0  # including TLS overhead; the latter as of the last tick
-        self._ticks = self._silent_ticks = 0
+        self._written_bytes = self._received_bytes = 0  # including TLS overhead
+        self._last_tick: Final = _LastTick()
         self._strangers = settings.strangers
         self.has_shaken_hands = self.was_open = self.is_open = self._is_closed = False
         self.reason = ""  # why this end closed the connection; empty if the other end did
@@ -177,10 +188,6 @@ class TlsConnection:
         connection.begun.add_done_callback(on_begun)
         return connection
 
-    @property
-    def wire_version(self) -> int:
-        return self._splitter.wire_version
-
     # --- until the connection is open
 
     @property
@@ -216,7 +223,7 @@ class TlsConnection:
             self._write_encrypted()
             return
         self.has_shaken_hands = True
-        self._splitter.wire_version = self._agree_on_version()
+        self.wire_version = self._splitter.wire_version = self._agree_on_version()
         cluster = self._settings.cluster
         try:
             shown = verify_issued(peer_certificate(self._tls), cluster.authorities)
@@ -279,10 +286,6 @@ class TlsConnection:
     def is_readable(self) -> bool:
         return not self._is_closed and (self._socket.is_readable or self._splitter.has_more)
 
-    @property
-    def unfinished_bytes(self) -> int:
-        return self._splitter.unfinished_bytes
-
     def read(self) -> Frames:
         if self._is_closed:
             return []
@@ -301,16 +304,18 @@ class TlsConnection:
             self._loop.call_soon(self.advance)
 
     def _next_frames(self, most: int) -> Frames:
-        if self._splitter.has_more:
-            return self._splitter.feed(b"", most)
-        self._receive()
-        data = self._decrypt()
-        if not data:
-            if self._socket.has_ended:
-                self.close()
-            return []
-        self._settings.traffic.received += len(data)
-        return self._splitter.feed(data, most)
+        data = b""
+        if not self._splitter.has_more:
+            self._receive()
+            data = self._decrypt()
+            if not data:
+                if self._socket.has_ended:
+                    self.close()
+                return []
+            self._settings.traffic.received += len(data)
+        frames = self._splitter.feed(data, most)
+        self.unfinished_bytes = self._splitter.unfinished_bytes
+        return frames
 
     def _decrypt(self) -> bytes:
         """Decrypt all received bytes.  If TLS leaves any unconsumed, the stream has ended and nothing more is read."""
@@ -354,7 +359,7 @@ class TlsConnection:
 
     def send(self, frame: bytes) -> None:
         """Queue a frame for the next `flush`.  A frame that requires a newer wire version is dropped."""
-        if frame[VERSION_OFFSET] <= self._splitter.wire_version:
+        if frame[VERSION_OFFSET] <= self.wire_version:
             self._enqueue(frame)
 
     def _enqueue(self, frame: bytes) -> None:
@@ -384,7 +389,7 @@ class TlsConnection:
             except ssl.SSLError:  # after an alert
                 sock.is_broken = True
             self._write_encrypted()
-        if self._in_transit:
+        if self._in_transit.ends:
             self._in_transit.arrived(acknowledged_bytes(sock.socket) or self._written_bytes, time.monotonic_ns())
 
     def _next_piece(self) -> bytes | memoryview:
@@ -421,27 +426,28 @@ class TlsConnection:
 
         Unread input counts as a sign of life, unless the other end has stopped accepting what is sent to it.
         """
-        is_alive = self._received_bytes != self._heard_bytes
-        self._heard_bytes = self._received_bytes
+        last = self._last_tick
+        is_alive = self._received_bytes != last.received_bytes
+        last.received_bytes = self._received_bytes
         if self.unsent_bytes:
-            before = self._acknowledged_bytes
-            self._acknowledged_bytes = acknowledged_bytes(self._socket.socket)
-            if self.is_readable and self._acknowledged_bytes != before:
+            before = last.acknowledged_bytes
+            last.acknowledged_bytes = acknowledged_bytes(self._socket.socket)
+            if self.is_readable and last.acknowledged_bytes != before:
                 is_alive = True
         elif self.is_readable:
             is_alive = True
-        self._ticks += 1
-        self._silent_ticks = 0 if is_alive else self._silent_ticks + 1
+        last.number += 1
+        last.silent_ticks = 0 if is_alive else last.silent_ticks + 1
         self._timer = self._loop.call_later(TICK_S, self._on_tick)
         if self._socket.is_broken:
             self.close()
-        elif self._silent_ticks > SILENT_TICKS_MAX:
+        elif last.silent_ticks > SILENT_TICKS_MAX:
             self.close(SILENT)
         elif self.is_open:
             if not self.unsent_bytes:  # otherwise the waiting frames are the sign of life
                 self.send(_HEARTBEAT)
             self._on_writable()
-        elif self._ticks >= GREETING_TICKS_MAX:
+        elif last.number >= GREETING_TICKS_MAX:
             self.close("timed out waiting for the other end's HELLO")
 
     def close(self, reason: str = "") -> None:

@@ -37,6 +37,8 @@ class EpochEnd:
     def is_reached(self) -> bool:
         """Whether the next epoch may begin, which requires this epoch's last checkpoint to be certified and on disk."""
         core = self._core
+        if self._saves.durable < core.last_executed:  # the usual case, and this is asked after every round
+            return False
         return core.is_over and not core.repairing and self._saves.durable >= core.stable.seq >= core.last_executed
 
     def advance(self) -> Succession:

@@ -24,10 +24,7 @@ class InTransit:
         # Keyed by a hash with a different salt in each process, so an attacker cannot make two frames collide.
         self._queued_ns: dict[int, int] = {}  # for each frame in transit, when the frame was queued
         self._throttled_until_ns: OrderedDict[int, int] = OrderedDict()  # frames that arrived
-        self._ends: deque[tuple[int, int]] = deque()  # the position at which each frame ends, and the hash
-
-    def __bool__(self) -> bool:
-        return bool(self._ends)
+        self.ends: deque[tuple[int, int]] = deque()  # the position at which each frame ends, and the hash
 
     def takes(self, frame: bytes, end: int, now_ns: int) -> bool:
         """Decide whether a large frame should be queued now.
@@ -38,13 +35,13 @@ class InTransit:
         if key in self._queued_ns or now_ns < self._throttled_until_ns.get(key, 0):
             return False
         self._queued_ns[key] = now_ns
-        self._ends.append((end, key))
+        self.ends.append((end, key))
         return True
 
     def arrived(self, position: int, now_ns: int) -> None:
         """Record that the other end has received everything up to `position`."""
-        while self._ends and self._ends[0][0] <= position:
-            _, key = self._ends.popleft()
+        while self.ends and self.ends[0][0] <= position:
+            _, key = self.ends.popleft()
             self._throttled_until_ns[key] = now_ns + PAUSE * (now_ns - self._queued_ns.pop(key))
             self._throttled_until_ns.move_to_end(key)
             if len(self._throttled_until_ns) > REMEMBERED_MAX:

@@ -94,7 +94,7 @@ class Rounds:
         self._release_statements = ReleaseStatements(
             core, executor, self.outgoing, ports.process, self.readiness.submit
         )
-        self._turns = Turns(self.accounts, self.shares, self.outgoing, ports.clock, self)
+        self._turns = Turns(core, self.accounts, self.shares, self.outgoing, ports.clock, self)
 
     # --- start and stop
 
@@ -165,8 +165,7 @@ class Rounds:
             return self.saves.commit_if_due(self._clock.monotonic_ns())  # the disk wakes the process
         self.count += 1
         self._now = self._read_clock()
-        core = self._core
-        self._turns.serve(core.primary, self._now.monotonic_ns, is_behind=core.last_executed < core.stable.seq)
+        self._turns.serve(self._now.monotonic_ns)
         self._settle()
         if self._upkeep_ns <= self._now.monotonic_ns:
             self._keep_up()
@@ -192,7 +191,7 @@ class Rounds:
         if (throttled or self._throttled) and throttled.keys() != self._throttled:
             self._throttled = frozenset(throttled)
             self._local.append(Throttled(self._throttled))
-        if measured := self.saves.measure_if_due(began_ns, core.last_executed):
+        if measured := self.saves.measure_if_due(began_ns, self._executor.last_executed):
             self._local.append(measured)
         while self._local:
             self._upkeep_ns = 0

@@ -10,7 +10,7 @@ from collections import deque
 from enum import Enum, auto
 from typing import Final, Protocol
 
-from bft.protocol.messages import ReplicaId
+from bft.core.replica import Replica
 from bft.protocol.parameters import MS, SECOND
 from bft.rounds.accounts import OUTGOING, WAITING, Account, AccountedConnection, Accounts, Frame
 from bft.rounds.clock import Clock
@@ -54,8 +54,9 @@ class Turns:
     """Decides the order and the length of the turns, and charges each party for its own."""
 
     def __init__(
-        self, accounts: Accounts, shares: FairShare, outgoing: Outgoing, clock: Clock, handler: Handler
+        self, core: Replica, accounts: Accounts, shares: FairShare, outgoing: Outgoing, clock: Clock, handler: Handler
     ) -> None:
+        self._core = core
         self._accounts = accounts
         self._shares = shares
         self._outgoing = outgoing
@@ -65,11 +66,11 @@ class Turns:
         self._tenants_served_ns = 0  # when the tenants' last turn ended
         self._tenants_active_ns = -_IDLE_NS  # when their last turn that handled more than a HEARTBEAT ended
 
-    def serve(self, primary: ReplicaId, now_ns: int, *, is_behind: bool) -> None:
-        """Run the turns of one round.  `is_behind` means that the replica is missing a stable checkpoint's state."""
+    def serve(self, now_ns: int) -> None:
+        """Run the turns of one round."""
         self._now_ns = now_ns
         if self._accounts.ready_peers:
-            self._serve_peers(primary, has_tenants=not is_behind and now_ns < self._tenants_active_ns + _IDLE_NS)
+            self._serve_peers()
         if self._accounts.ready_tenants:
             self._serve_tenants()
 
@@ -94,28 +95,34 @@ class Turns:
 
     # --- peers
 
-    def _serve_peers(self, primary: ReplicaId, *, has_tenants: bool) -> None:
-        """Serve the peers.  Once served, a peer may use its whole budget, because a round per frame would cost more.
+    def _serve_peers(self) -> None:
+        """Serve the peers.  Once served, a peer may use its whole budget, since a round per frame would cost more."""
+        budgets: deque[tuple[Account, int]] = deque()
+        for account in self._accounts.ready_peers:
+            if account.allowance.throttled_until_ns <= self._now_ns:
+                budgets.append((account, PEER_NS))
+        while budgets:
+            account, left_ns = budgets.popleft()
+            began_ns = self._now_ns
+            if wasted_ns := self._peer_turn(_next_connection(account)):
+                self._charge_peer(account, wasted_ns)
+            left_ns -= self._now_ns - began_ns
+            if account.ready and left_ns > 0:
+                budgets.append((account, left_ns))
+
+    def _charge_peer(self, account: Account, wasted_ns: int) -> None:
+        """Charge a peer for time that did not advance the protocol.
 
         The primary is never throttled, because that would delay the whole cluster, which a faulty primary can do
         anyway.  The shares exist to protect the tenants.  While the replica serves no tenant, each peer may use a
         quarter of the time, so that lagging replicas catch up sooner.
         """
-        accounts = self._accounts
-        part = PEERS_PART * (len(accounts.peers) if has_tenants else 1)
-        able = deque(
-            [(each, PEER_NS) for each in accounts.ready_peers if each.allowance.throttled_until_ns <= self._now_ns]
-        )
-        while able:
-            account, left_ns = able.popleft()
-            began_ns = self._now_ns
-            if wasted_ns := self._peer_turn(_next_connection(account)):
-                account.charged_ns += wasted_ns
-                if account.replica != primary:
-                    account.allowance.charge(wasted_ns, part=part, now_ns=self._now_ns)
-            left_ns -= self._now_ns - began_ns
-            if account.ready and left_ns > 0:
-                able.append((account, left_ns))
+        core = self._core
+        account.charged_ns += wasted_ns
+        if account.replica != core.primary:
+            has_tenants = self._now_ns < self._tenants_active_ns + _IDLE_NS and core.last_executed >= core.stable.seq
+            part = PEERS_PART * (len(self._accounts.peers) if has_tenants else 1)
+            account.allowance.charge(wasted_ns, part=part, now_ns=self._now_ns)
 
     def _peer_turn(self, connection: AccountedConnection) -> int:
         """Run a peer's turn and return the time to charge.  It reads ahead, so that arrival times are accurate."""

@@ -2,9 +2,8 @@
 
 import sys
 from collections.abc import Iterator
-from copy import copy
 from hashlib import sha256
-from typing import Final, Self
+from typing import Final
 
 from msgspec import Struct
 
@@ -35,7 +34,51 @@ class Tally(Struct, frozen=True):
     credit: int  # see `KeySpace.key_credit`
 
 
-class Store:
+class KeySpaces:
+    """The part of a `Store` that operations use.  A dry run has its own, which writes to an `overlay` of the tree."""
+
+    def __init__(
+        self, tree: WorkingTree, application: KeySpace, events: KeySpace, overlay: Overlay | None = None
+    ) -> None:
+        self._tree = tree
+        self._overlay: Final = overlay
+        self.application: Final = application
+        self.events: Final = events
+        self.system: Final = KeySpace(SYSTEM_PREFIX, tree, work_max=sys.maxsize)  # a dry run never commits it
+
+    def scratch(self) -> "KeySpaces":
+        """Return a copy for a dry run of the next batch."""
+        overlay = Overlay(self._tree)
+        scratch = KeySpaces(self._tree, self.application.scratch(overlay), self.events.scratch(overlay), overlay)
+        scratch.begin_batch()
+        return scratch
+
+    def get(self, tree_key: bytes) -> bytes | None:
+        """Return the value of a prefixed key in the working tree."""
+        return self._tree.get(tree_key)
+
+    def begin_batch(self) -> None:
+        """Start counting the work of a batch.  See `KeySpace.begin_batch`."""
+        self.application.begin_batch(is_even=self._tree.is_even)
+
+    def begin_query(self) -> None:
+        """Start counting the work of a query.  See `KeySpace.begin_query`."""
+        self.application.begin_query(is_even=self._tree.is_even)
+
+    @property
+    def tally(self) -> Tally:
+        """The current counters of disk space.
+
+        For a scratch copy these are estimates.  Deferred writes are counted as if they had been made.
+        """
+        grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
+        grown += self.application.deferred_bytes
+        return Tally(
+            grown=self._tree.grown + grown, replaced=self._tree.replaced + replaced, credit=self.application.key_credit
+        )
+
+
+class Store(KeySpaces):
     """Three key spaces in one Merkle tree.
 
     A service can only access `application`, which adds a prefix to every key.  No key chosen by a service or client
@@ -57,54 +100,14 @@ class Store:
         self.remnants: Final = Remnants(self.blocks, self._tops)
         self._outlines: dict[bytes, tuple[bytes | None, bytes]] = {}  # so that `digest` hashes a value only once
         self._garbage: Final = GarbageCollector(self.blocks)
-        self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
-        self._overlay: Overlay | None = None  # of a scratch copy
-        self.application = KeySpace(APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
-        self.events = KeySpace(EVENT_PREFIX, self._tree, work_max=sys.maxsize)
-        self.system = KeySpace(SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
-
-    def scratch(self) -> Self:
-        """Return a copy for a dry run of the next batch.  Only its key spaces may be used."""
-        scratch: Self = copy(self)
-        scratch._overlay = overlay = Overlay(self._tree)
-        scratch.application = self.application.scratch(overlay)
-        scratch.events = self.events.scratch(overlay)
-        scratch.system = KeySpace(SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)  # never committed
-        scratch.begin_batch()
-        return scratch
-
-    def get(self, tree_key: bytes) -> bytes | None:
-        """Return the value of a prefixed key in the working tree."""
-        return self._tree.get(tree_key)
-
-    # --- work
-
-    def begin_batch(self) -> None:
-        """Start counting the work of a batch.  See `KeySpace.begin_batch`."""
-        self.application.begin_batch(is_even=self._tree.is_even)
-
-    def begin_query(self) -> None:
-        """Start counting the work of a query.  See `KeySpace.begin_query`."""
-        self.application.begin_query(is_even=self._tree.is_even)
+        tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
+        application = KeySpace(APPLICATION_PREFIX, tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
+        super().__init__(tree, application, KeySpace(EVENT_PREFIX, tree, work_max=sys.maxsize))
 
     @property
     def long_keys(self) -> int:
         """The number of long keys in the tree, which must be saved and passed back to `load`."""
         return self._tree.long_keys
-
-    # --- space
-
-    @property
-    def tally(self) -> Tally:
-        """The current counters of disk space.
-
-        For a scratch copy these are estimates.  Deferred writes are counted as if they had been made.
-        """
-        grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
-        grown += self.application.deferred_bytes
-        return Tally(
-            grown=self._tree.grown + grown, replaced=self._tree.replaced + replaced, credit=self.application.key_credit
-        )
 
     @property
     def unstored_bytes(self) -> int:

@@ -16,10 +16,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 from zlib import crc32
 
 import structlog
+from msgspec import Struct
+from msgspec.structs import replace
 
 from bft.config.runtime import Runtime
 from bft.errors import ServiceError, StorageFailure
@@ -37,7 +39,7 @@ _read_frame: Final = typed_reader(tuple[Runtime | None, BatchTrace | None])
 _log = structlog.get_logger()
 
 
-class _Entry(NamedTuple):
+class _Entry(Struct, frozen=True, gc=False):
     """The location of the latest trace of a batch."""
 
     offset: int
@@ -125,7 +127,7 @@ class RecentResults:
 
         The traces remain available to the doctor.
         """
-        self._entries = {seq: entry._replace(is_binding=False) for seq, entry in self._entries.items()}
+        self._entries = {seq: replace(entry, is_binding=False) for seq, entry in self._entries.items()}
         for first in list(self._ends):
             self._append(first, _DISOWNED)
         self.close()
@@ -166,7 +168,7 @@ class RecentResults:
             trace = _read_frame(payload)[1]
             if trace is None:
                 for seq in self._entries.keys() & range(first, first + self._interval):
-                    self._entries[seq] = self._entries[seq]._replace(is_binding=False)
+                    self._entries[seq] = replace(self._entries[seq], is_binding=False)
             elif self._first_of(trace.seq) == first:
                 self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace), is_binding=True)
             self._ends[first] = offset + len(payload)

@@ -48,7 +48,7 @@ class Domain:
         """Return the exact bytes to sign for a message of `kind`. Raises ValueError unless `kind` is 0 to 255."""
         if not 0 <= kind <= 255:
             raise ValueError(f"a message kind must fit in one byte, got {kind}")
-        return self._prefix + bytes((kind,)) + payload
+        return self._prefix + kind.to_bytes() + payload
 
 
 def sign(key: PrivateKey, domain: Domain, kind: int, payload: bytes) -> bytes:

@@ -53,7 +53,7 @@ def content(directory: Path) -> dict[str, bytes]:
         (executed(), executed(result=b"90")),
         (executed(), executed(writes=2)),
         (executed(), executed(timer=2)),
-        (executed(), executed()._replace(steps=executed().steps[:2])),
+        (executed(), BatchTrace(1, b"x", True, executed().steps[:2])),
         (executed(), foretold(result=b"90")),
         (foretold(), executed(result=b"90")),
         (foretold(), foretold(result=b"90")),

@@ -6,7 +6,7 @@ Timers then fire in the order of their times on any machine.  It suits tests tha
 import asyncio
 from typing import Any
 
-PATIENCE_S = 3600  # of the simulated clock
+WAIT_MAX_S = 3600  # of the simulated clock
 
 
 def skip_waits(loop: asyncio.AbstractEventLoop) -> None:
@@ -17,7 +17,7 @@ def skip_waits(loop: asyncio.AbstractEventLoop) -> None:
         nonlocal now
         assert timeout is not None, "the test waits, and no timer is set"
         now += timeout
-        assert now < PATIENCE_S, "the test waits for ever"
+        assert now < WAIT_MAX_S, "the test waits for ever"
         return []
 
     vars(loop)["time"] = lambda: now

@@ -18,7 +18,7 @@ from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
 from bft_bench.options import BenchOptions
 from bft_bench.show import rate
-from bft_bench.systems.base import PATIENCE_S, POLL_S
+from bft_bench.systems.base import POLL_S, WAIT_MAX_S
 from bft_bench.systems.pbft import PbftSystem, SdkSession
 from bft_bench.turns import alternate
 from bft_bench.usage import ResourceUse
@@ -119,7 +119,7 @@ async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: floa
 
 async def _until_all_follow(system: PbftSystem) -> list[dict[str, Any] | None]:
     """Wait until all running replicas have executed up to the same point in the same view, and return the statuses."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         while True:
             statuses = await system.statuses()
             positions = [(each["view"], each["active"], each["last_executed"]) for each in statuses if each is not None]

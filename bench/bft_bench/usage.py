@@ -18,7 +18,7 @@ class ResourceUse:
     servers_s: Sequence[float | None]  # None if the server is not running, or was down for part of the period
     threads_s: Mapping[int, float]  # for the threads of all servers, by thread ID
     load_s: Sequence[float]
-    resident_mb: Sequence[float | None]  # of each server, at the end
+    resident_mb: Sequence[float | None]  # for each server, at the end
 
     @classmethod
     def now(cls, system: System, load_pids: Sequence[int]) -> Self:

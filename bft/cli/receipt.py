@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from bft.proofs.state_proof import ProvenState
 
 _POSITION: Final = click.IntRange(1, (1 << 64) - 1)
-_DEPTH_MAX: Final = 8  # of nested arrays
+_DEPTH_MAX: Final = 8  # levels of nested arrays
 
 
 @click.group(
@@ -236,7 +236,7 @@ def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
 
 def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
     """Return the operation and its result as readable text."""
-    from bft.ops.journal.words import call_text, describe_call, json_text
+    from bft.ops.journal.descriptions import call_text, describe_call, json_text
     from bft.service.results import Ok
 
     result = verified.result

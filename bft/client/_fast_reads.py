@@ -51,7 +51,7 @@ class _Attempt(NamedTuple):
     """One QUERY of a flight."""
 
     flight: "_Flight"
-    places: tuple[int, ...]  # of the reads that were undecided
+    places: tuple[int, ...]  # the positions of the reads that were undecided
     designated: ReplicaId
     sent_at: float
     frames: dict[ReplicaId, bytes]  # for each replica whose answer is still expected
@@ -69,7 +69,7 @@ class _Flight:
         self.collector = collector
         self.sent_at = now
         self.due = math.inf  # when the latest attempt times out
-        self.nonces: list[int] = []  # of the attempts
+        self.nonces: list[int] = []  # from the attempts
 
     @property
     def undecided(self) -> list[_Read]:
@@ -99,7 +99,7 @@ class FastReader:
         self._nonces = count(1)
         self._waiting: deque[_Read] = deque()
         self._flights: list[_Flight] = []
-        self._attempts: dict[int, _Attempt] = {}  # of all flights, by nonce
+        self._attempts: dict[int, _Attempt] = {}  # for all flights, by nonce
         self._designated = secrets.randbelow(quorums.n)
         self._paused_until = -math.inf
         self._timer = DeadlineTimer(self._on_timeout)

@@ -192,15 +192,15 @@ class JournalReader:
 
     async def report(self, size: int) -> None:
         """Tell the replicas how many batches an archive has stored."""
-        told: list[_Replica] = []
+        informed: list[_Replica] = []
 
         async def tell(replica: _Replica) -> None:
             with suppress(BadResponse):
                 await replica.source.report(size)
-            told.append(replica)
+            informed.append(replica)
 
         telling = [asyncio.create_task(tell(each)) for each in self._replicas if each.has_answered]
-        await wait_for_answers(telling, lambda: len(told) >= len(telling) - self._quorums.f)
+        await wait_for_answers(telling, lambda: len(informed) >= len(telling) - self._quorums.f)
 
     def _check_access(self) -> None:
         denials = {each.source.id: str(each.failure) for each in self._replicas if type(each.failure) is AccessDenied}
@@ -298,15 +298,15 @@ class JournalReader:
         late: list[_Replica] = []
         done = offset = 0
         while done < len(entries):
-            able = [each for each in self._in_turn() if each not in lacking]
-            if not able:
+            candidates = [each for each in self._in_turn() if each not in lacking]
+            if not candidates:
                 proven.sender.failure = proven.sender.failure or BadResponse("sent entries but not their records")
                 raise NotServed
-            if all(each in late for each in able):
+            if all(each in late for each in candidates):
                 self._turn_s *= 2
                 late.clear()
-            replica = next(each for each in able if each not in late)
-            others = [each for each in able if each is not replica]
+            replica = next(each for each in candidates if each not in late)
+            others = [each for each in candidates if each is not replica]
             async with aclosing(Download(replica.source, replica.window, proven.head.first, offset, end)) as download:
                 for entry in entries[done:]:
                     try:

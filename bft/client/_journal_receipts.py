@@ -51,7 +51,7 @@ class Cluster(ReplicaConnections, Protocol):
     def check_open(self) -> None: ...
 
 
-class Patience(NamedTuple):
+class WaitPolicy(NamedTuple):
     """How long a caller waits for the next checkpoint, and how to speed it up."""
 
     deadline: float
@@ -98,7 +98,7 @@ class JournalReceipts:
         self._turns = count(next(nonces))  # chooses the replica that is asked first
         self._searches: dict[int, _Search] = {}
 
-    async def of_calls(self, seq: Seq, name: str, patience: Patience) -> list[Receipt]:
+    async def of_calls(self, seq: Seq, name: str, wait_policy: WaitPolicy) -> list[Receipt]:
         """Return a receipt for each operation that the batch executed for the client `name`.
 
         The client lists the requests that it already has, and keeps asking until the replicas deny that there are any
@@ -118,7 +118,7 @@ class JournalReceipts:
         what = f"batch {seq}"
         nothing = f"batch {seq} contains no call or ordered query from {name}"
         while True:
-            got = await self._get(AskReceipt(next(self._nonces), seq, b"".join(found)), take, what, patience)
+            got = await self._get(AskReceipt(next(self._nonces), seq, b"".join(found)), take, what, wait_policy)
             if isinstance(got, Unproven):
                 break
         if not found:
@@ -126,7 +126,7 @@ class JournalReceipts:
         ordered = sorted(found.values(), key=lambda each: (each[1].session, each[1].number))
         return [replace(receipt, position=at) for receipt, _ in ordered for at in range(len(receipt.results))]
 
-    async def of_event(self, offset: int, topic_prefix: bytes, name: str, patience: Patience) -> EventReceipt:
+    async def of_event(self, offset: int, topic_prefix: bytes, name: str, wait_policy: WaitPolicy) -> EventReceipt:
         def take(encoded: bytes, epochs: Epochs) -> EventReceipt:
             receipt = replace(EventReceipt.decode(encoded), provenance=epochs.provenance(epochs.current.epoch))
             event = receipt.verify(epochs).event
@@ -135,7 +135,7 @@ class JournalReceipts:
             return receipt
 
         what = f"offset {offset}"
-        got = await self._get(AskEventReceipt(next(self._nonces), offset, topic_prefix), take, what, patience)
+        got = await self._get(AskEventReceipt(next(self._nonces), offset, topic_prefix), take, what, wait_policy)
         if isinstance(got, Unproven):
             raise _refused(got, what, event_denial(offset, name))
         return got
@@ -148,19 +148,23 @@ class JournalReceipts:
             search.has_answers.set()
 
     async def _get(
-        self, question: AskReceipt | AskEventReceipt, take: Callable[[bytes, Epochs], T], what: str, patience: Patience
+        self,
+        question: AskReceipt | AskEventReceipt,
+        take: Callable[[bytes, Epochs], T],
+        what: str,
+        wait_policy: WaitPolicy,
     ) -> T | Unproven:
         """Return the first receipt that `take` accepts, or the refusal. Raises NotSignedYet or NoQuorum."""
         search = _Search(self._cluster.epochs)
         before = None
         has_waited = False
         try:
-            while asyncio.get_running_loop().time() < patience.deadline:
+            while asyncio.get_running_loop().time() < wait_policy.deadline:
                 self._cluster.check_open()
                 if search.epochs is not self._cluster.epochs:
                     search = _Search(self._cluster.epochs)
                 self._searches[question.nonce] = search
-                taken = await self._ask_all(search, question, take, patience.deadline)
+                taken = await self._ask_all(search, question, take, wait_policy.deadline)
                 if taken is not None:
                     return taken
                 # The only replica that keeps a journal may see the checkpoint a moment after the others.
@@ -170,10 +174,10 @@ class JournalReceipts:
                 before = refusal
                 if search.is_unsigned and not has_waited:
                     has_waited = True
-                    if patience.hurry is None:
+                    if wait_policy.hurry is None:
                         _log.info("waiting for the next checkpoint, when the replicas will sign %s", what)
                     else:
-                        await patience.hurry(patience.deadline)
+                        await wait_policy.hurry(wait_policy.deadline)
                 await asyncio.sleep(_PAUSE_S)
         finally:
             self._searches.pop(question.nonce, None)

@@ -45,11 +45,11 @@ class NoEvents(ValueError):
 class _Source(Struct):
     """The state of one watch at one replica."""
 
-    nonce: int | None = None  # of the pending request
-    since: int = 0  # of the pending request
+    nonce: int | None = None  # from the pending request
+    since: int = 0  # from the pending request
     is_named: bool = False  # the replica's WATCH_PROGRESS covers the pending request
     pause: asyncio.TimerHandle | None = None  # the replica is not asked before this has fired
-    pause_s: float = POLL_PAUSE_S  # of the next pause
+    pause_s: float = POLL_PAUSE_S  # the length of the next pause
 
 
 class WatchStream(Generic[T]):

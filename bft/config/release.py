@@ -40,7 +40,7 @@ class _NotCovered(Exception):
 class Release:
     """The files of a package, keyed by their paths inside it.  A single module has the empty path."""
 
-    name: str  # of the top-level package or module
+    name: str  # the name of the top-level package or module
     files: Mapping[bytes, bytes]  # empty if there is an objection
     digest: str  # empty if there is an objection
     source_digest: str  # covers only the Python source; version 1 of execution identifies the code by this digest

@@ -65,7 +65,7 @@ class ReleaseStatus(Struct, frozen=True):
     is_overridden: bool = False  # the operator lets it execute without an approval
     is_published: bool = False  # the journal contains the release in force
     successors: Annotated[list[str], Meta(max_length=SUCCESSORS_MAX)] = []  # approved, until a quorum runs one
-    terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # of each successor; since 0.3
+    terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # for each successor; since 0.3
     warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover; since 0.3
     objection: str = ""  # why version 2 of execution refuses the replica's code, or why it cannot take effect
 
@@ -331,7 +331,7 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     clients: int = 0
     client_wire_versions: Counters = {}  # the number of clients' connections, by wire version
     certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)] = []
-    accounts: Annotated[dict[str, CountersByName], Meta(max_length=2)] = {}  # of peers, and of tenants
+    accounts: Annotated[dict[str, CountersByName], Meta(max_length=2)] = {}  # one entry for peers, and one for tenants
     queues: Counters = {}
     waits_ms: Counters = {}
 

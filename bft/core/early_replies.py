@@ -41,7 +41,7 @@ class EarlyReplies:
         self._log = log
         self._execution = execution
         self._answered: PreparedCertificate | None = None
-        self._foretold: tuple[Outcome, ...] = ()  # the outcomes that were sent for that batch
+        self._predicted: tuple[Outcome, ...] = ()  # the outcomes that were sent for that batch
 
     def send(self) -> None:
         """Send early replies for the next batch to execute, if it is small and prepared in the current view."""
@@ -53,18 +53,18 @@ class EarlyReplies:
             return
         self._answered = slot.prepared
         batch = _if_small(slot.prepared_batch)
-        self._foretold = () if batch is None else self._execution.executor.dry_run(batch)
-        for outcome in self._foretold:
+        self._predicted = () if batch is None else self._execution.executor.dry_run(batch)
+        for outcome in self._predicted:
             context.note(effects.SendReply(outcome.client, EarlyReply(self._current.view, outcome)))
 
     def on_executed(self, batch: Batch, executed: BatchOutcomes) -> None:
         """Report the service if the results of a batch differ from those of its dry run."""
         answered = self._answered
-        foretold = self._foretold
-        self._foretold = ()
+        predicted = self._predicted
+        self._predicted = ()
         seq = self._execution.last_executed
         is_same_batch = answered is not None and (answered.seq, answered.digest) == (seq, batch.digest)
-        if is_same_batch and executed.outcomes[: len(foretold)] != foretold:
+        if is_same_batch and executed.outcomes[: len(predicted)] != predicted:
             self._context.note(effects.DryRunDiffered(seq))
 
     def promised(self) -> tuple[Outcome, ...]:

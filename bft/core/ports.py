@@ -106,7 +106,7 @@ class Executor(Protocol):
         """
         ...
 
-    def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
+    def estimate_disk_cost(self, request: Authenticated[Request]) -> DiskCost | None:
         """Estimate the disk cost that the request would have now, without changing anything.
 
         This takes as long as executing the request.  The result is None if the cost cannot be determined because the

@@ -25,7 +25,7 @@ from collections.abc import Iterable
 from bft.core.context import CurrentView, ReplicaContext
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Status, View, ViewChange, ViewChangeAck
 
-_PATIENCE_PART = 8  # the primary waits for this fraction of the view-change timeout
+_WAIT_PART = 8  # the primary waits for this fraction of the view-change timeout
 
 
 class ViewChangeAcks:
@@ -87,9 +87,9 @@ class ViewChangeAcks:
     # --- the new primary's choice
 
     @property
-    def patience_ns(self) -> int:
+    def wait_max_ns(self) -> int:
         """How long the primary waits for further acknowledgements, when that can save it from sending large copies."""
-        return self._context.parameters.view_change_timeout_ns // _PATIENCE_PART
+        return self._context.parameters.view_change_timeout_ns // _WAIT_PART
 
     def usable(self, votes: Iterable[Authenticated[ViewChange]]) -> list[Authenticated[ViewChange]]:
         """Return the VIEW-CHANGEs with which the primary may begin the current view now (rules 2 and 3)."""
@@ -101,7 +101,7 @@ class ViewChangeAcks:
         if len(widely_held) < quorums.quorum or not holdings:
             return widely_held
         if self._patient_until_ns is None:
-            self._patient_until_ns = now_ns + self.patience_ns
+            self._patient_until_ns = now_ns + self.wait_max_ns
         if now_ns >= self._patient_until_ns:
             return widely_held
         # At least one correct replica's VIEW-CHANGE is as large as the (f + 1)-th largest.

@@ -14,9 +14,9 @@ class Activity(Struct, frozen=True, array_like=True, gc=False):
     """The call, query or timer that the service's code is currently running."""
 
     occasion: Occasion
-    seq: int  # of the batch, or of the last batch
+    seq: int  # the current batch, or else the last one
     client_name: str = ""
-    number: int = 0  # of the request in its session; 0: nothing was ordered
+    number: int = 0  # the number of the request in its session; 0: nothing was ordered
     operation: bytes = b""  # the request's first operation
     operations: int = 0
 

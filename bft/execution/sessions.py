@@ -129,8 +129,10 @@ class Sessions:
         self._dirty: dict[SessionId, Session] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # the keys of `_evicted` that changed since the last flush
         self.outcome_bytes = 0  # the footprint of all cached outcomes
-        self.recorded_bytes = 0  # of all outcomes since the caller reset it; an upper bound on the next flush's work
-        self._outcome_bytes_of: Counter[str] = Counter()  # of each tenant that has any
+        self.recorded_bytes = (
+            0  # counts all outcomes since the caller reset it; an upper bound on the next flush's work
+        )
+        self._outcome_bytes_of: Counter[str] = Counter()  # for each tenant that has any
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -323,13 +325,13 @@ def _decode(value: bytes) -> Session:
     authority, serial, is_administrator, *times = certified
     validity = Validity(*times) if times else UNKNOWN
     return Session(
-        session_id,
-        client,
-        CertifiedClient(name, authority, int.from_bytes(serial, "big"), is_administrator, validity),
-        nonce,
-        contiguous,
-        int.from_bytes(window, "big"),
-        last_used,
+        id=session_id,
+        client=client,
+        certified=CertifiedClient(name, authority, int.from_bytes(serial, "big"), is_administrator, validity),
+        nonce=nonce,
+        contiguous=contiguous,
+        window=int.from_bytes(window, "big"),
+        last_used=last_used,
     )
 
 
@@ -340,7 +342,17 @@ def _encode_outcome(o: Outcome) -> bytes:
 def _decode_outcome(owner: Session, value: bytes) -> Outcome:
     """Decode a stored outcome.  Only executed requests are stored, so the client and name come from the session."""
     session, number, digest, seq, status, results, time_ns = unpack(value)
-    return Outcome(owner.client, session, number, digest, seq, ReplyStatus(status), tuple(results), owner.name, time_ns)
+    return Outcome(
+        client=owner.client,
+        session=session,
+        number=number,
+        request_digest=digest,
+        seq=seq,
+        status=ReplyStatus(status),
+        results=tuple(results),
+        name=owner.name,
+        time_ns=time_ns,
+    )
 
 
 def seq_position(seq: Seq, index: int) -> int:

@@ -17,7 +17,7 @@ Write: TypeAlias = tuple[bytes, tuple[bytes, int] | tuple[None, None]]  # a key 
 OPERATION_BYTES: Final = 100
 ALIAS: Final = b"?"  # no tree key starts with this; it marks a stand-in for a key in the doctor's questions
 _DIGEST_BYTES: Final = 8
-_LISTED_BYTES_MAX: Final = 64 << 10  # of the keys of one batch
+_LISTED_BYTES_MAX: Final = 64 << 10  # for the keys of one batch
 _KEY_OVERHEAD_BYTES: Final = 8
 _DELETED: Final = 1 << 32  # above every CRC
 
@@ -26,7 +26,7 @@ class Step(Struct, frozen=True, array_like=True, gc=False):
     """One request in a trace.  Without a client, the writes before the first request (timers) or after the last."""
 
     client_name: str
-    number: int  # of the request in its session
+    number: int  # the number of the request in its session
     operation: bytes  # the beginning of the request's first operation
     results: bytes  # a digest
     writes: int | None  # a checksum; None: not known, after a dry run
@@ -91,7 +91,9 @@ class Tracer:
         self._room_bytes = _LISTED_BYTES_MAX
         self._on_batch(BatchTrace(seq, digest, True, steps))
 
-    def foretell(self, seq: Seq, digest: bytes, answered: Iterable[tuple[Authenticated[Request], Outcome]]) -> None:
+    def record_dry_run(
+        self, seq: Seq, digest: bytes, answered: Iterable[tuple[Authenticated[Request], Outcome]]
+    ) -> None:
         """Report the trace of a dry run, which contains results but no writes."""
         if steps := tuple([self._step(request, outcome, None, ()) for request, outcome in answered]):
             self._on_batch(BatchTrace(seq, digest, False, steps))

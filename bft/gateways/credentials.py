@@ -45,7 +45,7 @@ class GatewayCredentials:
         self._key = key
         self._http2 = http2
         self._trusted = authorities
-        self.authorities: Callable[[], Sequence[Authority]] = lambda: authorities  # of the current epoch
+        self.authorities: Callable[[], Sequence[Authority]] = lambda: authorities  # for the current epoch
         warn = partial(_log.warning, "could not reload a certificate, so the gateway keeps the previous one: %s")
         self._own = WatchedFiles((certificate, key), self._load, self._load(), warn)
         self._admitted = [

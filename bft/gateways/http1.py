@@ -93,7 +93,7 @@ class _BoundedParser:
 
     def __init__(self, parser: Any) -> None:
         self._parser = parser
-        self._body: StreamReader = EMPTY_PAYLOAD  # of the latest request
+        self._body: StreamReader = EMPTY_PAYLOAD  # from the latest request
         self._pending_bytes = 0  # received since the parser last produced a head or a part of a body
         self._has_failed = False
         self.message_consumed = parser.message_consumed  # called for every request, and `__getattr__` is slow

@@ -24,9 +24,9 @@ class Restore(NamedTuple):
     """The content of the audit record that marks the start of a restored cluster, showing where its state came from."""
 
     cluster: str
-    fingerprint: str  # of that cluster's cluster.toml, which verifies its receipts
-    seq: int  # of the last batch that the state has
-    time_ns: int  # of that batch
+    fingerprint: str  # identifies that cluster's cluster.toml, which verifies its receipts
+    seq: int  # the last batch that the state has
+    time_ns: int  # the time of that batch
 
 
 class AuditTrail:

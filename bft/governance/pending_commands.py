@@ -53,7 +53,7 @@ class PendingCommand:
     policy: bytes = b""  # for a change of members: a `PolicyChange` that is applied together with it
     seconders: tuple[str, ...] = ()  # members that proposed the same, so the proposer alone cannot withdraw it
     against: tuple[str, ...] = ()  # the members that voted no
-    roll_call: RollCall | None = None  # of a change of the members that the threshold has approved
+    roll_call: RollCall | None = None  # for a change of the members that the threshold has approved
 
     @cached_property
     def digest(self) -> Digest:
@@ -104,7 +104,17 @@ class PendingCommand:
         proposer, since_ns, until_ns, kind, command, reason, policy, approvals = _read_signed(record)
         if min(since_ns, until_ns) < 0:
             raise ValueError("the times of a proposal must not be negative")
-        return cls(proposer, since_ns, until_ns, CommandKind(kind), command, dict(approvals), b"", reason, policy)
+        return cls(
+            proposer=proposer,
+            since_ns=since_ns,
+            until_ns=until_ns,
+            kind=CommandKind(kind),
+            command=command,
+            approvals=dict(approvals),
+            outcome=b"",
+            reason=reason,
+            policy=policy,
+        )
 
 
 def rejection_of(digest: Digest) -> Digest:

@@ -21,7 +21,7 @@ class Reconfiguration:
         self._begins_at = parameters.begins.seq
         self._interval = parameters.checkpoint_interval
         self._records = records
-        self.last_seq: Seq | None = None  # of this epoch; None: the epoch continues
+        self.last_seq: Seq | None = None  # the end of this epoch; None: the epoch continues
 
     def end_epoch(self, approved: PendingCommand, seq: Seq) -> None:
         """Record the change, with the signatures that an epoch-change proof needs."""

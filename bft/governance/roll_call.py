@@ -21,7 +21,7 @@ class Spans(NamedTuple):
     Otherwise the primary could make each statement arrive too late for the others, and so prevent its own removal.
     """
 
-    length_ns: int  # of a call, on the agreed clock, which no faulty primary advances
+    length_ns: int  # the length of a call, on the agreed clock, which no faulty primary advances
     age_ns_max: int  # on wall clocks, because the agreed clock stands still in an outage
 
     @classmethod
@@ -42,7 +42,7 @@ class RollCall(NamedTuple):
     """The state of a roll call, which is stored with a proposal once its approvals reach the threshold."""
 
     replicas: tuple[bytes, ...]  # the keys of the next epoch
-    quorum: int  # of that epoch
+    quorum: int  # in that epoch
     ready: tuple[bytes, ...]
     clock_ns: int  # when the call began
     wall_ns: int

@@ -179,7 +179,7 @@ class KeptJournal:
         self.damaged = 0  # how many segments were removed because they were damaged
         self._interval = interval
         self._before: Edge | None = None  # the tree before the open segment that execution writes
-        self._leaves: list[bytes] = []  # of that segment
+        self._leaves: list[bytes] = []  # in that segment
         for first, size in files.sizes.items():
             self._table.put(_State.SEALED, first, size)
         for first, unproven in files.unproven.items():

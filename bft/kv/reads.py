@@ -170,7 +170,15 @@ def status(table: KeyTable, asked: op.Status) -> StoreStatus:
     compacted = table.history.compacted(grants)
     keys, size = table.store.count(*within(TABLE))
     return StoreStatus(
-        head.revision, oldest, compacted, table.expiry.count, keys, size, table.ctx.is_full, head.alarms, readable
+        revision=head.revision,
+        oldest=oldest,
+        compacted=compacted,
+        expiring=table.expiry.count,
+        keys=keys,
+        size=size,
+        is_full=table.ctx.is_full,
+        alarms=head.alarms,
+        readable=readable,
     )
 
 

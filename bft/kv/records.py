@@ -89,7 +89,7 @@ class EntryHeader(NamedTuple):
     create_revision: int
     version: int
     end: int  # with an owner, the time at which the key expires; otherwise the key's lease, or 0
-    size: int  # of the value
+    size: int  # the length of the value
     writes: int  # to the key, including deletions, modulo 4096
     owner_bytes: int
     run_of_16: int

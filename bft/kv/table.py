@@ -117,7 +117,7 @@ class KeyTable:
         self._writer = ctx.client_name  # the client that those events are logged under
         self._written = 0  # the number of events in the open revision, or 0 if none is open
         self._event_bytes = 0
-        self._position = 0  # of the last event in the open revision
+        self._position = 0  # the position of the last event in the open revision
 
     @property
     def history(self) -> History:

@@ -246,7 +246,7 @@ class Leases(_Result, frozen=True):
     """A page of lease IDs.  `next` is the ID at which to continue, or None if there are no more."""
 
     leases: tuple[int, ...]
-    expires_ns: tuple[int, ...]  # of each lease, on the agreed clock
+    expires_ns: tuple[int, ...]  # for each lease, on the agreed clock
     next: int | None
 
 

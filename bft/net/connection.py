@@ -233,7 +233,13 @@ class TlsConnection:
             key = shown.public_key.raw
             replica = cluster.replica_of(shown)
             self.remote = Remote(
-                shown.subject_identity, key, shown.authority, shown.serial, replica, shown.not_after, shown.not_before
+                subject=shown.subject_identity,
+                key=key,
+                authority=shown.authority,
+                serial=shown.serial,
+                replica=replica,
+                not_after=shown.not_after,
+                not_before=shown.not_before,
             )
             messages = self._greeting.on_certificate(self.remote, self._settings.refusal(self.remote))
         self._say(messages)

@@ -24,7 +24,7 @@ from bft.rounds.strangers import Strangers
 
 HEAD_BYTES_MAX: Final = 32 << 10
 DEADLINE_S: Final = 10.0  # the maximum lifetime of a connection
-PATIENCE_S: Final = 1.0  # how long the event loop may be blocked before a thread answers in its place
+WAIT_MAX_S: Final = 1.0  # how long the event loop may be blocked before a thread answers in its place
 _TEXT: Final = "text/plain; charset=utf-8"
 _log = logging.getLogger(__name__)
 
@@ -145,19 +145,19 @@ class HttpServer:
 
     def _stand_in(self, listening: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
         """Answer callers one by one with the obstacle, for as long as there is one and the event loop is blocked."""
-        while not self._stopped.wait(PATIENCE_S / 2):
+        while not self._stopped.wait(WAIT_MAX_S / 2):
             if not self._obstacle():
                 continue
             has_run = threading.Event()
             loop.call_soon_threadsafe(has_run.set)
-            has_run.wait(PATIENCE_S)
+            has_run.wait(WAIT_MAX_S)
             while not has_run.is_set() and (why := self._obstacle()):
                 with suppress(OSError):
                     arrivals = select.poll()
                     arrivals.register(listening, select.POLLIN)
-                    arrivals.poll(1000 * PATIENCE_S)
+                    arrivals.poll(1000 * WAIT_MAX_S)
                     with listening.accept()[0] as sock:
-                        sock.settimeout(PATIENCE_S)
+                        sock.settimeout(WAIT_MAX_S)
                         sock.recv(HEAD_BYTES_MAX)
                         sock.sendall(_response(HTTPStatus.SERVICE_UNAVAILABLE, _text(why)))
 

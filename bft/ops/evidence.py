@@ -116,5 +116,5 @@ def describe(proof: Evidence) -> dict[str, Any]:
 
 def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, int]:
     """Return the batch that recorded each conviction, for those on which f+1 replicas agree."""
-    told = Counter(pair for o in observations for pair in o.status.convictions.items())
-    return {accused: seq for (accused, seq), replicas in told.items() if replicas >= weak}
+    reported = Counter(pair for o in observations for pair in o.status.convictions.items())
+    return {accused: seq for (accused, seq), replicas in reported.items() if replicas >= weak}

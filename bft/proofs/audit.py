@@ -45,14 +45,14 @@ class AuditLine(NamedTuple):
         except ValueError as error:
             raise InvalidMessage("an audit record is malformed, or was written by a later version") from error
         return cls(
-            natural(number, "number"),
-            digest(before, "hash"),
-            natural(time_ns, "time"),
-            text(by, "name", 64),
-            tuple(approved),
-            known,
-            blob(change, "change", FILE_BYTES_MAX),
-            record,
+            number=natural(number, "number"),
+            before=digest(before, "hash"),
+            time_ns=natural(time_ns, "time"),
+            by=text(by, "name", 64),
+            approved_by=tuple(approved),
+            kind=known,
+            change=blob(change, "change", FILE_BYTES_MAX),
+            record=record,
         )
 
 

@@ -74,15 +74,15 @@ class EventReceipt(ProofFile):
         except ValueError as error:
             raise VerificationFailed("the replicas signed a malformed event, which no service could emit") from error
         return VerifiedEvent(
-            config.cluster,
-            config.fingerprint,
-            config.epoch,
-            ServiceEvent(Offset(event.offset), event.topic, event.data),
-            entry.seq,
-            entry.time_ns,
-            signers,
-            tuple([config.replicas[signer].member for signer in signers]),
-            epochs.retired(config, signers),
+            cluster=config.cluster,
+            fingerprint=config.fingerprint,
+            epoch=config.epoch,
+            event=ServiceEvent(Offset(event.offset), event.topic, event.data),
+            seq=entry.seq,
+            time_ns=entry.time_ns,
+            signers=signers,
+            members=tuple([config.replicas[signer].member for signer in signers]),
+            retired=epochs.retired(config, signers),
         )
 
 

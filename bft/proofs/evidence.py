@@ -26,7 +26,7 @@ class ProvenFault:
     """The facts proven by an evidence file, as returned by `EvidenceFile.verify`."""
 
     cluster: str
-    fingerprint: str  # of the cluster.toml that the file was verified against
+    fingerprint: str  # identifies the cluster.toml that the file was verified against
     epoch: int
     evidence: Evidence
     member: str  # the member that runs the accused replica
@@ -38,7 +38,7 @@ class EvidenceFile(ProofFile):
     """An accusation that can be verified offline. Do not trust any field until `verify` has succeeded."""
 
     provenance: Provenance
-    body: bytes  # of an EVIDENCE frame
+    body: bytes  # the body of an EVIDENCE frame
 
     @classmethod
     def of(cls, provenance: Provenance, evidence: Evidence) -> Self:

@@ -139,4 +139,15 @@ def _outcome(
 ) -> Outcome | bytes | None:
     if not isinstance(item, NewOutcome):
         return item
-    return Outcome(*request.message.id, request.digest, entry.seq, item.status, item.results, item.name, entry.time_ns)
+    message = request.message
+    return Outcome(
+        client=message.client,
+        session=message.session,
+        number=message.number,
+        request_digest=request.digest,
+        seq=entry.seq,
+        status=item.status,
+        results=item.results,
+        name=item.name,
+        time_ns=entry.time_ns,
+    )

@@ -45,7 +45,17 @@ def operations_of(batch: JournalBatch) -> list[JournalOperation]:
                 raise VerificationFailed(f"batch {seq} contains a malformed result") from error
             emitted = tuple(events.get((place, position), ()))
             found.append(
-                JournalOperation(seq, place, position, time_ns, outcome.name, request, operation, result, emitted)
+                JournalOperation(
+                    seq=seq,
+                    place=place,
+                    position=position,
+                    time_ns=time_ns,
+                    client=outcome.name,
+                    request=request,
+                    operation=operation,
+                    result=result,
+                    events=emitted,
+                )
             )
     return found
 

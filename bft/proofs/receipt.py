@@ -65,7 +65,7 @@ SignedPath: TypeAlias = tuple[Authenticated[BatchResult], int, int, bytes]
 class Voucher:
     """A replica's attestation: a signed root, and the path from the outcome to the root."""
 
-    payload: bytes  # of a BATCH_RESULT
+    payload: bytes  # the payload of a BATCH_RESULT
     signature: bytes
     sides: int  # bit i is set if the i-th sibling, counting from the leaf, is on the left
     path: bytes  # the siblings' hashes from leaf to root, 32 bytes each
@@ -141,16 +141,16 @@ class Receipt(ProofFile):
         held = blobs(results, "results", at_least=1, at_most=_RESULTS_MAX)
         vouched = () if journal else blobs(proof[0], "vouchers", at_least=1, at_most=_VOUCHERS_MAX)
         return cls(
-            Provenance.decode(*provenance),
-            blob(request, "request", FILE_BYTES_MAX),
-            fixed(signature, "signature", SIGNATURE_BYTES),
-            natural(position, "position"),
-            text(name, "name", NAME_LENGTH_MAX),
-            natural(seq, "seq"),
-            natural(time_ns, "time"),
-            held,
-            tuple([_decode_voucher(raw) for raw in vouched]),
-            journal,
+            provenance=Provenance.decode(*provenance),
+            request=blob(request, "request", FILE_BYTES_MAX),
+            signature=fixed(signature, "signature", SIGNATURE_BYTES),
+            position=natural(position, "position"),
+            name=text(name, "name", NAME_LENGTH_MAX),
+            seq=natural(seq, "seq"),
+            time_ns=natural(time_ns, "time"),
+            results=held,
+            vouchers=tuple([_decode_voucher(raw) for raw in vouched]),
+            journal=journal,
         )
 
     def _fields(self) -> tuple[object, ...]:
@@ -183,22 +183,22 @@ class Receipt(ProofFile):
         except ValueError as error:
             raise VerificationFailed("the replicas signed a malformed result, which no service could return") from error
         return Verified(
-            config.cluster,
-            config.fingerprint,
-            config.epoch,
-            request.client,
-            self.name,
-            request.session,
-            request.number,
-            self.position,
-            request.operations[self.position],
-            request.kind is RequestKind.QUERY,
-            result,
-            self.seq,
-            self.time_ns,
-            signers,
-            tuple([config.replicas[signer].member for signer in signers]),
-            epochs.retired(config, signers),
+            cluster=config.cluster,
+            fingerprint=config.fingerprint,
+            epoch=config.epoch,
+            client=request.client,
+            name=self.name,
+            session=request.session,
+            number=request.number,
+            position=self.position,
+            operation=request.operations[self.position],
+            is_query=request.kind is RequestKind.QUERY,
+            result=result,
+            seq=self.seq,
+            time_ns=self.time_ns,
+            signers=signers,
+            members=tuple([config.replicas[signer].member for signer in signers]),
+            retired=epochs.retired(config, signers),
         )
 
     def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind | None) -> Request:
@@ -227,15 +227,15 @@ class Receipt(ProofFile):
         """Reconstruct the outcome that the replicas must have signed."""
         signed = Authenticated(request, self.request, self.signature)
         return Outcome(
-            request.client,
-            request.session,
-            request.number,
-            signed.digest,
-            self.seq,
-            ReplyStatus.EXECUTED,
-            self.results,
-            self.name,
-            self.time_ns,
+            client=request.client,
+            session=request.session,
+            number=request.number,
+            request_digest=signed.digest,
+            seq=self.seq,
+            status=ReplyStatus.EXECUTED,
+            results=self.results,
+            name=self.name,
+            time_ns=self.time_ns,
         )
 
     def _verify_vouchers(self, leaf: bytes, config: ClusterConfig, limits: Limits) -> tuple[ReplicaId, ...]:
@@ -279,15 +279,15 @@ def make_receipt(
         if len(good) == weak:
             vouchers = tuple([good[signer] for signer in sorted(good)])
             return Receipt(
-                epochs.provenance(config.epoch),
-                request.payload,
-                request.signature,
-                position,
-                outcome.name,
-                outcome.seq,
-                outcome.time_ns,
-                outcome.results,
-                vouchers,
+                provenance=epochs.provenance(config.epoch),
+                request=request.payload,
+                signature=request.signature,
+                position=position,
+                name=outcome.name,
+                seq=outcome.seq,
+                time_ns=outcome.time_ns,
+                results=outcome.results,
+                vouchers=vouchers,
             )
     return None
 

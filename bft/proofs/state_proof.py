@@ -87,13 +87,13 @@ class StateProof(ProofFile):
         value = state.get(application_key(key))
         referred = b"" if value is None else refers_to(key, value) or b""
         return cls(
-            Provenance(config.cluster, config.epoch),
-            key,
-            signed_checkpoints(certificate),
-            state.prove(application_key(key)),
-            state.prove(_CLOCK),
-            referred,
-            state.prove(application_key(referred)) if referred else (),
+            provenance=Provenance(config.cluster, config.epoch),
+            key=key,
+            checkpoints=signed_checkpoints(certificate),
+            nodes=state.prove(application_key(key)),
+            clock=state.prove(_CLOCK),
+            referred_key=referred,
+            referred_nodes=state.prove(application_key(referred)) if referred else (),
         )
 
     # --- from and to bytes
@@ -109,13 +109,13 @@ class StateProof(ProofFile):
         if referred and (len(referred) != 2 or not referred[0]):
             raise InvalidMessage("the referred record is missing its key or its proof")
         return cls(
-            Provenance.decode(cluster, epoch, proofs),
-            blob(key, "key", FILE_BYTES_MAX),
-            decode_checkpoints(checkpoints),
-            decode_nodes(nodes),
-            decode_nodes(clock),
-            blob(referred[0], "referred key", FILE_BYTES_MAX) if referred else b"",
-            decode_nodes(referred[1]) if referred else (),
+            provenance=Provenance.decode(cluster, epoch, proofs),
+            key=blob(key, "key", FILE_BYTES_MAX),
+            checkpoints=decode_checkpoints(checkpoints),
+            nodes=decode_nodes(nodes),
+            clock=decode_nodes(clock),
+            referred_key=blob(referred[0], "referred key", FILE_BYTES_MAX) if referred else b"",
+            referred_nodes=decode_nodes(referred[1]) if referred else (),
         )
 
     def _fields(self) -> tuple[object, ...]:
@@ -140,17 +140,17 @@ class StateProof(ProofFile):
         if time is None or len(time) != _TIME_BYTES:
             raise VerificationFailed("the certified state has no agreed time")
         return ProvenState(
-            config.cluster,
-            config.fingerprint,
-            config.epoch,
-            self.key,
-            value,
-            seq,
-            int.from_bytes(time),
-            signers,
-            tuple([config.replicas[signer].member for signer in signers]),
-            epochs.retired(config, signers),
-            self._referred(root),
+            cluster=config.cluster,
+            fingerprint=config.fingerprint,
+            epoch=config.epoch,
+            key=self.key,
+            value=value,
+            seq=seq,
+            time_ns=int.from_bytes(time),
+            signers=signers,
+            members=tuple([config.replicas[signer].member for signer in signers]),
+            retired=epochs.retired(config, signers),
+            referred=self._referred(root),
         )
 
     def _referred(self, root: bytes) -> tuple[bytes, bytes] | None:

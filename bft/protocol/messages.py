@@ -312,11 +312,11 @@ class ShortNewView(Struct, frozen=True, gc=False):
     """
 
     view: View
-    digests: tuple[Digest, ...]  # of all the NEW-VIEW's VIEW-CHANGEs, in order
+    digests: tuple[Digest, ...]  # for all the NEW-VIEW's VIEW-CHANGEs, in order
     view_changes: tuple[Authenticated[ViewChange], ...]  # those that were not left out
     pre_prepares: tuple[Authenticated[PrePrepare], ...]
     replica: ReplicaId
-    signature: bytes  # of the whole NEW-VIEW
+    signature: bytes  # covers the whole NEW-VIEW
 
     @classmethod
     def of(cls, signed: Authenticated[NewView], omitted: Container[Digest]) -> ShortNewView:
@@ -345,7 +345,7 @@ class Evidence(Struct, frozen=True, gc=False):
     """
 
     first: Authenticated[Statement]
-    second: Authenticated[Statement]  # of the same type, or a VIEW-CHANGE after a COMMIT
+    second: Authenticated[Statement]  # has the same type, or a VIEW-CHANGE after a COMMIT
 
     @property
     def accused(self) -> ReplicaId:

@@ -92,7 +92,7 @@ class Parameters:
     journal_interval_ns: int = 60 * SECOND  # between two checkpoints that an idle cluster takes for its journal
     clock_bound_ns: int = 30 * SECOND  # a fresh proposal's time may differ this much from the local wall clock
 
-    batch_memory_bytes_max: int = 32 << 20  # of the batches in memory; further batches are read from the WAL
+    batch_memory_bytes_max: int = 32 << 20  # for the batches in memory; further batches are read from the WAL
     held_messages_max: int = 512  # per sender: votes and proposals that are early for this view or window
     held_proposals_max: int = 32  # per sender: proposals among the early messages
     archive_batches_max: int = 512  # executed batches kept for lagging peers, besides all above the stable checkpoint

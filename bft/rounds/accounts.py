@@ -164,7 +164,7 @@ class Accounts:
         self._tenant_max = _tenant_limits(limits)
         self._tenants_max = _all_tenants_limits(limits)
         peer_max = _peer_limits(limits)
-        self.total: Final = [0] * len(Resource)  # of all tenants
+        self.total: Final = [0] * len(Resource)  # for all tenants
         self.peers: Final = {peer: Account(str(peer), peer, peer_max, [0] * len(Resource)) for peer in peers}
         self.tenants: Final[dict[Tenant, Account]] = {}  # only tenants that have a connection
         self.ready_peers: Final[OrderedDict[Account, None]] = OrderedDict()  # with ready connections, in serving order

@@ -23,10 +23,10 @@ _SEGMENTS_PER_STEP: Final = 8
 _RETRY_NS: Final = SECOND  # after a pass that has failed; doubles each time
 _REST_NS: Final = 60 * SECOND  # the minimum pause between two passes
 _REST_FACTOR: Final = 4  # times the length of a pass
-_STRETCHES_MAX: Final = 8
+_RANGES_MAX: Final = 8
 
 
-class _Stretch(NamedTuple):
+class _HashRange(NamedTuple):
     """A range of hashes that remains to be verified, from batch `since` up to the trusted tree `end`."""
 
     since: int
@@ -48,7 +48,7 @@ class HashFetch:
         self._kept = kept
         self._peers = peers
         self._send = send
-        self._stretches: list[_Stretch] = []  # processed from the end of the list
+        self._ranges: list[_HashRange] = []  # processed from the end of the list
         self._asked: ReplicaId | None = None
         self._failed: set[ReplicaId] = set()  # the peers that failed to provide the current run
         self._turns = 0
@@ -60,16 +60,16 @@ class HashFetch:
     def on_certified(self, since: int) -> None:
         """Verify the hashes between the previous stable checkpoint, at `since`, and the one just reached."""
         certified = self._kept.certified
-        run = self._from_file(_Stretch(since, certified))
+        run = self._from_file(_HashRange(since, certified))
         if run is not None and run.before.size == since:
             return
         self.is_whole = False
-        if len(self._stretches) == _STRETCHES_MAX:
-            self._stretches.clear()
-        if not self._stretches:
-            self._stretches.append(_Stretch(0, certified))
+        if len(self._ranges) == _RANGES_MAX:
+            self._ranges.clear()
+        if not self._ranges:
+            self._ranges.append(_HashRange(0, certified))
         else:
-            self._stretches.append(_Stretch(since, certified))
+            self._ranges.append(_HashRange(since, certified))
         self._asked = None
         self._failed.clear()
         self._retry_ns = _RETRY_NS
@@ -81,43 +81,43 @@ class HashFetch:
             self._failed.add(self._asked)
             self._asked = None
         self._began_ns = self._began_ns or now_ns
-        if not self._stretches:
-            self._stretches.append(_Stretch(0, self._kept.certified))
+        if not self._ranges:
+            self._ranges.append(_HashRange(0, self._kept.certified))
         self.due_ns = now_ns + _PAUSE_NS
-        stretch = self._stretches[-1]
-        if not stretch.end.size:
-            self._end_stretch(now_ns)
-        elif run := self._from_file(stretch):
+        hash_range = self._ranges[-1]
+        if not hash_range.end.size:
+            self._end_range(now_ns)
+        elif run := self._from_file(hash_range):
             self._take(run, now_ns)
         elif not self._take_segments(now_ns):
-            self._ask(stretch.end.size, now_ns)
+            self._ask(hash_range.end.size, now_ns)
 
     def on_answer(self, sender: ReplicaId, answer: Hashes, now_ns: int) -> bool:
         """Handle a peer's answer.  Returns whether it advanced the pass."""
-        if sender != self._asked or answer.size != self._stretches[-1].end.size:
+        if sender != self._asked or answer.size != self._ranges[-1].end.size:
             return False
         self._asked = None
         self.due_ns = now_ns + _PAUSE_NS
         with suppress(ValueError):
             run = Run.decode(answer.run, self._kept.hashes.unit)
-            if run.after == self._stretches[-1].end:
+            if run.after == self._ranges[-1].end:
                 self._take(run, now_ns)
                 return True
         self._failed.add(sender)
         return False
 
-    def _from_file(self, stretch: _Stretch) -> Run | None:
+    def _from_file(self, hash_range: _HashRange) -> Run | None:
         with suppress(NotKept):
-            run = self._kept.hashes.run_before(stretch.end.size, since=stretch.since)
-            if run.after == stretch.end:
+            run = self._kept.hashes.run_before(hash_range.end.size, since=hash_range.since)
+            if run.after == hash_range.end:
                 return run
         return None
 
     def _take_segments(self, now_ns: int) -> bool:
         """Take the next hashes from the replica's own segments.  Returns whether it has the next segment."""
-        count = len(self._stretches)
+        count = len(self._ranges)
         for taken in range(_SEGMENTS_PER_STEP):
-            end = self._stretches[-1].end
+            end = self._ranges[-1].end
             try:
                 run = Run.of(self._kept.segments.head(end.size))
             except NotKept:
@@ -125,7 +125,7 @@ class HashFetch:
             if run.after != end:
                 return bool(taken)
             self._take(run, now_ns)
-            if len(self._stretches) < count:
+            if len(self._ranges) < count:
                 break
         return True
 
@@ -148,20 +148,20 @@ class HashFetch:
         except OSError:
             self._give_up(now_ns)
             return
-        since = self._stretches[-1].since
-        self._stretches[-1] = _Stretch(since, run.before)
+        since = self._ranges[-1].since
+        self._ranges[-1] = _HashRange(since, run.before)
         if run.before.size <= since:
-            self._end_stretch(now_ns)
+            self._end_range(now_ns)
 
-    def _end_stretch(self, now_ns: int) -> None:
-        self._stretches.pop()
-        if not self._stretches:
+    def _end_range(self, now_ns: int) -> None:
+        self._ranges.pop()
+        if not self._ranges:
             self.is_whole = True
             self._rest(_REST_NS, now_ns)
 
     def _give_up(self, now_ns: int) -> None:
         self.is_whole = False
-        self._stretches.clear()
+        self._ranges.clear()
         self._failed.clear()
         self._rest(self._retry_ns, now_ns)
         self._retry_ns = min(2 * self._retry_ns, _REST_NS)

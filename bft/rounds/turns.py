@@ -153,16 +153,16 @@ class Turns:
         clock = self._clock
         began_ns = self._now_ns
         since_ns = {each: max(each.ready_ns, self._throttled_until_ns(each)) for each in ready}
-        able = deque([each for each in ready if since_ns[each] <= began_ns])
-        if not able:
+        runnable = deque([each for each in ready if since_ns[each] <= began_ns])
+        if not runnable:
             return
         owed_ns = began_ns - max(min(since_ns.values()), self._tenants_served_ns)
         times = 1 if len(ready) > 1 or shares.is_contended else LONGER_ALONE
         until_ns = began_ns + max(times * TENANTS_NS, owed_ns)
         answering_ns = max(ANSWERING_NS, owed_ns)
         began_cpu_ns = cpu_ns = clock.thread_time_ns()
-        while able and self._now_ns < until_ns and answering_ns > 0:
-            account = able.popleft()
+        while runnable and self._now_ns < until_ns and answering_ns > 0:
+            account = runnable.popleft()
             if not account.ready:  # another tenant's turn has evicted the connection
                 continue
             ready.move_to_end(account)
@@ -179,7 +179,7 @@ class Turns:
             if work is not USEFUL:
                 answering_ns -= took_ns
             if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
-                able.append(account)
+                runnable.append(account)
         self._tenants_served_ns = self._now_ns
         shares.on_work(self._now_ns - began_ns, cpu_ns - began_cpu_ns)
 

@@ -17,18 +17,18 @@ _SECOND: Final = 10**9
 
 OPERATION_WORK_MAX: Final = 32 * _MIB  #: The maximum work of one operation or query.  See `ReadStore`.
 RESULT_BYTES_MAX: Final = 2 * _MIB
-CODE_LENGTH_MAX: Final = 32  # of a refusal, in characters
-MESSAGE_LENGTH_MAX: Final = 256  # of a refusal, in characters
-QUOTED_KEY_BYTES_MAX: Final = 64  # of a key that a refusal quotes
-CALL_DEPTH_MAX: Final = 500  # of nested calls in a service
+CODE_LENGTH_MAX: Final = 32  # in a refusal, in characters
+MESSAGE_LENGTH_MAX: Final = 256  # in a refusal, in characters
+QUOTED_KEY_BYTES_MAX: Final = 64  # for a key that a refusal quotes
+CALL_DEPTH_MAX: Final = 500  # levels of nested calls in a service
 CLOCK_ERROR_NS: Final = 600_000_000  #: How much the agreed clock may overstate the time between two readings.
-TIME_NS_MAX: Final = (1 << 63) - 1  # of a timer or an expiry
+TIME_NS_MAX: Final = (1 << 63) - 1  # for a timer or an expiry
 DUE_WORK_MAX: Final = _MIB  # after this much work in one batch, `on_due` is not called again
 TIMER_PAUSES_S: Final = (1, 2, 4, 8, 15, 30, 60)  # after the first, second, ... failure of `on_due` in a row
 
 # --- the store that every service writes to
 
-STORE_BYTES_MAX: Final = 2048 * _MIB  # of a service's data, unless the policy sets another limit
+STORE_BYTES_MAX: Final = 2048 * _MIB  # for a service's data, unless the policy sets another limit
 STORE_KEY_BYTES_MAX: Final = 4096
 STORE_VALUE_BYTES_MAX: Final = 2 * _MIB
 STORE_KEY_OVERHEAD_BYTES: Final = 512  # counted towards the store's size for each key, on top of the key and value
@@ -56,7 +56,7 @@ PAID_NODES_MAX: Final = 256  # fewer than a replica keeps in memory, however lon
 
 TOPIC_BYTES_MAX: Final = 256
 EVENT_DATA_BYTES_MAX: Final = 64 * _KIB
-EVENT_TENANT_BYTES_MAX: Final = 256  # of the name of the tenant that an event is charged to
+EVENT_TENANT_BYTES_MAX: Final = 256  # for the name of the tenant that an event is charged to
 EVENT_OVERHEAD_BYTES: Final = 512  # counted for each event on top of its stored size, as for a key in the store
 EVENT_RETENTION_S: Final = 3600  # by default
 EVENT_BYTES_PER_TENANT: Final = 256 * _MIB  # by default
@@ -66,26 +66,26 @@ EVENT_STEP_BYTES: Final = PAGE_EVENTS_MAX * EVENT_OVERHEAD_BYTES  # read for one
 
 # --- typed services
 
-JSON_DEPTH_MAX: Final = 16  # of nested arrays and objects
-DIGITS_MAX: Final = 256  # of an integer
+JSON_DEPTH_MAX: Final = 16  # levels of nested arrays and objects
+DIGITS_MAX: Final = 256  # in an integer
 LONG_JSON_BYTES: Final = 512  # beyond this length, encoding a value takes longer for its bytes than for the call
 SHORT_NUMBER_END: Final = 10**18  # the digits of a smaller number take no time worth counting
 UNPAID_WORK_MAX: Final = 16 * _KIB  # that encoding a value does before it is charged; more than any free value takes
-KEY_DIGITS_MAX: Final = 20  # of an integer in a table's key: enough for every number of 64 bits
+KEY_DIGITS_MAX: Final = 20  # in an integer in a table's key: enough for every number of 64 bits
 SCALAR_KEY_WEIGHT: Final = 3  # a date, UUID or decimal in a key costs as much as this many other parts
-QUOTED_NAME_LENGTH_MAX: Final = 40  # of a name or a choice that a refusal quotes
+QUOTED_NAME_LENGTH_MAX: Final = 40  # for a name or a choice that a refusal quotes
 DECIMAL_DIGITS_MAX: Final = 38  # with its places, as in most databases
 DECIMAL_PLACES_MAX: Final = 18
 ARITHMETIC_DIGITS: Final = 80  # the precision of a service's decimals, so the product of two declared values is exact
-SEALED_BYTES_MAX: Final = 4096  # of a sealed value as JSON
+SEALED_BYTES_MAX: Final = 4096  # for a sealed value as JSON
 INDEX_EXPONENT_BIAS: Final = 1 << 31  # added to a number's exponent in an index, so that its bytes sort correctly
 PAGE_ROWS_MAX: Final = 1000
-PAGE_ROW_BYTES_MAX: Final = _MIB // 4  # of a page with more than one row
-SELECTED_PARTS_MAX: Final = 32  # of a key or an index's value, in a built-in query
+PAGE_ROW_BYTES_MAX: Final = _MIB // 4  # for a page with more than one row
+SELECTED_PARTS_MAX: Final = 32  # in a key or an index's value, in a built-in query
 MIGRATION_WORK_MAX: Final = OPERATION_WORK_MAX // 8  # a slice ends after this much work
 MIGRATION_ROWS_MAX: Final = 512
 MIGRATION_RETRY_DOUBLINGS_MAX: Final = 6  # a minute
-SET_ASIDE_LISTED_MAX: Final = 16  # of the rows that a migration has set aside, for each table
+SET_ASIDE_LISTED_MAX: Final = 16  # how many rows that a migration has set aside are listed for each table
 TIMERS_PER_BATCH: Final = 100
 TIMER_RETRY_NS: Final = _SECOND
 TIMER_RETRY_DOUBLINGS_MAX: Final = 10  # 17 minutes
@@ -96,25 +96,25 @@ KEY_BYTES_MAX: Final = 4000
 VALUE_BYTES_MAX: Final = 1536 * _KIB  # etcd's default limit
 SHORT_VALUE_BYTES_MAX: Final = 448  # with the entry's header, such a value is still inline in the tree
 RANGE_LIMIT_MAX: Final = 1000
-RANGE_BYTES_MAX: Final = _MIB  # of a page; a single entry may exceed the limit
+RANGE_BYTES_MAX: Final = _MIB  # for a page; a single entry may exceed the limit
 PAGE_WORK_MAX: Final = OPERATION_WORK_MAX // 4
 COUNT_WORK_MAX: Final = OPERATION_WORK_MAX // 2  # to count the keys at an old revision
 SEARCH_WORK_MAX: Final = _MIB  # for the events of one answer; a single revision may need more
-TXN_COMPARES_MAX: Final = 128  # of one transaction, without the nested transactions
+TXN_COMPARES_MAX: Final = 128  # in one transaction, without the nested transactions
 TXN_OPERATIONS_MAX: Final = 256  # in each branch: etcd's 128, and for each a read of the previous entry
 TXN_NESTED_MAX: Final = 128
 TXN_DEPTH_MAX: Final = 64
 TXN_RESULT_BYTES_MAX: Final = 1792 * _KIB  # the approximate limit on the results of a transaction's reads
 REVISION_EVENTS_MAX: Final = 8192
-REVISION_BYTES_MAX: Final = 1792 * _KIB  # of one revision's events; this and ANSWER_BYTES_MAX fit in a result
-ANSWER_BYTES_MAX: Final = 224 * _KIB  # of events in one answer; the events of a single revision may exceed the limit
+REVISION_BYTES_MAX: Final = 1792 * _KIB  # for one revision's events; this and ANSWER_BYTES_MAX fit in a result
+ANSWER_BYTES_MAX: Final = 224 * _KIB  # for events in one answer; the events of a single revision may exceed the limit
 ITEM_OVERHEAD_BYTES: Final = 72  # the maximum overhead of an entry or event in a result
 # An operation that may leave keys for later stops at these amounts, so that it is not refused.
 SPENT_WORK: Final = OPERATION_WORK_MAX * 3 // 4
 SPENT_EVENT_BYTES: Final = REVISION_BYTES_MAX * 7 // 8
 SPENT_EVENTS: Final = REVISION_EVENTS_MAX * 7 // 8
 REVISION_MAX: Final = (1 << 47) - 1
-WRITE_NUMBER_BITS: Final = 16  # of a position, which is a revision and the number of a write in that revision
+WRITE_NUMBER_BITS: Final = 16  # in a position, which is a revision and the number of a write in that revision
 IMPORTED_REVISION_MAX: Final = 10**13  # a restored cluster continues from a higher revision
 IMPORTED_HOLDER_LENGTH_MAX: Final = 64
 ALARMS_MAX: Final = 16
@@ -126,7 +126,7 @@ LEASE_MAX: Final = (1 << 63) - 1  # a lease id is a non-zero signed 64-bit integ
 LEASES_PER_TENANT: Final = 20_000  # by default; 25 MB
 EXPIRED_PER_BATCH: Final = 256  # keys and leases; a lease whose removal has begun may add as many keys again
 EXPIRING_TENANTS_PER_BATCH: Final = 16
-EXPIRY_WORK_MAX: Final = OPERATION_WORK_MAX // 4  # of a batch
+EXPIRY_WORK_MAX: Final = OPERATION_WORK_MAX // 4  # in a batch
 
 # --- the history of the key-value service
 
@@ -143,35 +143,35 @@ HISTORY_REMOVAL_WORK: Final = 512 * _KIB  # after this much work, a batch does n
 HISTORY_EXCESS_WORK: Final = 12 * _MIB  # the same while the history is too large: the cost of a full batch of writes
 COMPACTED_GRACE_NS: Final = 10 * _SECOND  # for running watches to read compacted history
 PART_EVENTS_MAX: Final = 64  # a record gets no further part once it has this many events
-INDEXED_BYTES: Final = 128  # of a key; the index cannot distinguish longer keys with the same beginning
+INDEXED_BYTES: Final = 128  # per key; the index cannot distinguish longer keys with the same beginning
 INDEX_PIECE_KEYS: Final = 256
 
 # --- sessions
 
-MESSAGE_FOOTPRINT_BYTES: Final = 1024  # of a request, batch or outcome: the fixed fields, the digest, a table's entry
-ITEM_FOOTPRINT_BYTES: Final = 64  # of an operation or a result, besides its content
-RECORDED_BYTES_MAX: Final = 4 * _MIB  # of results that wait for the checkpoint, which must not stall the clients
+MESSAGE_FOOTPRINT_BYTES: Final = 1024  # per request, batch or outcome: the fixed fields, the digest, a table's entry
+ITEM_FOOTPRINT_BYTES: Final = 64  # for an operation or a result, besides its content
+RECORDED_BYTES_MAX: Final = 4 * _MIB  # for results that wait for the checkpoint, which must not stall the clients
 RECORDED_OVERHEAD_BYTES: Final = 1024  # writing a record takes as long as writing this many more bytes
 
 # --- admin commands
 
 COMMAND_BYTES_MAX: Final = 128 * _KIB
 REASON_BYTES_MAX: Final = 500
-BESIDE_BYTES_MAX: Final = 4 * _KIB  # of a policy change that accompanies a card: both go into an epoch-change proof
+BESIDE_BYTES_MAX: Final = 4 * _KIB  # for a policy change that accompanies a card: both go into an epoch-change proof
 PROPOSALS_PER_MEMBER_MAX: Final = 16  # including closed proposals
 PROPOSAL_BYTES_PER_MEMBER_MAX: Final = 2 * COMMAND_BYTES_MAX
 PROPOSAL_DAYS_MAX: Final = 30
 VALID_NS_MAX: Final = PROPOSAL_DAYS_MAX * 86_400 * _SECOND  # how long a proposal may be open
-RELEASE_BYTES_MAX: Final = _MIB  # of all files and their names, so that one request can publish the release
+RELEASE_BYTES_MAX: Final = _MIB  # for all files and their names, so that one request can publish the release
 RELEASE_FILES_MAX: Final = 2048
 SUCCESSORS_MAX: Final = 4  # approved releases waiting for their replicas; one more replaces the oldest
-CODE_DIGITS: Final = 40  # of the digest of a service's code: long enough that nobody can construct a collision
+CODE_DIGITS: Final = 40  # in the digest of a service's code: long enough that nobody can construct a collision
 ROLL_CALL_NS_MIN: Final = 30 * _SECOND
 ROLL_CALL_TIMEOUTS: Final = 3  # a roll call lasts at least this many request timeouts
 READY_AGE_NS_MIN: Final = 300 * _SECOND  # a READY is valid for at least this long
 READY_CLOCK_BOUNDS: Final = 4  # ... and outlasts its roll call by this many times `clock_bound_ns`
-AUDIT_TRAIL_BYTES_MAX: Final = 4 * _MIB  # of all records; beyond that, the oldest records are evicted
-AUDIT_ANSWER_BYTES_MAX: Final = 512 * _KIB  # of the records in one answer; a single record may exceed the limit
+AUDIT_TRAIL_BYTES_MAX: Final = 4 * _MIB  # for all records; beyond that, the oldest records are evicted
+AUDIT_ANSWER_BYTES_MAX: Final = 512 * _KIB  # for the records in one answer; a single record may exceed the limit
 REVOCATION_AUDIT_BYTE_NS: Final = _SECOND  # a CA pays off a byte of its audit records in this time: a full list a day
 REVOCATION_AUDIT_DEBT_BYTES_MAX: Final = _MIB  # a CA that owes more cannot compact its list
 
@@ -202,10 +202,10 @@ KEY_VALUE_SETTINGS: Final = MappingProxyType(
 
 MEMBERS_MAX: Final = 64
 REPLICAS_MAX: Final = 64
-AUTHORITIES_MAX: Final = 2  # of a member: the old and the new CA, while the clients get new certificates
+AUTHORITIES_MAX: Final = 2  # for a member: the old and the new CA, while the clients get new certificates
 CARD_BYTES_MAX: Final = 24 * _KIB  # so that a card fits into an epoch-change proof
 HOST_LENGTH_MAX: Final = 253  # as in DNS; also, no address on a card pushes the rest of a proposal off the screen
-SCOPE_LENGTH_MAX: Final = 15  # of the network interface in an IPv6 address
+SCOPE_LENGTH_MAX: Final = 15  # for the network interface in an IPv6 address
 
 # --- offsets after a restore: see `restored_state`
 

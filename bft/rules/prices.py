@@ -48,7 +48,7 @@ class Prices(Struct, frozen=True, kw_only=True):
     sorted_key: int  # once for each key that the operation has changed, if it reads or counts a range afterwards
     changed_key: int  # for each key in a range that the operation has changed, however few keys the caller reads
     count: int  # two paths, with the sums along them
-    bytes_per_unit: int  # of keys and values
+    bytes_per_unit: int  # applies to keys and values
     peeked_block: int  # a large value is read from its block even if the caller looks at none of its bytes
     peeked_block_bytes: int
     emit: int  # to write an event and its tenant's sum, and to remove the event later; each byte adds a unit

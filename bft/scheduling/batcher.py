@@ -151,7 +151,7 @@ class Batcher:
                 if written_max <= 0:
                     return
                 pending = pool.head(tenant)
-                written_max -= pending.foreseen.written if pending.foreseen else 0
+                written_max -= pending.disk_estimate.written if pending.disk_estimate else 0
                 yield pending.request, tenant
                 if tenant in pool.queues:
                     pool.queues.move_to_end(tenant)

@@ -35,10 +35,12 @@ class DeferredRequests:
         """Return whether a new request has to be deferred, because of a debt or so as not to overtake another."""
         return account in self.requests.queues or not self._guard.admits(account, now_ns)
 
-    def add(self, request: Authenticated[Request], account: Tenant, now_ns: int, foreseen: DiskCost | None) -> None:
+    def add(
+        self, request: Authenticated[Request], account: Tenant, now_ns: int, disk_estimate: DiskCost | None
+    ) -> None:
         """Defer a request if there is room for it.  A retransmission keeps its place."""
         if self.requests.get(request.message.id) is None:
-            self.requests.add(request, account, now_ns, foreseen)
+            self.requests.add(request, account, now_ns, disk_estimate)
             self._on_added(now_ns)
 
     def take_back(self, now_ns: int) -> None:

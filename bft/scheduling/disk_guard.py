@@ -38,7 +38,9 @@ _TENANT_BYTES: Final = 256 << 10  # how much a tenant may add in small writes un
 _ALL_TENANTS_BYTES: Final = 2 << 20
 _TINY_WRITE_BYTES: Final = 128  # such as a compaction's; these may exceed the two allowances by a quarter
 _FREE_RESULT_BYTES: Final = 1024  # this much of each session's cached results is not counted
-_UNFORESEEN_BYTES: Final = 256 << 10  # how much a tenant may add beyond its dry runs, since the state keeps changing
+_UNDERESTIMATED_BYTES: Final = (
+    256 << 10
+)  # how much a tenant may add beyond its dry runs, since the state keeps changing
 _WRITTEN_BYTES: Final = {DiskRoom.LOW: 8 << 20, DiskRoom.NONE: 1 << 20}  # the most that one request may write
 # A checkpoint is worth empty batches if it frees this much, and a batch is closed once it writes this much.
 TRANSIENT_BYTES: Final = 1 << 20
@@ -120,7 +122,7 @@ class DiskGuard:
         self.room = DiskRoom.AMPLE  # the space of the cluster as a whole
         self.added: Final[Counter[Tenant]] = Counter()
         self._added_by_all = 0
-        self._unforeseen: Final[Counter[Tenant]] = Counter()
+        self._underestimated: Final[Counter[Tenant]] = Counter()
 
     # --- the disks
 
@@ -155,24 +157,27 @@ class DiskGuard:
         self.least = rooms[-1]
         if not self.is_low:
             self.added.clear()
-            self._unforeseen.clear()
+            self._underestimated.clear()
             self._added_by_all = 0
 
     # --- requests, while space is low
 
-    def admits(self, foreseen: DiskCost) -> bool:
+    def admits(self, estimate: DiskCost) -> bool:
         """Return whether a request with this disk cost may be ordered now."""
-        if foreseen.tenant is None:
+        if estimate.tenant is None:
             return True
-        if foreseen.written > _WRITTEN_BYTES[self.room] or self._unforeseen[foreseen.tenant] > _UNFORESEEN_BYTES:
+        if (
+            estimate.written > _WRITTEN_BYTES[self.room]
+            or self._underestimated[estimate.tenant] > _UNDERESTIMATED_BYTES
+        ):
             return False
-        added = self._added_by(foreseen)
-        return added <= min(_SMALL_WRITE_BYTES, self._left(foreseen.tenant, added))
+        added = self._added_by(estimate)
+        return added <= min(_SMALL_WRITE_BYTES, self._left(estimate.tenant, added))
 
-    def on_executed(self, disk_cost: DiskCost, foreseen: DiskCost | None) -> None:
+    def on_executed(self, disk_cost: DiskCost, estimate: DiskCost | None) -> None:
         """Charge an executed request to its tenant.
 
-        `foreseen` is the result of the dry run, if this replica admitted the request based on one.  A request is never
+        `estimate` is the result of the dry run, if this replica admitted the request based on one.  A request is never
         charged more than the remaining allowance.  Otherwise writes that were in flight when space became low would
         prevent their tenant from running a compaction.
         """
@@ -183,8 +188,10 @@ class DiskGuard:
         counted = max(-self.added[tenant], min(added, self._left(tenant, added)))
         self.added[tenant] += counted
         self._added_by_all += counted
-        if foreseen is not None:
-            self._unforeseen[tenant] = max(0, self._unforeseen[tenant] + disk_cost.added() - max(0, foreseen.added()))
+        if estimate is not None:
+            self._underestimated[tenant] = max(
+                0, self._underestimated[tenant] + disk_cost.added() - max(0, estimate.added())
+            )
 
     def _added_by(self, disk_cost: DiskCost) -> int:
         """Return the bytes to charge for a request.

@@ -30,7 +30,7 @@ class PendingRequest(Struct, gc=False):
     tenant: Tenant  # the tenant of the connection on which the request arrived
     arrived_ns: int  # monotonic
     size: int  # `size_of` the request
-    foreseen: DiskCost | None = None  # the dry run's result, if the request was admitted while disk space was low
+    disk_estimate: DiskCost | None = None  # the dry run's result, if the request was admitted while disk space was low
     account: Tenant = ""  # the account that is charged for the request's part of the journal
     was_left_out: bool = False  # whether the account was already charged for a batch that left the request out
 
@@ -68,12 +68,12 @@ class RequestPool:
         request: Authenticated[Request],
         tenant: Tenant,
         now_ns: int,
-        foreseen: DiskCost | None = None,
+        disk_estimate: DiskCost | None = None,
         account: Tenant = "",
     ) -> None:
         """Append a request with a new id to the tenant's queue."""
         pending = PendingRequest(
-            request, request.message.id, tenant, now_ns, size_of(request), foreseen, account or tenant
+            request, request.message.id, tenant, now_ns, size_of(request), disk_estimate, account or tenant
         )
         self._by_id[pending.id] = self._queue_of(tenant)[pending.id] = pending
         if tenant not in self._arrivals:
@@ -110,7 +110,7 @@ class RequestPool:
     def move(self, pending: PendingRequest, to: RequestPool, tenant: Tenant, now_ns: int) -> None:
         """Move a request to the end of a tenant's queue in another pool, which must not contain its id."""
         self.remove(pending.id)
-        to.add(pending.request, tenant, now_ns, pending.foreseen, pending.account)
+        to.add(pending.request, tenant, now_ns, pending.disk_estimate, pending.account)
         to._by_id[pending.id].was_left_out = pending.was_left_out
 
     def drop_queued(self, tenant: Tenant, client: ClientKey) -> None:

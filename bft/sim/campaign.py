@@ -95,7 +95,19 @@ def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
     except Violation as violation:
         virtual_ms = violation.now_ns // 1_000_000
         described = options.describe()
-        return SeedResult(seed, n, str(violation), violation.event, virtual_ms, 0, 0, 0, drawn, "", described)
+        return SeedResult(
+            seed=seed,
+            n=n,
+            violation=str(violation),
+            events=violation.event,
+            virtual_ms=virtual_ms,
+            accepted=0,
+            view_changes=0,
+            accused=0,
+            families=drawn,
+            trace_hash="",
+            options=described,
+        )
     return SeedResult(
         seed=seed,
         n=n,

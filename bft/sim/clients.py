@@ -115,14 +115,14 @@ class SimulatedClient:
         self._issued = 0
         self._issued_before = 0  # by earlier programs
         self._sessions = 0
-        self._nonce = 0  # of the latest registration
+        self._nonce = 0  # from the latest registration
         self._turns: list[_Turn] = []  # unfinished, as are the next two
         self._leases: list[_Lease] = []
         self._commands: list[tuple[RequestKind, bytes]] = []
         self._renewable: list[_Lease] = []
         self._proposed: dict[bytes, Digest] = {}  # by operation, until the answer
         self._former_key: ClientKey | None = None  # to be revoked
-        self._told: list[RecordedCall] = []
+        self._finished_calls: list[RecordedCall] = []
         self._failed: list[tuple[ClientKey, Action, BftError]] = []  # except those that the service refused
         self._program = self._new_program(self.key)
         self._is_open = False  # the program has had a session
@@ -157,7 +157,7 @@ class SimulatedClient:
             for turn in self._turns
             for action in turn.waiting.values()
         ]
-        return self._told + unknown
+        return self._finished_calls + unknown
 
     @property
     def errors(self) -> list[str]:
@@ -321,11 +321,11 @@ class SimulatedClient:
         if call.result is not None:
             observed, revision = self._decoded(action, call.result.value)
             witness = Witness(call.result.seq, revision or None)
-            self._told.append(RecordedCall(self._name, action, turn.submitted_ns, now_ns, observed, witness))
+            self._finished_calls.append(RecordedCall(self._name, action, turn.submitted_ns, now_ns, observed, witness))
         elif call.error is not None and not is_refused:
             self._failed.append((turn.key, action, call.error))
             if call.error.executed != "no":
-                self._told.append(RecordedCall(self._name, action, turn.submitted_ns))
+                self._finished_calls.append(RecordedCall(self._name, action, turn.submitted_ns))
         if not turn.waiting:
             self._turns.remove(turn)
             self.accepted += 1

@@ -184,7 +184,7 @@ class Faults:
         for replica, begin_ns, end_ns in options.cut_off:
             cut = [link for other in range(len(hosts)) for link in ((replica, other), (other, replica))]
             self._scheduler.at(begin_ns, self._network.cut, cut)
-            self._scheduler.at(end_ns, self._network.mend, cut)
+            self._scheduler.at(end_ns, self._network.restore_links, cut)
         for replica in options.old_code:
             self._scheduler.at(self._some_time(), self._install, hosts[replica])
         for replica in options.unapproved:
@@ -478,18 +478,18 @@ class Faults:
     def _cut(self, links: list[tuple[Address, Address]], what: str) -> None:
         self._note(what)
         self._network.cut(links)
-        self._while_faulty(self._some_span(100 * MS, 4 * SECOND), self._mend, links)
+        self._while_faulty(self._some_span(100 * MS, 4 * SECOND), self._restore_links, links)
 
     def _begin_twins_partition(self, groups: Groups, length_ns: int) -> None:
         instances = sorted({instance for group in groups for instance in group})
         links = [(a, b) for a in instances for b in instances if not any(a in g and b in g for g in groups)]
         self._note(f"round: {' | '.join(str(list(group)) for group in groups)}")
         self._network.cut(links)
-        self._while_faulty(length_ns, self._mend, links)
+        self._while_faulty(length_ns, self._restore_links, links)
 
-    def _mend(self, links: list[tuple[Address, Address]]) -> None:
+    def _restore_links(self, links: list[tuple[Address, Address]]) -> None:
         self._note(f"mend {len(links)} links")
-        self._network.mend(links)
+        self._network.restore_links(links)
 
     def _crash(self) -> None:
         host = self._victim()
@@ -634,7 +634,7 @@ class Faults:
         self._note(f"disk of {host.id} is lost")
         host.crash()
         host.disk.lose()
-        self._epoch_of(host).checker.amnesia.strike(host, told=True)
+        self._epoch_of(host).checker.amnesia.strike(host, is_aware=True)
         self._while_faulty(self._some_span(1 * MS, 2 * SECOND), self._restart, host)
 
     def _copy_disk(self) -> None:
@@ -653,7 +653,7 @@ class Faults:
         self._note(f"disk of {host.id} is rolled back")
         host.crash()
         if host.disk.roll_back(copy):
-            self._epoch_of(host).checker.amnesia.strike(host, told=False, kept=written)
+            self._epoch_of(host).checker.amnesia.strike(host, is_aware=False, kept=written)
         else:
             self._epoch_of(host).checker.amnesia.set_back(host)
         self._while_faulty(self._some_span(1 * MS, 2 * SECOND), self._restart, host)

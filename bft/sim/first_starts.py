@@ -83,7 +83,7 @@ class FirstStarts:
         for founder in self._markers:
             founder.crash()
             founder.disk.lose()
-            self._epochs[0].checker.amnesia.strike(founder, told=True)
+            self._epochs[0].checker.amnesia.strike(founder, is_aware=True)
             founder.restart()
             if founder.id not in self._options.begun_late:
                 self._scheduler.after(beat_ns, self._order_immediately, founder)
@@ -177,7 +177,7 @@ class FirstStarts:
         amnesia = self._epoch_of(host).checker.amnesia
         if amnesia.has_ever_signed(host.id):  # it counts as faulty, like a replica with an old copy of its data
             self._record(host, "accepted after a lost volume")
-            amnesia.strike(host, told=False)
+            amnesia.strike(host, is_aware=False)
         elif host.id in self._options.begun_late or host.disk.losses > 1:
             self._record(host, "accepted late")
             amnesia.set_back(host)

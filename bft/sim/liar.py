@@ -114,9 +114,9 @@ class Liar:
         self._seen: defaultdict[type, list[Any]] = defaultdict(list)  # by the type of the message or statement
         self._headers: dict[PrePrepare, Header] = {}
         self._bodies: dict[Digest, Batch] = {NULL_DIGEST: NULL_BATCH}
-        self._votes: defaultdict[tuple[Any, ...], dict[ReplicaId, Any]] = defaultdict(dict)  # of correct replicas
+        self._votes: defaultdict[tuple[Any, ...], dict[ReplicaId, Any]] = defaultdict(dict)  # by correct replicas
         self._certificates = [CheckpointCertificate((), self._parameters.begins)]
-        self._nonces: dict[ReplicaId, int] = {}  # of each replica's latest QUERY-STABLE
+        self._nonces: dict[ReplicaId, int] = {}  # from each replica's latest QUERY-STABLE
         self._lost_until: Seq = 0  # the checkpoint that the liar claims to wait for, as an amnesiac
         self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock minus virtual time, as last reported by a replica
         self.overruled: set[type] = set()  # the claims that its replicas withhold, because of a standing lie
@@ -474,7 +474,18 @@ class Liar:
         clock_ns = chance.choice((0, 1, self.reading_ns(), self.reading_ns()))
         oldest = chance.choice((1, executed + 1))
         disk = chance.choice((DiskRoom.AMPLE, DiskRoom.AMPLE, *DiskRoom))
-        return [Status(view, chance.random() < 0.7, executed, stable, oldest, (), clock_ns, disk)]
+        return [
+            Status(
+                view=view,
+                active=chance.random() < 0.7,
+                last_executed=executed,
+                stable=stable,
+                oldest_batch=oldest,
+                accused=(),
+                clock_ns=clock_ns,
+                disk=disk,
+            )
+        ]
 
     def _complain(self, target: Replica) -> list[Any]:
         return [Complaint(target.view + self._random.choice((0, 0, 1)))]

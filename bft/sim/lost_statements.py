@@ -29,7 +29,7 @@ class Loss:
 
     seq: Seq
     view: View
-    told: bool  # the replica knows of the loss, because the disk has neither WAL nor marker
+    is_aware: bool  # the replica knows of the loss, because the disk has neither WAL nor marker
 
 
 class AmnesiaTracker:
@@ -47,16 +47,16 @@ class AmnesiaTracker:
         self._showing: set[tuple[ReplicaId, ReplicaId, ReplyStable]] = set()
         self._shown: set[ReplicaId] = set()  # unaware replicas that accepted such an answer
 
-    def strike(self, host: Host, *, told: bool, kept: frozenset[bytes] = frozenset()) -> None:
+    def strike(self, host: Host, *, is_aware: bool, kept: frozenset[bytes] = frozenset()) -> None:
         """Record that the replica's disk was lost, or rolled back to a copy containing the statements in `kept`."""
         self.ever.add(host.id)
         self._fresh.add(host.id)
         self._saved[host.id] = host.disk.saved_seq
         said = self._said
         said.lose(host.id, kept)
-        self._losses[host.id] = Loss(said.highest_seq[host.id], said.highest_view[host.id], told)
+        self._losses[host.id] = Loss(said.highest_seq[host.id], said.highest_view[host.id], is_aware)
         self._unaware.pop(host.id, None)
-        if not told:
+        if not is_aware:
             self._unaware[host.id] = host.incarnation
 
     def set_back(self, host: Host) -> None:

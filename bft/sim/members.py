@@ -52,7 +52,7 @@ class Members:
         self.clock_ns = 0  # the latest reading of the agreed clock
         self.ready: defaultdict[Digest, set[bytes]] = defaultdict(set)  # by proposal: the replicas that have said so
         self._member_of: dict[ClientKey, str] = {}
-        self._since_ns = 0  # of the latest proposal
+        self._since_ns = 0  # the time of the latest proposal
         self._proposals: defaultdict[bytes, list[Digest]] = defaultdict(list)  # by goal
         self._signers: defaultdict[Digest, defaultdict[Seq, set[str]]] = defaultdict(lambda: defaultdict(set))
 

@@ -443,7 +443,7 @@ class Simulation:
             self.checker.journal.may_have_gaps |= host.correct
             return
         if succession.is_amnesiac and later.correct:
-            self.epochs[until].checker.amnesia.strike(later, told=True)
+            self.epochs[until].checker.amnesia.strike(later, is_aware=True)
         self.scheduler.after(0, partial(later.arrive, is_first=succession.is_first))
 
     def _check_last_state(self, epoch: Epoch, core: Replica) -> None:

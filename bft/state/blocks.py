@@ -13,7 +13,7 @@ from bft.state.nodes import TreeNode, decode_node
 
 REMNANTS: Final = b"remnants"  # the name of a row that is not a block: see `bft.state.remnants`
 CACHE_BYTES_MAX: Final = 88 << 20  # the memory for all decoded nodes, including the changed ones
-_OFFERED_PART: Final = 0.98  # of that memory; see `offer_node`
+_OFFERED_PART: Final = 0.98  # a fraction of that memory; see `offer_node`
 
 
 class StateDamage(BaseException):

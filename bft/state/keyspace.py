@@ -62,7 +62,7 @@ class KeySpace:
         self.deferred_bytes = 0
         self.written: list[tuple[bytes, _Record]] | None = None  # if set, `commit` appends its writes here
         self._before = 0, 0, 0, 0  # size, key_credit, len(deferred) and deferred_bytes before the current operation
-        self._quotas: Quotas | None = None  # of prefixed keys
+        self._quotas: Quotas | None = None  # for prefixed keys
         self._uncounted = _outermost(prefix, uncounted) if uncounted else ()
         self.rules = RULES[NEWEST]  # until the owner sets the version in force
         self.work = 0

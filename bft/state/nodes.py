@@ -50,8 +50,8 @@ class TreeNode(Struct, eq=False, gc=False):
     height: int  # 0: a leaf
     keys: list[bytes]  # ascending; in an inner node a prefix of the child's first key, above all keys before
     sizes: list[int]  # the accounted size of the keys and values: see `WorkingTree.put`
-    values: list[Any]  # of a leaf: a short value, or the generation of the record's block
-    counts: list[int]  # of an inner node: the records below each child
+    values: list[Any]  # in a leaf: a short value, or the generation of the record's block
+    counts: list[int]  # in an inner node: the records below each child
     links: list[Any]  # the records' hashes or the children's names; `WorkingTree` also stores placeholders here
     memory_bytes: int = 0  # estimated memory; it determines splits, so it must depend only on the keys and values
 

@@ -60,9 +60,9 @@ class Overlay:
             self.is_exact = False
         return self._base.path_work(key, paid, is_write=is_write)
 
-    def foresee(self) -> tuple[int, int]:
-        """Estimate the effect of the writes on disk usage.  See `WorkingTree.foresee`."""
-        return self._base.foresee({key: value for key, (value, _) in self._written.items()})
+    def estimate_space(self) -> tuple[int, int]:
+        """Estimate the effect of the writes on disk usage.  See `WorkingTree.estimate_space`."""
+        return self._base.estimate_space({key: value for key, (value, _) in self._written.items()})
 
     def _note_range(self, low: bytes, high: bytes) -> None:
         if bisect_left(self._ordered, low) < bisect_left(self._ordered, high):

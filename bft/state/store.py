@@ -71,7 +71,7 @@ class KeySpaces:
 
         For a scratch copy these are estimates.  Deferred writes are counted as if they had been made.
         """
-        grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
+        grown, replaced = (0, 0) if self._overlay is None else self._overlay.estimate_space()
         grown += self.application.deferred_bytes
         return Tally(
             grown=self._tree.grown + grown, replaced=self._tree.replaced + replaced, credit=self.application.key_credit

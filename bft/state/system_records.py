@@ -28,13 +28,13 @@ class SystemRecord(Enum):
     LATEST_WALL_CLOCK = b"latest-clock", _DROPPED  # if an earlier batch had a later time; a restore undoes a wrong step
     AGREED_CLOCK = b"agreed-clock", _KEPT
     SESSION = b"session/", _DROPPED  # a session's id is a position in the old cluster's history
-    CACHED_OUTCOME = b"outcome/", _DROPPED  # of a session's request
+    CACHED_OUTCOME = b"outcome/", _DROPPED  # for a session's request
     EVICTED_SESSIONS = b"evicted/", _DROPPED
     CONVICTION = b"evidence/", _DROPPED  # the new cluster has other replicas
 
     # --- the journal
     JOURNAL_EDGE = b"journal/edge", _DROPPED  # the new cluster begins a new journal
-    JOURNAL_FOLLOWS = b"journal/follows", _DROPPED  # of a restored cluster: the end of the old journal
+    JOURNAL_FOLLOWS = b"journal/follows", _DROPPED  # in a restored cluster: the end of the old journal
     JOURNAL_SECRET = b"journal/secret", _KEPT  # from which the salts of events are derived
 
     # --- governance

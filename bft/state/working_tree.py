@@ -42,12 +42,12 @@ from bft.state.tree import Tree, child_for
 
 CHANGED_BYTES_MAX: Final = 72 << 20  # the memory for changed nodes, which is borrowed from the node cache
 CHANGED_NODES_MAX: Final = 12_288  # about this many full leaves fit in that memory; a status request hashes them all
-_USUAL_NODE_BYTES: Final = 8 << 10  # of memory, for a full leaf with values of 100 bytes
+_USUAL_NODE_BYTES: Final = 8 << 10  # in memory, for a full leaf with values of 100 bytes
 _BORROWED_AHEAD_BYTES: Final = 1 << 20
-_NEARLY_FULL: Final = 0.95  # of either limit on the changed nodes
-_ADMITTED_ONE_IN: Final = 32  # of the leaves that are written while the changed nodes are nearly at their limit
+_NEARLY_FULL: Final = 0.95  # a fraction of either limit on the changed nodes
+_ADMITTED_ONE_IN: Final = 32  # among the leaves that are written while the changed nodes are nearly at their limit
 _HOT_KEYS_MAX: Final = 16_384
-HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (INLINE_VALUE_BYTES_MAX + 200)  # of memory; the key is the leaf's
+HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (INLINE_VALUE_BYTES_MAX + 200)  # in memory; the key is the leaf's
 
 
 class WorkingTree(Tree):
@@ -69,7 +69,7 @@ class WorkingTree(Tree):
 
         `on_drop` is called with the name of each block that the tree drops, and with the current generation.
         """
-        self.generation = 1 if base is None else base.generation + 1  # of the next snapshot
+        self.generation = 1 if base is None else base.generation + 1  # for the next snapshot
         top = TreeNode(self.generation, 0, [], [], [], [], [], NODE_MEMORY_BYTES) if base is None else base.name
         super().__init__(blocks, top)
         self._on_drop: Final = on_drop
@@ -77,7 +77,7 @@ class WorkingTree(Tree):
         self._changed: Final[OrderedDict[TreeNode, TreeNode | None]] = OrderedDict(
             {top: None} if isinstance(top, TreeNode) else {}
         )
-        self.changed_bytes = NODE_MEMORY_BYTES * len(self._changed)  # of memory
+        self.changed_bytes = NODE_MEMORY_BYTES * len(self._changed)  # in memory
         self._borrowed_bytes = 0  # from the cache, for the changed nodes
         self._applicants = 0  # leaves that were opened while the changed nodes were nearly at their limit
         self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
@@ -98,7 +98,7 @@ class WorkingTree(Tree):
         pages = len(self._changed) * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * PART_ENTRIES_MIN)
         return min(pages * PAGE_BYTES, self.changed_bytes)  # a block is always smaller than its decoded node
 
-    def foresee(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
+    def estimate_space(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
         """Return an estimate of what `writes` would add to `grown`, and an upper bound for `replaced`.
 
         A value of None stands for a delete.

@@ -11,8 +11,8 @@ from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry
 from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol.messages import Digest, ReplicaId, Seq
-from bft.storage.archive_files import CHECKPOINT, PRIVATE, PUBLIC, Salvaged, Stretch, joined, load_lost, without
-from bft.storage.archive_salvage import salvage_stretches
+from bft.storage.archive_files import CHECKPOINT, PRIVATE, PUBLIC, ProvenRange, Salvaged, joined, load_lost, without
+from bft.storage.archive_salvage import salvage_ranges
 from bft.storage.archive_segments import ArchivedSegments, FalselySigned
 
 REPAIR_ADVICE: Final = (
@@ -34,14 +34,16 @@ class Archive:
     verification fails or a batch is not in the archive, and EnvironmentFailure if a file cannot be read.
     """
 
-    def __init__(self, path: Path, epochs: Epochs, stretches: Sequence[Stretch], lost: Sequence[range]) -> None:
+    def __init__(self, path: Path, epochs: Epochs, proven_ranges: Sequence[ProvenRange], lost: Sequence[range]) -> None:
         self.path: Final = path
         self.epochs: Final = epochs  #: The known epochs, including those that the archive proves.
-        self.stretches: Final = stretches
-        self.segments: Final = ArchivedSegments(path, epochs, stretches)
-        self.size: Final = stretches[-1].end.size  #: The sequence number of the last batch, even if that batch is lost.
+        self.proven_ranges: Final = proven_ranges
+        self.segments: Final = ArchivedSegments(path, epochs, proven_ranges)
+        self.size: Final = proven_ranges[
+            -1
+        ].end.size  #: The sequence number of the last batch, even if that batch is lost.
         #: The sequence numbers that the archive is believed to contain.  Anything outside these ranges is a gap.
-        self.ranges = without([each.batches for each in stretches], lost)
+        self.ranges = without([each.batches for each in proven_ranges], lost)
         self.damage: Final[list[Damage]] = []  #: The damage that `read` and `read_entries` have encountered so far.
 
     @classmethod
@@ -55,14 +57,14 @@ class Archive:
             found = Salvaged.load(path, epochs)
         except OSError as error:
             raise EnvironmentFailure.of_file(path, error) from error
-        stretches = salvage_stretches(path, found)
-        if not stretches and found.errors:
+        proven_ranges = salvage_ranges(path, found)
+        if not proven_ranges and found.errors:
             raise found.errors[0]
-        if not stretches and found.note:
+        if not proven_ranges and found.note:
             raise VerificationFailed(f"the lists of ranges in {path} are missing: {REPAIR_ADVICE}")
-        if not stretches:
+        if not proven_ranges:
             raise EnvironmentFailure(f"{path} has no checkpoint yet: run `bft journal sync` until it succeeds")
-        archive = cls(path, found.epochs, stretches, load_lost(path))
+        archive = cls(path, found.epochs, proven_ranges, load_lost(path))
         signed = found.checkpoint
         own = signed and archive.segments.edge_at(signed.size)
         if signed is not None and own is not None and own[1].root != signed.root:
@@ -72,8 +74,8 @@ class Archive:
     @property
     def checkpoints(self) -> list[ProvenCheckpoint]:
         """The signed checkpoints that prove the batches: the latest one, plus one for each range it does not cover."""
-        latest = self.stretches[-1].proof
-        apart = [each.proof for each in self.stretches[:-1] if self.segments.prove(each.end, latest) is None]
+        latest = self.proven_ranges[-1].proof
+        apart = [each.proof for each in self.proven_ranges[:-1] if self.segments.prove(each.end, latest) is None]
         return [each.checkpoint for each in (*apart, latest)]
 
     @property

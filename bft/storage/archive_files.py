@@ -50,44 +50,44 @@ _read_ranges: Final = typed_reader(tuple[tuple[int, bytes, bytes, bytes], ...])
 _read_lost: Final = typed_reader(tuple[tuple[int, int], ...])
 
 
-class Stretch(NamedTuple):
+class ProvenRange(NamedTuple):
     """A contiguous range of batches, together with its proof."""
 
     start: int  # the number of batches before it
     tiled: Edge  # the tree where its first tile begins; `end` if no tile begins in it
     end: Edge
-    proof: ProvenRoot  # of `end`
+    proof: ProvenRoot  # proves `end`
 
     @property
     def batches(self) -> range:
         return range(self.start + 1, self.end.size + 1)
 
 
-def encode_stretches(stretches: Sequence[Stretch]) -> bytes:
+def encode_ranges(proven_ranges: Sequence[ProvenRange]) -> bytes:
     """Return the content of the `ranges` file."""
-    rows = [(each.start, each.tiled.encode(), each.end.encode(), each.proof.encode()) for each in stretches]
+    rows = [(each.start, each.tiled.encode(), each.end.encode(), each.proof.encode()) for each in proven_ranges]
     return _RANGES.wrap(pack(tuple(rows)))
 
 
-def load_stretches(path: Path, epochs: Epochs, content: bytes) -> list[Stretch]:
+def load_ranges(path: Path, epochs: Epochs, content: bytes) -> list[ProvenRange]:
     """Decode the `content` of the file at `path` and verify the end of each range.  Raises VerificationFailed."""
     interval = epochs.current.parameters.checkpoint_interval
-    stretches: list[Stretch] = []
+    proven_ranges: list[ProvenRange] = []
     with naming(path):
         for start, tiled, end, proof in _read_ranges(_RANGES.unwrap(content, path)):
-            each = Stretch(start, Edge.decode(tiled), Edge.decode(end), ProvenRoot.verify(proof, epochs))
+            each = ProvenRange(start, Edge.decode(tiled), Edge.decode(end), ProvenRoot.verify(proof, epochs))
             if (each.end.size, each.end.root) != (each.proof.size, each.proof.root):
                 raise VerificationFailed("the root at the end of a range does not match its checkpoint")
-            is_apart = start > (stretches[-1].end.size if stretches else -1)
+            is_apart = start > (proven_ranges[-1].end.size if proven_ranges else -1)
             is_whole = start < each.end.size and not start % interval and not each.end.size % interval
             if not (is_apart and is_whole and each.tiled.size == tiled_from(start, each.end.size)):
                 raise VerificationFailed("the ranges must consist of whole segments in ascending order")
-            stretches.append(each)
-    return stretches
+            proven_ranges.append(each)
+    return proven_ranges
 
 
-def read_stretches(path: Path) -> bytes:
-    """Read a `ranges` file and return its content for `load_stretches`.  Raises VerificationFailed or OSError."""
+def read_ranges(path: Path) -> bytes:
+    """Read a `ranges` file and return its content for `load_ranges`.  Raises VerificationFailed or OSError."""
     try:
         return _RANGES.read(regular(path))
     except FileNotFoundError as error:
@@ -118,7 +118,7 @@ class Salvaged(NamedTuple):
     """Everything that can be proven from the surviving copies of an archive's metadata files."""
 
     epochs: Epochs
-    copies: list[list[Stretch]]  # of the list of ranges
+    copies: list[list[ProvenRange]]  # the copies of the list of ranges
     checkpoint: ProvenCheckpoint | None  # the public one
     note: bytes  # the public checkpoint with all its signature lines, unverified
     errors: list[VerificationFailed]  # about the lists of ranges
@@ -131,14 +131,14 @@ class Salvaged(NamedTuple):
         contents = {}
         for path in filter(Path.exists, [archive / PUBLIC / RANGES, archive / PRIVATE / RANGES]):
             with _collecting(errors):
-                contents[path] = read_stretches(path)
+                contents[path] = read_ranges(path)
         for path in epoch_files(archive):
             with _collecting([]):
                 epochs = load_proofs(path, epochs)
         copies = []
         for path, content in contents.items():
             with _collecting(errors):
-                copies.append(load_stretches(path, epochs, content))
+                copies.append(load_ranges(path, epochs, content))
         checkpoint = None
         with _collecting([]):
             checkpoint = _verify_public_note(archive / PUBLIC, note, epochs)
@@ -152,7 +152,7 @@ class Published(NamedTuple):
 
     epochs: Epochs
     checkpoint: ProvenCheckpoint
-    stretches: list[Stretch]  # may reach beyond the checkpoint while a sync is unfinished
+    proven_ranges: list[ProvenRange]  # may reach beyond the checkpoint while a sync is unfinished
     note: bytes  # the checkpoint with all its lines
 
     @classmethod
@@ -167,18 +167,18 @@ class Published(NamedTuple):
                     f"{public / CHECKPOINT}: no such file: it is created when `bft journal sync` completes"
                 )
             note = read_bounded(public / CHECKPOINT, NOTE_BYTES_MAX)
-            ranges = read_stretches(public / RANGES)
+            ranges = read_ranges(public / RANGES)
             for path in proofs:
                 epochs = load_proofs(path, epochs)
             checkpoint = _verify_public_note(public, note, epochs)
         except OSError as error:
             raise EnvironmentFailure.of_file(public, error) from error
-        stretches = load_stretches(public / RANGES, epochs, ranges)
-        if not any(checkpoint.size in each.batches for each in stretches):
+        proven_ranges = load_ranges(public / RANGES, epochs, ranges)
+        if not any(checkpoint.size in each.batches for each in proven_ranges):
             raise VerificationFailed(
                 f"{public / RANGES} does not include batch {checkpoint.size}, the last batch of the checkpoint"
             )
-        return cls(epochs, checkpoint, stretches, note)
+        return cls(epochs, checkpoint, proven_ranges, note)
 
 
 def _verify_public_note(public: Path, note: bytes, epochs: Epochs) -> ProvenCheckpoint:

@@ -11,43 +11,43 @@ from pathlib import Path
 from bft.errors import VerificationFailed
 from bft.journal.segments import NotKept
 from bft.proofs.journal_roots import ProvenRoot, compare
-from bft.storage.archive_files import Salvaged, Stretch
+from bft.storage.archive_files import ProvenRange, Salvaged
 from bft.storage.archive_segments import ArchivedSegments
 from bft_crypto.merkle import Edge
 
 
-def salvage_stretches(archive: Path, found: Salvaged) -> list[Stretch]:
+def salvage_ranges(archive: Path, found: Salvaged) -> list[ProvenRange]:
     """Return the ranges that can be proven, disjoint and in ascending order.
 
     Raises TwoHistories, or EnvironmentFailure if a file cannot be read.
     """
-    candidates = [stretch for copy in found.copies for stretch in copy]
+    candidates = [proven_range for copy in found.copies for proven_range in copy]
     signed = _under_checkpoint(archive, found, candidates)
     if signed is not None:
         candidates.append(signed)
-    kept: list[Stretch] = []
-    for stretch in sorted(candidates, key=lambda each: (each.end.size, not each.proof.steps)):
-        _add(kept, stretch, ArchivedSegments(archive, found.epochs, [stretch]))
+    kept: list[ProvenRange] = []
+    for proven_range in sorted(candidates, key=lambda each: (each.end.size, not each.proof.steps)):
+        _add(kept, proven_range, ArchivedSegments(archive, found.epochs, [proven_range]))
     return kept
 
 
-def _add(kept: list[Stretch], stretch: Stretch, segments: ArchivedSegments) -> None:
-    while kept and kept[-1].end.size >= stretch.start:
+def _add(kept: list[ProvenRange], proven_range: ProvenRange, segments: ArchivedSegments) -> None:
+    while kept and kept[-1].end.size >= proven_range.start:
         earlier = kept[-1]
         proven = segments.edge_at(earlier.end.size)
         if proven is None:
-            rest = _from_first_proven(stretch, segments, earlier.end.size + segments.interval)
+            rest = _from_first_proven(proven_range, segments, earlier.end.size + segments.interval)
             if rest is not None:
                 kept.append(rest)
             return
         compare(proven[1], earlier.proof)
         kept.pop()
-        if earlier.start <= stretch.start:
-            stretch = stretch._replace(start=earlier.start, tiled=earlier.tiled)
-    kept.append(stretch)
+        if earlier.start <= proven_range.start:
+            proven_range = proven_range._replace(start=earlier.start, tiled=earlier.tiled)
+    kept.append(proven_range)
 
 
-def _under_checkpoint(archive: Path, found: Salvaged, listed: list[Stretch]) -> Stretch | None:
+def _under_checkpoint(archive: Path, found: Salvaged, listed: list[ProvenRange]) -> ProvenRange | None:
     """Return the range that ends at the public checkpoint, if a segment or the hash file has the tree at that size."""
     checkpoint = found.checkpoint
     if checkpoint is None:
@@ -61,16 +61,16 @@ def _under_checkpoint(archive: Path, found: Salvaged, listed: list[Stretch]) -> 
     end = next((each for each in edges if (each.size, each.root) == (checkpoint.size, checkpoint.root)), None)
     if end is None:
         return None
-    stretch = Stretch(0, Edge(), end, ProvenRoot(checkpoint))
+    proven_range = ProvenRange(0, Edge(), end, ProvenRoot(checkpoint))
     if earlier := [each for each in listed if each.start < end.size]:
         nearest = max(earlier, key=lambda each: each.start)
-        return stretch._replace(start=nearest.start, tiled=nearest.tiled)
-    return _from_first_proven(stretch, ArchivedSegments(archive, found.epochs, [stretch]), 0)
+        return proven_range._replace(start=nearest.start, tiled=nearest.tiled)
+    return _from_first_proven(proven_range, ArchivedSegments(archive, found.epochs, [proven_range]), 0)
 
 
-def _from_first_proven(stretch: Stretch, segments: ArchivedSegments, since: int) -> Stretch | None:
-    for start in range(since, stretch.end.size, segments.interval):
+def _from_first_proven(proven_range: ProvenRange, segments: ArchivedSegments, since: int) -> ProvenRange | None:
+    for start in range(since, proven_range.end.size, segments.interval):
         with suppress(VerificationFailed):
             segments.head(start + 1)
-            return stretch._replace(start=start)
+            return proven_range._replace(start=start)
     return None

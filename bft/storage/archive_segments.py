@@ -21,7 +21,7 @@ from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch
 from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol.messages import Digest, Seq
-from bft.storage.archive_files import PRIVATE, PUBLIC, Stretch, naming, read_bounded
+from bft.storage.archive_files import PRIVATE, PUBLIC, ProvenRange, naming, read_bounded
 from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
 from bft_crypto.digests import sha256
@@ -125,7 +125,7 @@ class ArchivedSegments:
     Methods raise VerificationFailed, or EnvironmentFailure if a file cannot be read.
     """
 
-    def __init__(self, archive: Path, epochs: Epochs, stretches: Sequence[Stretch]) -> None:
+    def __init__(self, archive: Path, epochs: Epochs, proven_ranges: Sequence[ProvenRange]) -> None:
         self.interval: Final = epochs.current.parameters.checkpoint_interval
         self.hashes: Final = HashTree(SparseFile(archive / PRIVATE / HASHES), self.interval)  # unchecked
         self._files = _SegmentFiles(archive, self.interval)
@@ -133,7 +133,7 @@ class ArchivedSegments:
         self._tiles = _Tiles(archive / PUBLIC)
         self._nodes: Final[tuple[Callable[[int, int], Digest], ...]] = self.hashes.node, self._tiles.node
         self._epochs = epochs
-        self._stretches = stretches
+        self._proven_ranges = proven_ranges
 
     def path(self, seq: Seq) -> Path:
         """Return the path of the segment that contains batch `seq`."""
@@ -148,11 +148,11 @@ class ArchivedSegments:
 
     def head(self, seq: Seq) -> tuple[Head, ProvenRoot]:
         """Return the head of the segment that contains batch `seq`, and the proof of the segment's end."""
-        stretch = next((each for each in self._stretches if seq in each.batches), None)
-        if stretch is None:
+        proven_range = next((each for each in self._proven_ranges if seq in each.batches), None)
+        if proven_range is None:
             raise VerificationFailed(f"the archive does not contain batch {seq}")
         for head in self._possible_heads(seq):
-            proven = self.prove(head.after, stretch.proof)
+            proven = self.prove(head.after, proven_range.proof)
             if proven is not None:
                 return head, proven
         self.unproven_head(seq)
@@ -164,21 +164,21 @@ class ArchivedSegments:
         By default the proof starts from the end of the range that contains `size`, or of the next range.  If `by` is
         given, it starts from that root instead, whose size must be at least `size`.
         """
-        stretch = next((each for each in self._stretches if size <= each.end.size), None)
-        if stretch is None:
+        proven_range = next((each for each in self._proven_ranges if size <= each.end.size), None)
+        if proven_range is None:
             return None
-        later = by or stretch.proof
-        if size == stretch.end.size and later is stretch.proof:
-            return stretch.end, later
+        later = by or proven_range.proof
+        if size == proven_range.end.size and later is proven_range.proof:
+            return proven_range.end, later
         for node in self._nodes:
             with suppress(NotKept):
                 edge = Edge(size, merkle.full_subtrees(0, size, node))
                 proven = self.prove(edge, later)
                 if proven is not None:
                     return edge, proven
-        if size >= stretch.start:
+        if size >= proven_range.start:
             with suppress(VerificationFailed):
-                head, _ = self.head(min(size + 1, stretch.end.size))
+                head, _ = self.head(min(size + 1, proven_range.end.size))
                 proven = self.prove(head.after, later)
                 if proven is not None:
                     return head.edge_at(size), proven.within(head, size)

@@ -35,22 +35,22 @@ from bft.storage.archive_files import (
     PUBLIC,
     RANGES,
     TWO_HISTORIES,
+    ProvenRange,
     Published,
     Salvaged,
-    Stretch,
     encode_lost,
-    encode_stretches,
+    encode_ranges,
     epoch_files,
     joined,
     load_lost,
     load_proofs,
-    load_stretches,
+    load_ranges,
     read_bounded,
-    read_stretches,
+    read_ranges,
     tiled_from,
     without,
 )
-from bft.storage.archive_salvage import salvage_stretches
+from bft.storage.archive_salvage import salvage_ranges
 from bft.storage.archive_segments import ArchivedSegments
 from bft.storage.archive_tiles import Content, known_hashes, lower_tiles, proven_leaves, upper_tiles
 from bft.storage.hash_file import HASHES
@@ -152,11 +152,11 @@ class ArchiveWriter:
         self.epochs = epochs
         self.checkpoint: ProvenCheckpoint | None = None  # the public one
         self.note = b""  # the public checkpoint with all its signature lines
-        self.stretches: list[Stretch] = []  # the committed ones
-        self.lost = load_lost(path)  # the unrecoverable batches within `stretches`
+        self.proven_ranges: list[ProvenRange] = []  # the committed ones
+        self.lost = load_lost(path)  # the unrecoverable batches within `proven_ranges`
         self.trouble = ""  # describes non-fatal damage that the last commit encountered
         _require_pinned(path, epochs)
-        self._added: list[Stretch] = []  # since the last commit; `tiled` is not known yet
+        self._added: list[ProvenRange] = []  # since the last commit; `tiled` is not known yet
         self._runs: list[Run] = []  # since the last commit
         self._healed: list[range] = []  # since the last commit
         if repair:
@@ -174,20 +174,20 @@ class ArchiveWriter:
     def _load(self) -> None:
         if (self._public / CHECKPOINT).exists():
             published = Published.load(self._public, self.epochs, epoch_files(self.path))
-            self.epochs, self.checkpoint, self.stretches, self.note = published
+            self.epochs, self.checkpoint, self.proven_ranges, self.note = published
             return
         for path in epoch_files(self.path):
             self.epochs = load_proofs(path, self.epochs)
         ranges = self._public / RANGES
         if ranges.exists():
-            self.stretches = load_stretches(ranges, self.epochs, read_stretches(ranges))
+            self.proven_ranges = load_ranges(ranges, self.epochs, read_ranges(ranges))
         elif (self.path / PRIVATE / RANGES).exists():
             raise VerificationFailed(f"{ranges} is missing")
 
     def _salvage(self) -> None:
         found = Salvaged.load(self.path, self.epochs)
         self.epochs = found.epochs
-        self.stretches = salvage_stretches(self.path, found)
+        self.proven_ranges = salvage_ranges(self.path, found)
         signed = found.checkpoint
         own = signed and self.segments.edge_at(signed.size)
         if signed is not None and own is not None and own[1].root == signed.root:
@@ -197,19 +197,19 @@ class ArchiveWriter:
     @property
     def segments(self) -> ArchivedSegments:
         """A reader for the committed ranges."""
-        return ArchivedSegments(self.path, self.epochs, self.stretches)
+        return ArchivedSegments(self.path, self.epochs, self.proven_ranges)
 
     @property
     def gaps(self) -> list[range]:
         """The batches before and between the committed ranges."""
-        size = self.stretches[-1].end.size if self.stretches else 0
-        return without([range(1, size + 1)], [each.batches for each in self.stretches])
+        size = self.proven_ranges[-1].end.size if self.proven_ranges else 0
+        return without([range(1, size + 1)], [each.batches for each in self.proven_ranges])
 
     @property
     def has_news(self) -> bool:
         """Whether a commit may change anything."""
         is_unsaved = self.epochs is not self._saved_epochs or self.lost != self._saved_lost or self._has_new_hashes
-        return bool(self._added or (self.stretches and is_unsaved))
+        return bool(self._added or (self.proven_ranges and is_unsaved))
 
     @property
     def is_commit_due(self) -> bool:
@@ -242,7 +242,7 @@ class ArchiveWriter:
 
     def add(self, head: Head, proof: ProvenRoot) -> None:
         """Add a stored segment to the ranges.  The caller must have checked both of its ends against `root_at`."""
-        self._added = _joined([*self._added, Stretch(head.before.size, head.before, head.after, proof)])
+        self._added = _joined([*self._added, ProvenRange(head.before.size, head.before, head.after, proof)])
         self._runs.append(Run.of(head))
 
     def add_hashes(self, run: Run) -> None:
@@ -277,23 +277,23 @@ class ArchiveWriter:
     def commit(self) -> None:
         """Make the added segments durable and publish their tiles."""
         self._incoming.flush()
-        stretches = _joined([*self.stretches, *self._added])
-        self._write_hashes(stretches)
-        segments = ArchivedSegments(self.path, self.epochs, stretches)
-        stretches = [self._with_tiled(stretch, segments) for stretch in stretches]
-        self._write_tiles(self._changed_tiles(segments, stretches), segments.interval)
+        proven_ranges = _joined([*self.proven_ranges, *self._added])
+        self._write_hashes(proven_ranges)
+        segments = ArchivedSegments(self.path, self.epochs, proven_ranges)
+        proven_ranges = [self._with_tiled(proven_range, segments) for proven_range in proven_ranges]
+        self._write_tiles(self._changed_tiles(segments, proven_ranges), segments.interval)
         if self.epochs is not self._saved_epochs:
             self._write_epochs()
         if self._added or self._rewrites:
             for folder in (PUBLIC, PRIVATE):  # two copies, because this file cannot be rebuilt from the segments
-                self._incoming.put(self.path / folder / RANGES, encode_stretches(stretches))
+                self._incoming.put(self.path / folder / RANGES, encode_ranges(proven_ranges))
                 self._incoming.flush()
         if self.lost != self._saved_lost:
             self._incoming.put(self.path / PRIVATE / LOST, encode_lost(self.lost))
             self._incoming.flush()
         if self._rewrites:
             self._withdraw_old_proofs()
-        self.stretches = stretches
+        self.proven_ranges = proven_ranges
         self._added = []
         self._runs = []
         self._healed = []
@@ -301,13 +301,15 @@ class ArchiveWriter:
         self._saved_lost = self.lost
         self._rewrites = self._has_new_hashes = False
 
-    def _write_hashes(self, stretches: list[Stretch]) -> None:
-        segments = ArchivedSegments(self.path, self.epochs, stretches)
+    def _write_hashes(self, proven_ranges: list[ProvenRange]) -> None:
+        segments = ArchivedSegments(self.path, self.epochs, proven_ranges)
         for run in self._runs:
             segments.hashes.add(run)
         if self._rewrites:
-            for stretch in reversed(stretches):  # backwards, so that the proof of each head finds the later hashes
-                for first in stretch.batches[:: segments.interval][::-1]:
+            for proven_range in reversed(
+                proven_ranges
+            ):  # backwards, so that the proof of each head finds the later hashes
+                for first in proven_range.batches[:: segments.interval][::-1]:
                     with suppress(VerificationFailed):
                         segments.hashes.add(Run.of(segments.head(first)[0]))
         with suppress(FileNotFoundError):
@@ -317,41 +319,45 @@ class ArchiveWriter:
             finally:
                 os.close(descriptor)
 
-    def _with_tiled(self, stretch: Stretch, segments: ArchivedSegments) -> Stretch:
-        size = tiled_from(stretch.start, stretch.end.size)
-        if stretch.tiled.size == size:
-            return stretch
+    def _with_tiled(self, proven_range: ProvenRange, segments: ArchivedSegments) -> ProvenRange:
+        size = tiled_from(proven_range.start, proven_range.end.size)
+        if proven_range.tiled.size == size:
+            return proven_range
         found = segments.edge_at(size)
         if found is None:
             raise VerificationFailed(f"{segments.path(size)} and the hashes above it are damaged")
-        return stretch._replace(tiled=found[0])
+        return proven_range._replace(tiled=found[0])
 
-    def _changed_tiles(self, segments: ArchivedSegments, stretches: list[Stretch]) -> Iterator[Content]:
+    def _changed_tiles(self, segments: ArchivedSegments, proven_ranges: list[ProvenRange]) -> Iterator[Content]:
         """Yield the tiles that need to be written.
 
         The first commit of a sync also checks the gaps, in case the previous sync stopped before writing their tiles.
         """
-        size = stretches[-1].end.size
-        to_publish = stretches if self._rewrites else self._added
+        size = proven_ranges[-1].end.size
+        to_publish = proven_ranges if self._rewrites else self._added
         changed = [each.batches for each in to_publish]
         changed += joined([*self._healed, *without(self._saved_lost, self.lost)])
         for batches in changed:
             yield from lower_tiles(batches, partial(proven_leaves, segments))
         if self._has_new_hashes or self._saved_epochs is None:
-            changed += without([range(1, size + 1)], [each.batches for each in stretches])
+            changed += without([range(1, size + 1)], [each.batches for each in proven_ranges])
         for tile in dict.fromkeys([tile for batches in changed for tile in upper_tiles(batches, size)]):
             if self._rewrites or not (self._public / tile.path).exists():
                 known, hashes = known_hashes(tile, segments.hashes)
-                if hashes and self._is_proven(known, hashes, segments, stretches):
+                if hashes and self._is_proven(known, hashes, segments, proven_ranges):
                     yield known, hashes
 
-    def _is_proven(self, tile: Tile, hashes: list[bytes], segments: ArchivedSegments, stretches: list[Stretch]) -> bool:
+    def _is_proven(
+        self, tile: Tile, hashes: list[bytes], segments: ArchivedSegments, proven_ranges: list[ProvenRange]
+    ) -> bool:
         """Verify a tile before publishing it.  Tiles are immutable, so one must never be built from damaged hashes."""
         with suppress(NotKept):
             end = Run(segments.hashes.edge_at(tile.start), tile.span, tuple(hashes)).after
-            if any(segments.prove(end, each.proof) for each in stretches if each.end.size >= end.size):
+            if any(segments.prove(end, each.proof) for each in proven_ranges if each.end.size >= end.size):
                 return True
-        if any(each.start <= tile.start and tile.start + tile.width * tile.span <= each.end.size for each in stretches):
+        if any(
+            each.start <= tile.start and tile.start + tile.width * tile.span <= each.end.size for each in proven_ranges
+        ):
             self.trouble = f"could not publish {tile.path}: {self.path / PRIVATE / HASHES} is damaged"
         return False
 
@@ -422,7 +428,7 @@ class ArchiveWriter:
 
         If that checkpoint is already public, the note keeps its cosignatures.
         """
-        signed = [each.proof.checkpoint for each in self.stretches if not each.proof.steps]
+        signed = [each.proof.checkpoint for each in self.proven_ranges if not each.proof.steps]
         checkpoint = max(filter(None, [self.checkpoint, *signed]), key=lambda each: each.size, default=None)
         if checkpoint is None:
             return None
@@ -494,10 +500,10 @@ def _trust_in(config: ClusterConfig) -> tuple[object, ...]:
     return config.members, config.threshold, replicas, config.parameters.checkpoint_interval, config.genesis_root
 
 
-def _joined(stretches: list[Stretch]) -> list[Stretch]:
+def _joined(proven_ranges: list[ProvenRange]) -> list[ProvenRange]:
     """Sort the ranges and merge adjacent ones.  The proof of the later range covers both."""
-    joined: list[Stretch] = []
-    for each in sorted(stretches, key=lambda each: each.start):
+    joined: list[ProvenRange] = []
+    for each in sorted(proven_ranges, key=lambda each: each.start):
         if joined and joined[-1].end.size == each.start:
             joined[-1] = joined[-1]._replace(end=each.end, proof=each.proof)
         else:

@@ -94,7 +94,7 @@ class StoredBatch(NamedTuple):
 
     path: Path
     place: tuple[int, int]  # start and length
-    config: ClusterConfig  # of the epoch that signed the certificate
+    config: ClusterConfig  # for the epoch that signed the certificate
     seq: Seq
     view: View
     digest: Digest
@@ -119,7 +119,7 @@ class Backup:
     certificate: CheckpointCertificate
     root: Digest | None  # None if the backup contains only batches
     batches: tuple[StoredBatch, ...]
-    config: ClusterConfig  # of the epoch that signed the certificate
+    config: ClusterConfig  # for the epoch that signed the certificate
     epochs: Epochs  # all that the verifier knew or the backup proves
 
     def load(self, blocks: Blocks) -> Snapshot:
@@ -241,7 +241,16 @@ def _stored(entry: bytes, path: Path, end: int, epochs: Epochs) -> StoredBatch:
         signers = [header.replica, *[vote.message.replica for vote in proven.certificate.prepares]]
     place = (end - len(entry), len(entry))
     is_committed = isinstance(proven, CertifiedBatch)
-    return StoredBatch(path, place, config, seq, view, proven.batch.digest, is_committed, tuple(signers))
+    return StoredBatch(
+        path=path,
+        place=place,
+        config=config,
+        seq=seq,
+        view=view,
+        digest=proven.batch.digest,
+        is_committed=is_committed,
+        signers=tuple(signers),
+    )
 
 
 def _open_batch(entry: bytes, configs: Sequence[ClusterConfig]) -> tuple[ClusterConfig, CertifiedBatch | PreparedBatch]:

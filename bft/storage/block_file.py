@@ -82,7 +82,7 @@ class BlockFile:
         self._sync = sync
         self._commit_bytes = commit_bytes
         self._waiting: dict[bytes, bytes | None] = {}  # for the next commit; None: to be deleted
-        self._waiting_bytes = 0  # of memory, as in COMMIT_BYTES
+        self._waiting_bytes = 0  # in memory, as in COMMIT_BYTES
         self._writing: dict[bytes, bytes | None] = {}  # the writes of the commit in progress
         self._writing_bytes = 0
         self._commit: Future[None] | None = None

@@ -32,7 +32,7 @@ from bft.protocol.messages import Seq
 from bft.storage import files
 
 _NAME: Final = "results-"  # followed by the first sequence number; there is one file per checkpoint interval
-_HEAD: Final = struct.Struct(">II")  # of a frame: the length and the CRC of what follows
+_HEAD: Final = struct.Struct(">II")  # begins a frame: the length and the CRC of what follows
 _DISOWNED: Final = pack((None, None))
 _SHOWN_DIGITS: Final = 12
 _read_frame: Final = typed_reader(tuple[Runtime | None, BatchTrace | None])
@@ -44,7 +44,7 @@ class _Entry(Struct, frozen=True, gc=False):
 
     offset: int
     length: int
-    digest: bytes  # of the trace of an executed batch; empty after a dry run
+    digest: bytes  # covers the trace of an executed batch; empty after a dry run
     is_binding: bool  # written before this start, and the state has not proved to be wrong since
 
 
@@ -59,7 +59,7 @@ class RecentResults:
         self._interval = interval
         self._runtime = runtime
         self._entries: dict[Seq, _Entry] = {}
-        self._ends: dict[Seq, int] = {}  # of the sound frames in each file
+        self._ends: dict[Seq, int] = {}  # the end of the sound frames in each file
         self._open: tuple[Seq, int] | None = None  # the file that was written last, and its descriptor
         self._replayed: list[BatchTrace] | None = []  # traces missing from the files; None after the replay
         self._has_failed = False

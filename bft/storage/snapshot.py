@@ -46,7 +46,7 @@ class Saved:
     """The saved state, whose blocks are in the store."""
 
     certificate: CheckpointCertificate
-    name: bytes  # of the top block, whose hash is the certified root
+    name: bytes  # identifies the top block, whose hash is the certified root
     is_salvaged: bool  # blocks may be missing
 
 
@@ -93,7 +93,7 @@ class SnapshotStore:
     def __init__(self, directory: Path, identity: Identity, limits: Limits, *, sync: bool = True) -> None:
         """Open or create the store.  Raises DataDirectoryError, StorageFailure or EnvironmentFailure."""
         self.path: Final = directory / STATE
-        self.limits = limits  # of the epoch whose certificates are read
+        self.limits = limits  # for the epoch whose certificates are read
         self._identity = identity
         self._disk_space = DiskSpace(directory)
         self._scratch = directory / _REWRITTEN

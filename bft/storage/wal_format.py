@@ -98,7 +98,7 @@ class Header(NamedTuple):
     """The header of a WAL file, including the key for its groups."""
 
     kind: FileKind
-    number: int  # of the segment; for a base, of the first segment that follows
+    number: int  # the segment's number; for a base, that of the first segment that follows
     extent: int  # for a segment, its size; for a base, the sequence number up to which entries may be missing
     key: Key
 

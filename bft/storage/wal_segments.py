@@ -115,7 +115,7 @@ class WalContent:
     closed: list[WalSegment]  # the descriptors are closed too
     active: WalSegment
     following: WalSegment | None  # the next segment, if it already exists
-    entries: list[StoredEntry]  # of the base and all segments, in the order of writing
+    entries: list[StoredEntry]  # from the base and all segments, in the order of writing
 
 
 def name(directory: Path, prefix: str, number: int) -> Path:
@@ -338,7 +338,16 @@ class _Read:
 
     def segment(self) -> WalSegment:
         header, positions, groups, _, size, _ = self.content
-        return WalSegment(self.path, header.number, -1, header.key, header.extent, groups, size, positions)
+        return WalSegment(
+            path=self.path,
+            number=header.number,
+            descriptor=-1,
+            key=header.key,
+            capacity=header.extent,
+            groups=groups,
+            size=size,
+            positions=positions,
+        )
 
 
 def _stored(base: Base, found: Sequence[_Read]) -> list[StoredEntry]:

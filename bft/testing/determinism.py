@@ -49,7 +49,7 @@ class NotDeterministic(AssertionError):
 
 class _Step(NamedTuple):
     action: bytes | int  # an operation, or an empty batch this many seconds after the last operation
-    version: int | None = None  # of the service; None for the newest
+    version: int | None = None  # the version of the service; None for the newest
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,8 +290,8 @@ def _run_incarnation(
             key = sha256(client.encode()).digest()
             time_ns = _EPOCH_NS + seq * 10**9
             result = state.apply(step.action, client=key, client_name=client, seq=seq, time_ns=time_ns)
-            told = decode_result(result)
-            refusal = "" if isinstance(told, Ok) else f"{told.code}: {told.message}"
+            decoded = decode_result(result)
+            refusal = "" if isinstance(decoded, Ok) else f"{decoded.code}: {decoded.message}"
         if bugs:
             sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
         root = state.checkpoints.take(0)  # any step may be the last before a restart

@@ -53,7 +53,7 @@ class Tree(NamedTuple):
 
     def proofs(self) -> list[bytes]:
         """Return each leaf's inclusion proof, which is its siblings' 32-byte hashes from the bottom up."""
-        proofs = [b""] * len(self.levels[-1])  # of the nodes of the level above
+        proofs = [b""] * len(self.levels[-1])  # for the nodes of the level above
         for level in self.levels[-2::-1]:
             padded = [*level, b""]  # the last node may have no sibling
             proofs = [padded[index ^ 1] + proofs[index // 2] for index in range(len(level))]
@@ -96,7 +96,9 @@ class Edge(NamedTuple):
     """The right edge of a tree, which is all that is needed to compute its root and to append leaves."""
 
     size: int = 0
-    hashes: tuple[bytes, ...] = ()  # of the full subtrees from left to right: one for each set bit of the size
+    hashes: tuple[
+        bytes, ...
+    ] = ()  # the roots of the full subtrees from left to right: one for each set bit of the size
 
     @property
     def root(self) -> bytes:

@@ -28,7 +28,7 @@ NAME: Final = "gateway"
 CONNECTIONS: Final = 600  # more than the calls of a client
 HEAVY_CONNECTIONS: Final = 100  # for large bodies, so that the attacker leaves CPU time to the replicas
 BOUND_MIB: Final = 400  # for one user, from docs/operating/gateways.md; we leave out its allowance for connections
-PATIENCE_S: Final = 30.0
+WAIT_MAX_S: Final = 30.0
 
 
 class Flood(NamedTuple):
@@ -112,7 +112,7 @@ async def running_gateway(directory: Path, port: int, issuer: Issuer) -> AsyncIt
         "--listen",
         f"127.0.0.1:{port}",
     ]
-    command += ["--timeout", str(PATIENCE_S), "--oidc-issuer", issuer.url, "--oidc-audience", AUDIENCE]
+    command += ["--timeout", str(WAIT_MAX_S), "--oidc-issuer", issuer.url, "--oidc-audience", AUDIENCE]
     process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=DEVNULL, env=ENVIRONMENT)
     try:
         assert process.stdout is not None
@@ -169,7 +169,7 @@ async def attack(directory: Path, *, wave_s: float) -> list[Wave]:
         aiohttp.ClientSession(
             f"http://127.0.0.1:{port}",
             headers=issuer.bearer(exp=int(time.time()) + 3600),
-            timeout=aiohttp.ClientTimeout(PATIENCE_S),
+            timeout=aiohttp.ClientTimeout(WAIT_MAX_S),
         ) as victim,
     ):
         for wave in waves:

@@ -49,7 +49,7 @@ from tests.e2e.harness import ROOT
 
 VICTIM: Final = 1
 PEERS: Final = (0, 2, 3)
-PATIENCE_S: Final = 120.0
+WAIT_MAX_S: Final = 120.0
 # The operations of each request in a batch.
 SHAPES: Final[dict[str, Callable[[Parameters], list[tuple[bytes, ...]]]]] = {
     "largest": lambda limits: [(bytes(limits.request_bytes_max - 100),)],
@@ -115,11 +115,11 @@ class Siege:
     async def until(self, holds: Callable[[Any], bool]) -> None:
         """Wait for a status."""
         address = self.cluster.replicas[VICTIM].admin
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_MAX_S):
             while True:
                 assert launcher.find(self.home) is not None, "the replica has ended"
                 with suppress(OSError, ValueError):
-                    if holds(await asyncio.to_thread(fetch_json, address, "/status", timeout_s=PATIENCE_S)):
+                    if holds(await asyncio.to_thread(fetch_json, address, "/status", timeout_s=WAIT_MAX_S)):
                         return
                 await asyncio.sleep(0.1)
 

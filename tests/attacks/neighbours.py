@@ -23,7 +23,7 @@ from tests.attacks.table import ATTACKS, Attack
 
 CONCURRENCY: Final = 32  # of an ordinary client
 VALUE: Final = bytes(64)
-PATIENCE_S: Final = 120.0
+WAIT_MAX_S: Final = 120.0
 
 Work = Callable[[], Coroutine[Any, Any, None]]
 
@@ -40,7 +40,7 @@ async def ordinary(directory: Path, attack: Attack, clients: AsyncExitStack) -> 
 
     works: list[Work] = []
     for name in attack.ordinary_names:
-        client = await clients.enter_async_context(bft.connect(directory, identity=name, timeout=PATIENCE_S))
+        client = await clients.enter_async_context(bft.connect(directory, identity=name, timeout=WAIT_MAX_S))
         works += [partial(work, client, key) for key in keys_of(name)]
     return works
 
@@ -56,7 +56,7 @@ async def hostile(directory: Path, attack: Attack, tasks: asyncio.TaskGroup) -> 
     works: list[Work] = [partial(tenant.attack, role) for tenant, role in tenants]
     works += [partial(below_frames.tenant, directory, name, role) for name, role in roles if role in below_frames.ROLES]
     if "unread" in attack.tenants:
-        async with bft.connect(directory, identity=attack.hostile_names[0], timeout=PATIENCE_S) as client:
+        async with bft.connect(directory, identity=attack.hostile_names[0], timeout=WAIT_MAX_S) as client:
             await client.put(b"large0", LARGE)
     works += [relayer.attack] if relayer else []
     works += [partial(below_frames.member, directory, attack.member)] if attack.member else []

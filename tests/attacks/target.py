@@ -23,7 +23,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import fetch_json
 from bft.protocol.parameters import SECOND
 from bft_crypto.certificates import Role
-from tests.attacks.neighbours import PATIENCE_S, VALUE, keys_of
+from tests.attacks.neighbours import VALUE, WAIT_MAX_S, keys_of
 from tests.attacks.table import ATTACKS, VICTIM
 from tests.e2e.harness import ENVIRONMENT, ROOT
 from tests.integration.harness import add_client
@@ -79,10 +79,10 @@ class Target:
             return False
 
     def status(self, replica: int) -> Any:
-        return fetch_json(self._cluster.replicas[replica].admin, "/status", timeout_s=PATIENCE_S)
+        return fetch_json(self._cluster.replicas[replica].admin, "/status", timeout_s=WAIT_MAX_S)
 
     def victim(self) -> bft.Client:
-        return bft.connect(self.directory, identity=VICTIM, timeout=PATIENCE_S)
+        return bft.connect(self.directory, identity=VICTIM, timeout=WAIT_MAX_S)
 
     @asynccontextmanager
     async def neighbours(self, phase: Phase, *, hostile: bool) -> AsyncIterator[None]:
@@ -93,7 +93,7 @@ class Target:
         )
         commands, answers = cast("asyncio.StreamWriter", process.stdin), cast("asyncio.StreamReader", process.stdout)
         try:
-            assert await asyncio.wait_for(answers.readline(), PATIENCE_S), "the neighbours failed to prepare"
+            assert await asyncio.wait_for(answers.readline(), WAIT_MAX_S), "the neighbours failed to prepare"
             if hostile:
                 self._switch_faulty_replica()
             commands.write(b"begin\n")
@@ -136,7 +136,7 @@ class Target:
         async def arrive() -> None:
             """A probe and a new process of the victim, once a second; each counts as a call."""
             while (called_s := time.monotonic()) < began_s + seconds:
-                await asyncio.to_thread(fetch_json, self._cluster.replicas[1].admin, "/healthz", timeout_s=PATIENCE_S)
+                await asyncio.to_thread(fetch_json, self._cluster.replicas[1].admin, "/healthz", timeout_s=WAIT_MAX_S)
                 phase.slowest_s, called_s = max(phase.slowest_s, time.monotonic() - called_s), time.monotonic()
                 async with self.victim() as newcomer:
                     await newcomer.put(f"{VICTIM}/new".encode(), VALUE)

@@ -427,13 +427,13 @@ class Stage:
     def do_status(self, a: Arguments) -> list[str]:
         executed = a.number("executed", 0)
         status = Status(
-            a.number("view", 0),
-            a.text("phase", "active") == "active",
-            executed,
-            a.number("stable", 0),
-            a.number("oldest", executed + 1),
-            tuple(a.numbers("accused")),
-            a.number("clock", self.now.wall_ns),
+            view=a.number("view", 0),
+            active=a.text("phase", "active") == "active",
+            last_executed=executed,
+            stable=a.number("stable", 0),
+            oldest_batch=a.number("oldest", executed + 1),
+            accused=tuple(a.numbers("accused")),
+            clock_ns=a.number("clock", self.now.wall_ns),
         )
         return self._receive(a.number("from"), status)
 

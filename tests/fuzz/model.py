@@ -283,7 +283,17 @@ class Model:
     def _later(self, table: TablePlan, seconds: list[int], by_date: bool, *, number: int, key: Any, row: Any) -> None:
         start_ns = self.now_ns // 1000 * 1000 if by_date else self.time_ns
         for each in dict.fromkeys(seconds):  # identical calls for the same time are merged
-            self.timers.append(Pending(number, by_date, start_ns + each * SECOND, self._client, table.name, key, row))
+            self.timers.append(
+                Pending(
+                    number=number,
+                    by_date=by_date,
+                    at_ns=start_ns + each * SECOND,
+                    client=self._client,
+                    table=table.name,
+                    key=key,
+                    row=row,
+                )
+            )
 
     def _copies(self, table: TablePlan, key: Any, count: int) -> Any:
         row = self.rows[table.name].get(as_json(key))

@@ -21,8 +21,8 @@ from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.node.member_keys import CertifiedMemberKeys
+from bft.ops.journal.release_periods import Standing
 from bft.ops.journal.replay import replay_archive
-from bft.ops.journal.stretches import Standing
 from bft.protocol.messages import Batch, Request, RequestKind
 from bft.service import Context, Service
 from bft.storage.archive import Archive
@@ -94,9 +94,9 @@ class Replicas(Journaled):
         if self._chance.random() < 0.5:
             for request in batch.requests[:1]:
                 state.reads.query(request.message.operations[0], client=bytes(32), client_name="east/ada")
-                follower.foresee(request)
-            foretold = follower.dry_run(batch)
-            require(foretold == expected.outcomes[: len(foretold)], "dry run", who, foretold, expected.outcomes)
+                follower.estimate_disk_cost(request)
+            predicted = follower.dry_run(batch)
+            require(predicted == expected.outcomes[: len(predicted)], "dry run", who, predicted, expected.outcomes)
         found = follower.execute(batch)
         require(found.outcomes == expected.outcomes, "same results", who, found.outcomes, expected.outcomes)
         if follower.may_execute:  # otherwise it answers no queries
@@ -200,5 +200,5 @@ class Replicas(Journaled):
                 replayed: Any = replay_archive(archive, releases=folder)
             except BftError as error:
                 raise Violation("replay", f"{error} {getattr(error, 'details', '')}") from error
-        for stretch in replayed.stretches:
-            require(stretch.standing is Standing.IN_FORCE, "replay", stretch.describe())
+        for period in replayed.periods:
+            require(period.standing is Standing.IN_FORCE, "replay", period.describe())

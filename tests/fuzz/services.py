@@ -275,7 +275,16 @@ def _table(name: str, since: int, chance: Random, shapes: Shapes) -> TablePlan:
     retired = chance.choice([NEVER, NEVER, NEVER, 3])
     grow = Lifetime(since, chance.choice([NEVER, 3]))
     migrations = [version for version in (2, 3) if chance.random() < 0.4]
-    return TablePlan(name, key, row, put, Lifetime(since, retired), grow, indexes, migrations)
+    return TablePlan(
+        name=name,
+        key=key,
+        row=row,
+        put=put,
+        lifetime=Lifetime(since, retired),
+        grow=grow,
+        indexes=indexes,
+        migrations=migrations,
+    )
 
 
 class _Age(Listed):

@@ -155,15 +155,15 @@ class FakeReplicas:
             results = tuple(encode_ok(operation) for operation in message.operations)
         seq = len(self.executed) + 1
         outcome = Outcome(
-            message.client,
-            message.session,
-            message.number,
-            request.digest,
-            seq,
-            ReplyStatus.EXECUTED,
-            results,
-            "test",
-            1,
+            client=message.client,
+            session=message.session,
+            number=message.number,
+            request_digest=request.digest,
+            seq=seq,
+            status=ReplyStatus.EXECUTED,
+            results=results,
+            name="test",
+            time_ns=1,
         )
         self.executed[message.session, message.number] = outcome
         for each in range(len(self.answers)):

@@ -71,14 +71,14 @@ def make_cluster(
     )
     limits = Parameters(n=n, **parameters)
     cluster = ClusterConfig(
-        name,
-        0,
-        service,
-        founders,
-        entries,
-        limits,
-        service_options or {},
-        threshold,
+        cluster=name,
+        epoch=0,
+        service=service,
+        members=founders,
+        replicas=entries,
+        parameters=limits,
+        service_options=service_options or {},
+        threshold=threshold,
         policy=policy or Policy(),
         versions=versions,
     )

@@ -114,7 +114,7 @@ class World:
     def roll_back(self, replica, kept=frozenset()):
         self.checker.on_crash(self.hosts[replica])
         self.hosts[replica].disk.saved_seq = 0
-        self.checker.amnesia.strike(self.hosts[replica], told=False, kept=kept)
+        self.checker.amnesia.strike(self.hosts[replica], is_aware=False, kept=kept)
         self.checker.on_restart(self.hosts[replica])
 
     def answer(self, replica, peer):

@@ -102,7 +102,17 @@ def test_a_reply_that_its_signature_does_not_cover_is_noticed(monkeypatch):
 
 
 def test_early_replies_count_only_for_one_outcome_in_one_view_and_once_for_each_replica():
-    outcome = Outcome(bytes(32), 1, 1, bytes(32), 1, ReplyStatus.EXECUTED, (b"a",), "name", 0)
+    outcome = Outcome(
+        client=bytes(32),
+        session=1,
+        number=1,
+        request_digest=bytes(32),
+        seq=1,
+        status=ReplyStatus.EXECUTED,
+        results=(b"a",),
+        name="name",
+        time_ns=0,
+    )
     delivered = DeliveredReplies(4)
     for sender, view in ((0, 0), (1, 1), (2, 1), (2, 1)):
         delivered.add(sender, EarlyReply(view, outcome))

@@ -30,8 +30,8 @@ def without_faults(seed: int) -> SimOptions:
     dense = draw_dense(seed, 4)
     timing = ("beat_ns", "delay_ns", "fault_phase_ns", "request_timeout_ns", "view_change_timeout_ns", "limits")
     options = SimOptions(seed=seed, clients=1, **{name: getattr(dense, name) for name in timing})
-    patience_ns = 2 * dense.fault_phase_ns
-    return with_typed_service(replace(options, think_ns=dense.fault_phase_ns // 12, liveness_bound_ns=patience_ns))
+    wait_max_ns = 2 * dense.fault_phase_ns
+    return with_typed_service(replace(options, think_ns=dense.fault_phase_ns // 12, liveness_bound_ns=wait_max_ns))
 
 
 def first_violation() -> str:

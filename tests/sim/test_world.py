@@ -93,9 +93,9 @@ def test_a_link_that_two_partitions_cut_is_mended_by_the_second_mending():
     network = SimulatedNetwork(scheduler, SimOptions(seed=0))
     network.cut([(0, 1)])
     network.cut([(0, 1)])
-    network.mend([(0, 1)])
+    network.restore_links([(0, 1)])
     assert delivered(network, scheduler, 3) == []
-    network.mend([(0, 1)])
+    network.restore_links([(0, 1)])
     assert delivered(network, scheduler, 3) == [0, 1, 2]
 
 

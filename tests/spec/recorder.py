@@ -64,7 +64,7 @@ class Recorder(AccountabilityChecker):
         self.batches: dict[Seq, dict[Digest, int]] = defaultdict(lambda: {NULL_DIGEST: 0})  # numbered as they come
         self._holders: dict[tuple[Seq, Digest], set[int]] = defaultdict(set)  # of a request: the batches with it
         self._held: dict[tuple[ReplicaId, Seq, Digest], Digest] = {}  # of a request: the batch accepted last
-        self._foretold: dict[tuple[ReplicaId, EarlyReply], str] = {}
+        self._predicted: dict[tuple[ReplicaId, EarlyReply], str] = {}
         self._written: set[object] = set()  # statements on disk
         self._unsynced: dict[ReplicaId, set[object]] = defaultdict(set)  # votes that are sent, and not on disk
         self._known: set[str] = set()
@@ -108,7 +108,7 @@ class Recorder(AccountabilityChecker):
                     self._hold(host.id, seq, batch)
                 case effects.SendReply(_, EarlyReply(view, outcome) as reply):
                     digest = self._held[host.id, outcome.seq, outcome.request_digest]
-                    self._foretold[host.id, reply] = self._place_at(view, outcome.seq, digest)
+                    self._predicted[host.id, reply] = self._place_at(view, outcome.seq, digest)
 
     def _hold(self, replica: ReplicaId, seq: Seq, batch: Batch) -> None:
         for request in batch.requests:
@@ -177,7 +177,7 @@ class Recorder(AccountabilityChecker):
 
     def on_sent(self, host: Host, message: Any) -> None:
         if isinstance(message, EarlyReply) and host.correct:
-            self._step_once("ReplyEarly", host.id, self._foretold[host.id, message])
+            self._step_once("ReplyEarly", host.id, self._predicted[host.id, message])
         signed = message.header if isinstance(message, Proposal) else message
         statement = signed.message if isinstance(signed, Authenticated) else None
         if not host.correct or not isinstance(

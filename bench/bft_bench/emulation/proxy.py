@@ -152,7 +152,7 @@ async def _main() -> None:
     commands = await helper.commands()
     first = json.loads(await commands.readline())
     lines: dict[tuple[int, int], LinkProxy] = {}
-    uplinks = {receiver: Uplink() for _, receiver, _, _ in first["links"]}  # of the servers
+    uplinks = {receiver: Uplink() for _, receiver, _, _ in first["links"]}  # the uplinks of the servers
     ports = []
     async with contextlib.AsyncExitStack() as stack:
         for sender, receiver, host, port in first["links"]:

@@ -10,7 +10,7 @@ from bft_bench.emulation.network import Links
 from bft_bench.options import BenchOptions
 
 BUNDLE: Final = 64  # writes in a signed request, or in a transaction of etcd, while a large store is filled
-PATIENCE_S: Final = 600.0  # for anything that a large store does
+WAIT_MAX_S: Final = 600.0  # for anything that a large store does
 POLL_S: Final = 0.1
 
 

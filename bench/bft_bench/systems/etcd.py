@@ -26,7 +26,7 @@ from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import CLIENTS, links_to
 from bft_bench.helper import BFT, ProcessFailed, output_of, spawn
 from bft_bench.options import BenchOptions
-from bft_bench.systems.base import PATIENCE_S, POLL_S, ManagedSystem, System
+from bft_bench.systems.base import POLL_S, WAIT_MAX_S, ManagedSystem, System
 from bft_bench.systems.pbft import PbftSystem
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from bft_crypto.keys import PrivateKey
@@ -147,7 +147,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     async def bring_back_victim(self) -> None:
         joining = ["--initial-cluster-state=existing"] if self._is_wiped else []
         self._servers[self._victim] = await self._start([*self._command(self._victim), *joining])
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_MAX_S):
             while True:
                 with contextlib.suppress(Timeout):
                     async with self._session_at(self._victim) as session:  # a new channel has no backoff
@@ -252,7 +252,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
     async def _until_accepted(self, *arguments: str) -> None:
         """Retry an etcdctl command.  etcd refuses membership changes until the members have been connected a while."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_MAX_S):
             while True:
                 with contextlib.suppress(ProcessFailed):
                     await self._run(self._leader, *arguments)

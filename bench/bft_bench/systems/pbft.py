@@ -26,7 +26,7 @@ from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import BFT, output_of, spawn
-from bft_bench.systems.base import BUNDLE, PATIENCE_S, POLL_S, ManagedSystem, System
+from bft_bench.systems.base import BUNDLE, POLL_S, WAIT_MAX_S, ManagedSystem, System
 from bft_bench.typed_store import TypedStore
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
@@ -219,7 +219,7 @@ class PbftSystem(ManagedSystem):
     def patient_session(self) -> contextlib.AbstractAsyncContextManager[SdkSession]:
         """Connect a client that sends bundles, and whose calls outlast a restart or a view change."""
         return self._connect(
-            "default", ClientSettings(timeout_s=PATIENCE_S, bundles_max=16, bundle_operations_max=BUNDLE)
+            "default", ClientSettings(timeout_s=WAIT_MAX_S, bundles_max=16, bundle_operations_max=BUNDLE)
         )
 
     @property
@@ -233,8 +233,8 @@ class PbftSystem(ManagedSystem):
 
     async def bring_back_victim(self) -> None:
         executed = max([status["last_executed"] for status in await self.statuses() if status is not None])
-        await self._up("--replica", _VICTIM, "--timeout", PATIENCE_S)
-        async with asyncio.timeout(PATIENCE_S):
+        await self._up("--replica", _VICTIM, "--timeout", WAIT_MAX_S)
+        async with asyncio.timeout(WAIT_MAX_S):
             while True:
                 status = (await self.statuses())[_VICTIM]
                 if status is not None and status["last_executed"] >= executed and not status["transferring"]:

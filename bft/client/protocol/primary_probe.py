@@ -30,7 +30,7 @@ class PrimaryProbe:
 
     def __init__(self, chance: Callable[[], float] | None = None) -> None:
         self._chance = chance or SystemRandom().random  # so that the primary cannot predict the choice
-        self._quickest: float | None = None  # of the recent requests
+        self._quickest: float | None = None  # among the recent requests
         self._latest = 0.0
         self._after_retry = 0  # how many of the next requests count as coming after a retransmission
         self._smoothed: dict[bool, float] = {}  # latency, by whether the request went to all

@@ -139,13 +139,17 @@ class PendingRequests:
             return self._add(request, tenant, account)
         if self._replacement.under_way:
             return Rejection.OVERLOADED
-        foreseen = self._executor.foresee(request)
-        if foreseen is None:
+        disk_estimate = self._executor.estimate_disk_cost(request)
+        if disk_estimate is None:
             return Rejection.NO_SESSION
-        return self._add(request, tenant, account, foreseen) if self.disk.admits(foreseen) else Rejection.DISK_FULL
+        return (
+            self._add(request, tenant, account, disk_estimate)
+            if self.disk.admits(disk_estimate)
+            else Rejection.DISK_FULL
+        )
 
     def _add(
-        self, request: Authenticated[Request], tenant: Tenant, account: Tenant, foreseen: DiskCost | None = None
+        self, request: Authenticated[Request], tenant: Tenant, account: Tenant, disk_estimate: DiskCost | None = None
     ) -> Rejection | None:
         """Add a request to the pool, or return the reason for refusing it.
 
@@ -156,11 +160,11 @@ class PendingRequests:
         if known is not None:
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
         if self.deferred.must_wait(account, self._context.now_ns):
-            self.deferred.add(request, account, self._context.now_ns, foreseen)
+            self.deferred.add(request, account, self._context.now_ns, disk_estimate)
             return Rejection.OVERLOADED
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
             return Rejection.OVERLOADED
-        self.pool.add(request, tenant, self._context.now_ns, foreseen, account)
+        self.pool.add(request, tenant, self._context.now_ns, disk_estimate, account)
         if self.deferred.requests.queues:
             self.deferred.requests.remove(request.message.id)  # another account may have sent the same id
             self.deferred.evict()
@@ -178,7 +182,7 @@ class PendingRequests:
     def _fits_on_disk(self, pending: PendingRequest) -> bool:
         if not self.disk.is_low:
             return True
-        return pending.foreseen is not None and self.disk.admits(pending.foreseen)
+        return pending.disk_estimate is not None and self.disk.admits(pending.disk_estimate)
 
     def on_relay(self, sender: ReplicaId, request: Authenticated[Request]) -> None:
         """Handle a request that was relayed by a peer.
@@ -238,7 +242,7 @@ class PendingRequests:
         for request, disk_cost in executed.disk_costs:
             pending = self.pool.get(request.message.id)
             is_same = pending is not None and pending.request.digest == request.digest
-            self.disk.on_executed(disk_cost, pending.foreseen if pending and is_same else None)
+            self.disk.on_executed(disk_cost, pending.disk_estimate if pending and is_same else None)
         if self.deferred.requests.queues:
             for request in executed.requests:
                 self.deferred.requests.remove(request.message.id)

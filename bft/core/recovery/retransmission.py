@@ -178,14 +178,14 @@ class Retransmission:
     def status(self, *, clock_ns: int, disk: DiskRoom) -> Status:
         """Return a STATUS message that describes the replica's position."""
         return Status(
-            self._current.view,
-            self._current.active,
-            self._execution.last_executed,
-            self._checkpoints.stable.seq,
-            self._execution.executed_batches.oldest or self._execution.last_executed + 1,
-            self._context.guilty.accused,
-            clock_ns,
-            disk,
+            view=self._current.view,
+            active=self._current.active,
+            last_executed=self._execution.last_executed,
+            stable=self._checkpoints.stable.seq,
+            oldest_batch=self._execution.executed_batches.oldest or self._execution.last_executed + 1,
+            accused=self._context.guilty.accused,
+            clock_ns=clock_ns,
+            disk=disk,
         )
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
@@ -271,7 +271,7 @@ class Retransmission:
         transit_ns = self._transit_ns(self._lacking_bytes(peer, message))
         turn = (self._context.id - message.replica) % self._context.quorums.n
         if turn == 0 and peer in acks.acknowledging_peers and self._announced_ns is not None:
-            due_ns = self._announced_ns + min(transit_ns, acks.patience_ns)
+            due_ns = self._announced_ns + min(transit_ns, acks.wait_max_ns)
             if self._context.now_ns < due_ns:
                 self._held_back[peer] = due_ns
                 return

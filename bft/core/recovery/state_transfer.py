@@ -184,24 +184,24 @@ class CatchUp:
         f + 1 peers must claim to have the batch.  Otherwise a faulty peer could prevent the state transfer by sending
         one batch at a time.
         """
-        able = []
+        candidates = []
         for peer in sorted(self._sources):
             status = self._sources[peer].status
             if status is not None and status.last_executed > last_executed and status.oldest_batch <= last_executed + 1:
-                able.append(peer)
+                candidates.append(peer)
         quorums = self._context.quorums
         sources = self._sources
-        if len(able) < (quorums.weak if state_at > last_executed else 1):
+        if len(candidates) < (quorums.weak if state_at > last_executed else 1):
             self._unanswered = 0
             return False
-        free = [peer for peer in able if not self._owes_batches(peer, within_ns=self._silence_max_ns)]
+        free = [peer for peer in candidates if not self._owes_batches(peer, within_ns=self._silence_max_ns)]
         best = sorted(free, key=lambda peer: (sources[peer].was_useless, sources[peer].batches_took_ns))[: quorums.weak]
         if not best:
             return True
         peer = best[(self._turn + 1) % len(best)]
         took_ns = self._usual_ns(peer, lambda source: source.batches_took_ns)
-        patience_ns = min(2 * took_ns, self._silence_max_ns)
-        if self._awaited is not None and self._owes_batches(self._awaited, within_ns=patience_ns):
+        wait_max_ns = min(2 * took_ns, self._silence_max_ns)
+        if self._awaited is not None and self._owes_batches(self._awaited, within_ns=wait_max_ns):
             return True
         if self._unanswered >= quorums.n - 1:
             self._unanswered = 0
@@ -423,7 +423,7 @@ class CatchUp:
             return None
         due = [self._probe_ns(peer) for peer in self._queries]
         if owed := self._owed():
-            due += [owed[0].asked_ns + self._patience_ns(peer) for peer in self._idle()]
+            due += [owed[0].asked_ns + self._wait_max_ns(peer) for peer in self._idle()]
         if self._left_may_be_faulty:
             due.append(self._retarget_ns)
         return min(due, default=None)
@@ -450,7 +450,7 @@ class CatchUp:
         wait_ns = max(parameters.transfer_timeout_ns, 2 * self._sources[peer].pace.slowest_ns)
         return query.probed_ns + min(wait_ns << min(query.probes, 3), self._silence_max_ns)
 
-    def _patience_ns(self, peer: ReplicaId) -> int:
+    def _wait_max_ns(self, peer: ReplicaId) -> int:
         """Return how long to wait for another peer's nodes before asking ``peer``.  It is capped because of pauses."""
         took_ns = min(self._usual_ns(peer, lambda source: source.pace.slowest_ns), self._silence_max_ns)
         return max(self._context.parameters.transfer_timeout_ns, 2 * took_ns)
@@ -479,7 +479,7 @@ class CatchUp:
         if target is None:
             return
         for peer in self._idle():
-            overdue_ns = now_ns - self._patience_ns(peer)
+            overdue_ns = now_ns - self._wait_max_ns(peer)
             for query in self._owed():
                 if query.asked_ns <= overdue_ns:
                     self._release(query)

@@ -32,7 +32,7 @@ _TAKEN_BYTES_MAX: Final = 3 << 20
 _TAKEN_PAST_BYTES_MAX: Final = 12 << 20
 _EVENT_OVERHEAD_BYTES: Final = 512  # in memory
 _SHARE_BYTES: Final = 192  # for each subscriber's copy of a change, plus 8 per event; the events themselves are shared
-_ANSWER_BYTES_MAX: Final = 2 << 20  # of one query
+_ANSWER_BYTES_MAX: Final = 2 << 20  # for one query
 _PAUSE_S: Final = 1.0  # before retrying a watch that the replicas had no room for
 
 

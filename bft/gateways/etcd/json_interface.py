@@ -237,5 +237,5 @@ def _error_page(refused: Refused) -> Page:
 def _stream_error(refused: Refused) -> object:
     """Return the final message for a stream that has failed."""
     status = _http_status(refused)
-    told = {"grpc_code": refused.status, "http_code": status, "message": refused.text, "http_status": status.phrase}
-    return {"error": told}
+    fields = {"grpc_code": refused.status, "http_code": status, "message": refused.text, "http_status": status.phrase}
+    return {"error": fields}

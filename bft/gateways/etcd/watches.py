@@ -300,8 +300,8 @@ class _Stream:
             left = []
             for watcher in watchers:
                 async with self._sending:
-                    is_told = watcher.sent >= (revision or watcher.subscription.revision)
-                    is_over = is_told or self._watchers.get(watcher.number) is not watcher
+                    is_up_to_date = watcher.sent >= (revision or watcher.subscription.revision)
+                    is_over = is_up_to_date or self._watchers.get(watcher.number) is not watcher
                     if not (is_over or await self._send_progress(watcher.number, [watcher], revision)):
                         left.append(watcher)
             await asyncio.sleep(_RETRY_S if left else 0)

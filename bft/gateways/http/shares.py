@@ -17,7 +17,7 @@ from bft.gateways.limits import OWN_BYTES, Hold, Holdings, Limited, Limits
 USER_LIMITS: Final = {Limited.CALL: 128, Limited.SUBSCRIPTION: 16, Limited.RECEIPT: 8}
 ANONYMOUS_LIMITS: Final = {Limited.CALL: 32}
 SHARE_BYTES: Final = 16 << 20
-WINDOW_BYTES: Final = 512 << 10  # of one user's large operations that have been passed to the SDK
+WINDOW_BYTES: Final = 512 << 10  # for one user's large operations that have been passed to the SDK
 WINDOW_WAIT_S: Final = 30.0
 
 T = TypeVar("T")

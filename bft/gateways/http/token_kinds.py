@@ -11,7 +11,7 @@ _TYPES: Final = ("jwt", "jose", "at+jwt")
 _KIND_CLAIMS: Final = ("typ", "token_use")  # Keycloak and Cognito state the kind in a claim, not in the header
 _ACCESS_KINDS: Final = ("at+jwt", "bearer", "access")
 _KINDS: Final = (*_TYPES, *_ACCESS_KINDS, "id")
-_CLIENT_CLAIMS: Final = ("client_id", "azp", "cid", "appid")  # of RFC 9068, OpenID Connect, Okta and Entra ID
+_CLIENT_CLAIMS: Final = ("client_id", "azp", "cid", "appid")  # from RFC 9068, OpenID Connect, Okta and Entra ID
 _SHOWN_CHARACTERS_MAX: Final = 200
 _EXPECTED: Final = "expected an ID token or an access token"
 

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 from bft.config import Address
 from bft.config.status import ProcessStatus
-from bft.net.http import PATIENCE_S, Document, HttpServer
+from bft.net.http import WAIT_MAX_S, Document, HttpServer
 from bft.net.tcp import cannot_listen
 from bft.node.supervisor import report_readiness
 from bft.rounds.strangers import Strangers
@@ -92,7 +92,7 @@ class MonitoringServer:
 
     def _obstacle(self) -> str:
         wait_s = self._disk_wait_ns() / 1e9
-        if wait_s >= PATIENCE_S:
+        if wait_s >= WAIT_MAX_S:
             return f"waiting for its disk: a write has been pending for {wait_s:.0f} s"
         return self._hang()
 

@@ -95,8 +95,8 @@ class Copier:
         self._options = options
         self._poll_s = min(_POLL_S, options.wait_s)
         self._lag = Lag(options.wait_s)
-        self._writer: CopyWriter | None = None  # of the latest session
-        self._name = ""  # of the database
+        self._writer: CopyWriter | None = None  # from the latest session
+        self._name = ""  # identifies the database
         self._must_rebuild = options.rebuild
         self._must_clear_cache = options.rebuild
         self._fetched = 0  # the latest checkpoint that was fetched in this session

@@ -23,7 +23,7 @@ from bft.state.working_tree import WorkingTree
 
 ID: Final = "bft_id"
 _OWN_TABLES: Final = ("bft_copy", "bft_tables", "bft_set_aside")
-_SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")  # of PostgreSQL
+_SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")  # reserved by PostgreSQL
 _COLUMNS_MAX: Final = 300  # a row of PostgreSQL must fit into 8 KiB, and each value may need 24 bytes there
 _ID_BYTES_MAX: Final = 200
 
@@ -40,7 +40,7 @@ class SourceTable(NamedTuple):
     """A range of keys in one state, and the SQL table that it becomes.  The last column is `ID`."""
 
     sql: SqlTable
-    prefix: bytes  # of the keys in the tree
+    prefix: bytes  # shared by the keys in the tree
     row_of: Callable[[bytes, bytes], Row]  # from the rest of a key and its value, without `ID`; raises SetAside
     layout: str = ""  # changes whenever `row_of` may convert the same bytes differently
 

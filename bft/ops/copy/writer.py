@@ -45,10 +45,10 @@ class Head(NamedTuple):
 
     cluster: str
     service: str
-    version: int  # of the service
-    seq: int  # of the last batch
-    time_ns: int  # of that batch, since 1970
-    next_offset: int  # of the first event that the state does not reflect
+    version: int  # the version of the service
+    seq: int  # the last batch
+    time_ns: int  # the time of that batch, since 1970
+    next_offset: int  # the offset of the first event that the state does not reflect
     root: str
 
     @classmethod

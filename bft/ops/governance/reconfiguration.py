@@ -202,8 +202,8 @@ class OwnReplicas:
         settings = listen_settings(moved, site.listen or peer.host) | {"listen_admin": f"127.0.0.1:{moved.admin.port}"}
         path = replicas_by_key(self._directory).get(entry.public_key)
         if path is None or launcher.find(path) is None or peer.host != entry.peer.host:
-            told = ", ".join([f'{name} = "{value}"' for name, value in settings.items()])
-            self._report(f"stop it, move its directory there, put {told} into its replica.toml, and start it")
+            assignments = ", ".join([f'{name} = "{value}"' for name, value in settings.items()])
+            self._report(f"stop it, move its directory there, put {assignments} into its replica.toml, and start it")
             return
         await asyncio.to_thread(launcher.stop, [path])
         earlier = read_toml(path / "replica.toml")

@@ -74,7 +74,7 @@ def _batch(archive: Archive, seq: Seq) -> JournalBatch:
 
 def _signed(archive: Archive, entry: JournalEntry) -> tuple[Provenance, SignedEntry]:
     """Prove an entry against the latest checkpoint for which the archive has the necessary hashes."""
-    for checkpoint in [each.proof.checkpoint for each in reversed(archive.stretches) if each.end.size >= entry.seq]:
+    for checkpoint in [each.proof.checkpoint for each in reversed(archive.proven_ranges) if each.end.size >= entry.seq]:
         proof = archive.segments.inclusion_proof(entry.seq, checkpoint)
         if proof is not None:
             signed = SignedEntry(checkpoint.note, entry.encode(), proof)

@@ -25,12 +25,12 @@ from bft.journal.entries import JournalEntry
 from bft.journal.tree import edge_in
 from bft.ops.descriptions.commands import moment
 from bft.ops.escaping import plain
+from bft.ops.journal.descriptions import describe, event_line, operation_lines
 from bft.ops.journal.reexecution import Reexecution
+from bft.ops.journal.release_periods import ReleaseChoice, ReleasePeriod
 from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
 from bft.ops.journal.restored_state import first_difference
 from bft.ops.journal.selection import Moment, last_before
-from bft.ops.journal.stretches import ReleaseChoice, Stretch
-from bft.ops.journal.words import describe, event_line, operation_lines
 from bft.ops.progress import ignore
 from bft.proofs.evidence import open_evidence
 from bft.proofs.journal import JournalBatch, read_batch
@@ -79,7 +79,7 @@ class Replayed(NamedTuple):
     runtime: Runtime | None  #: None for the built-in service
     in_force: Versions  #: the versions in force after the last batch
     known: Versions  #: the versions that the code supports
-    stretches: tuple[Stretch, ...] = ()  #: which code executed which batches; empty for the built-in service
+    periods: tuple[ReleasePeriod, ...] = ()  #: which code executed which batches; empty for the built-in service
     fingerprint: str = ""  #: the fingerprint of the cluster's original cluster.toml
     began_with: Path | None = None  #: the file with the initial state, or None for the empty state
     from_backups: int = 0  #: how many of the last batches came from backups, and so have no recorded results
@@ -108,7 +108,7 @@ def replay_archive(
 ) -> Replayed:
     """Execute the archive from the beginning, or from the checkpoint in `backup`, keeping the state in TMPDIR.
 
-    Each stretch of batches is executed with its approved release if that is installed or in the folder `releases`, and
+    Each range of batches is executed with its approved release if that is installed or in the folder `releases`, and
     otherwise with the installed code.  If `compare` is given, the state must match that backup at its checkpoint.
     `progress` is called with the number of batches done and the total.  Raises JournalDiffers or another BftError.
     """
@@ -232,21 +232,21 @@ class Replay:
     def result(self) -> Replayed:
         run = self.run
         return Replayed(
-            run.first,
-            run.seq,
-            self._time_ns,
-            self._requests,
-            self._compared,
-            runtime_of(None if run.code is None else run.code.release),
-            run.state.in_force.versions,
-            run.known_versions,
-            tuple(self._choice.stretches),
-            self._archive.epochs.configs[0].fingerprint,
-            self._began_with,
-            self._from_backups,
-            self._prepared,
-            self._archive.path,
-            self._archive.size,
+            first=run.first,
+            last=run.seq,
+            time_ns=self._time_ns,
+            requests=self._requests,
+            compared=self._compared,
+            runtime=runtime_of(None if run.code is None else run.code.release),
+            in_force=run.state.in_force.versions,
+            known=run.known_versions,
+            periods=tuple(self._choice.periods),
+            fingerprint=self._archive.epochs.configs[0].fingerprint,
+            began_with=self._began_with,
+            from_backups=self._from_backups,
+            prepared=self._prepared,
+            archive=self._archive.path,
+            archived=self._archive.size,
         )
 
 

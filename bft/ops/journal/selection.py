@@ -17,8 +17,8 @@ from bft.journal.records import JournalEvent
 from bft.kv.summaries import Keys
 from bft.kv.types import prefix_end
 from bft.ops.descriptions.commands import describe_release_in_force
+from bft.ops.journal.descriptions import Described, describe
 from bft.ops.journal.releases import overrides_in, release_put_in_force
-from bft.ops.journal.words import Described, describe
 from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Seq

@@ -15,7 +15,7 @@ from bft.client.admin import POLL_S, Admin, JournalReader, NotServed, ProvenHead
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.errors import BftError, EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
 from bft.ops.journal.archive import ArchiveExtent, Progress
-from bft.ops.journal.mending import Mender
+from bft.ops.journal.archive_repair import ArchiveRepair
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.witnesses import Witness, WitnessClient
 from bft.ops.progress import Report, ignore
@@ -152,7 +152,7 @@ class _Sync:
         self._writer = writer
         self._reader = reader
         self._witnesses = witnesses
-        self._mender = Mender(writer, reader, progress)
+        self._archive_repair = ArchiveRepair(writer, reader, progress)
         self._progress = progress
         self._added = 0
         self._reported = 0  # the size that was last reported to the replicas
@@ -163,11 +163,19 @@ class _Sync:
         writer = self._writer
         coverage = None
         if writer.checkpoint is not None:
-            archive = Archive(writer.path, writer.epochs, writer.stretches, writer.lost)
+            archive = Archive(writer.path, writer.epochs, writer.proven_ranges, writer.lost)
             coverage = ArchiveExtent.of(archive, writer.checkpoint)
         failures = self._reader.failures
         not_cosigned = tuple(self._witnesses.failures.values())
-        return Synced(self._added, self._mender.healed, coverage, self._signed, failures, not_cosigned, writer.trouble)
+        return Synced(
+            added=self._added,
+            healed=self._archive_repair.healed,
+            coverage=coverage,
+            signed=self._signed,
+            failures=failures,
+            not_cosigned=not_cosigned,
+            trouble=writer.trouble,
+        )
 
     @property
     def _signed(self) -> int:
@@ -175,7 +183,7 @@ class _Sync:
 
     @property
     def _end(self) -> int:
-        return self._writer.stretches[-1].end.size if self._writer.stretches else 0
+        return self._writer.proven_ranges[-1].end.size if self._writer.proven_ranges else 0
 
     async def once(self, at_least: Seq, *, repair: bool = False, gaps: bool = True) -> None:
         """Sync up to the highest checkpoint that the replicas currently report."""
@@ -198,7 +206,7 @@ class _Sync:
             await self._survey()
             await self._fill(gaps=True)
         if gaps:
-            await self._mend(repair=repair)
+            await self._repair_archive(repair=repair)
         await self._publish()
         if self._end and (gaps or self._end != self._reported):
             await self._reader.report(self._end)
@@ -223,11 +231,11 @@ class _Sync:
             raise NoQuorum(f"the replicas have not signed checkpoint {at_least} of the journal in time")
 
     def _starts(self) -> set[int]:
-        return {each.start for each in self._writer.stretches}
+        return {each.start for each in self._writer.proven_ranges}
 
     async def follow(self, at_least: Seq, tell: Callable[[Synced], None], report: Report, *, repair: bool) -> None:
         """Sync until cancelled, waiting out outages.  A persistent refusal ends it, so that a supervisor notices."""
-        told: object = None
+        reported: object = None
         is_troubled = False
         refusals = 0
         gaps_at = -math.inf
@@ -238,7 +246,7 @@ class _Sync:
                 await self.once(at_least, repair=repair, gaps=gaps)
             except (NoQuorum, NotAuthorised) as error:
                 refusals = refusals + 1 if isinstance(error, NotAuthorised) else 0
-                if refusals and (told is None or refusals > _REFUSALS_MAX):
+                if refusals and (reported is None or refusals > _REFUSALS_MAX):
                     raise
                 if not is_troubled:
                     report(f"{error}; trying again")
@@ -246,9 +254,9 @@ class _Sync:
                 gaps_at = -math.inf
             else:
                 news = (self._added, self._writer.note)
-                if news != told or gaps:
+                if news != reported or gaps:
                     tell(self.result())
-                told = news
+                reported = news
                 is_troubled = False
                 refusals = 0
             at_least = 0
@@ -261,7 +269,7 @@ class _Sync:
 
     def _checkpoints(self) -> list[ProvenRoot]:
         """Return all signed checkpoints that the replicas report or the archive contains."""
-        kept = [self._writer.checkpoint, *[each.proof.checkpoint for each in self._writer.stretches]]
+        kept = [self._writer.checkpoint, *[each.proof.checkpoint for each in self._writer.proven_ranges]]
         return [*self._reader.checkpoints, *[ProvenRoot(each) for each in kept if each is not None]]
 
     async def _fill(self, *, gaps: bool) -> None:
@@ -322,14 +330,14 @@ class _Sync:
             self._writer.add(head, next((each for each in checkpoints if each.size == proof.size), proof))
             self._added += len(head.leaves)
 
-    async def _mend(self, *, repair: bool) -> None:
-        await self._mender.link(thorough=repair)
+    async def _repair_archive(self, *, repair: bool) -> None:
+        await self._archive_repair.link(thorough=repair)
         if repair:
-            self._mender.adopt()
+            self._archive_repair.adopt()
             self._commit()
-            await self._mender.repair()
+            await self._archive_repair.repair()
         else:
-            await self._mender.retry_lost()
+            await self._archive_repair.retry_lost()
         self._commit()
 
     def _commit(self) -> None:

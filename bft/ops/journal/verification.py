@@ -36,8 +36,8 @@ from bft.storage.archive_files import (
     PRIVATE,
     PUBLIC,
     TWO_HISTORIES,
+    ProvenRange,
     Published,
-    Stretch,
     epoch_files,
     load_lost,
     load_own_key,
@@ -129,12 +129,12 @@ def _readable(path: Path, epochs: Epochs) -> list[range]:
 
 def _require_covered(path: Path, published: Published, readable: list[range], *, needs_witness: bool) -> None:
     """Check that the verification covers everything that a reader would accept."""
-    if extra := without(readable, [each.batches for each in published.stretches]):
+    if extra := without(readable, [each.batches for each in published.proven_ranges]):
         raise VerificationFailed(
             f"{path} contains batches {extra[0][0]} to {extra[0][-1]}, which its public part omits"
         )
     size = published.checkpoint.size
-    end = published.stretches[-1].end.size
+    end = published.proven_ranges[-1].end.size
     if needs_witness and end > size:
         raise VerificationFailed(
             f"{path} contains batches {size + 1} to {end} after its checkpoint, so no witness has cosigned them; let a "
@@ -200,24 +200,24 @@ class _Verifier:
         self._public = public
         self._epochs = published.epochs
         self._checkpoint = published.checkpoint
-        self._stretches = published.stretches
+        self._proven_ranges = published.proven_ranges
         self._has_records = archive is not None
         lost = [] if archive is None else load_lost(archive)
-        self._archive = Archive(archive or public, published.epochs, published.stretches, lost)
+        self._archive = Archive(archive or public, published.epochs, published.proven_ranges, lost)
         self._segments = self._archive.segments
         self._proven = HashTree(SparseFile(scratch / HASHES), self._segments.interval)
         self._times: dict[Seq, int] = {}  # at the ends of the ranges, without records
         self._progress = progress
         self._done = 0
         self._files = 0
-        self._total = sum([len(each.batches) for each in self._stretches])
+        self._total = sum([len(each.batches) for each in self._proven_ranges])
 
     def run(self, own_key: NoteKey | None) -> VerifiedArchive:
         if self._has_records:
             coverage, apart = self._verify_whole()
         else:
             coverage, apart = self._verify_public()
-        size = self._stretches[-1].end.size
+        size = self._proven_ranges[-1].end.size
         for tile in upper_tiles(range(1, size + 1), size):
             self._verify_upper_tile(tile)
         signed = {each.size: each for each in [*[each.proof.checkpoint for each in apart], self._checkpoint]}
@@ -247,30 +247,30 @@ class _Verifier:
 
     # --- with the records
 
-    def _verify_whole(self) -> tuple[ArchiveExtent, list[Stretch]]:
+    def _verify_whole(self) -> tuple[ArchiveExtent, list[ProvenRange]]:
         """Verify an archive with its records.  Return its extent, and the ranges that the next range does not prove."""
-        for stretch in self._stretches:
-            for first in stretch.batches[:: self._segments.interval]:
+        for proven_range in self._proven_ranges:
+            for first in proven_range.batches[:: self._segments.interval]:
                 self._verify_segment(first)
         own = self._archive.proven_root(self._checkpoint.size)
         if own is None or own.root != self._checkpoint.root:
             raise VerificationFailed(f"{self._public / CHECKPOINT} is not the checkpoint of the archive's entries")
         apart = []
-        for before, stretch in zip([None, *self._stretches], self._stretches, strict=False):
-            self._verify_gap(0 if before is None else before.end.size, stretch.start)
+        for before, proven_range in zip([None, *self._proven_ranges], self._proven_ranges, strict=False):
+            self._verify_gap(0 if before is None else before.end.size, proven_range.start)
             if before is not None:
-                later = self._segments.edge_at(before.end.size, by=stretch.proof)
+                later = self._segments.edge_at(before.end.size, by=proven_range.proof)
                 if later is None:
                     apart.append(before)
                 compare(before.proof, later and later[1])
             with suppress(NotKept):
-                self._require_tiled(stretch, self._proven.edge_at(stretch.tiled.size))
+                self._require_tiled(proven_range, self._proven.edge_at(proven_range.tiled.size))
         covered = 0  # two ranges may share a tile
-        for stretch in self._stretches:
-            for tile, items in lower_tiles(stretch.batches, partial(proven_leaves, self._segments)):
+        for proven_range in self._proven_ranges:
+            for tile, items in lower_tiles(proven_range.batches, partial(proven_leaves, self._segments)):
                 if tile.start >= covered:
                     self._verify_tile(tile, items)
-            covered = stretch.end.size
+            covered = proven_range.end.size
         return ArchiveExtent.of(self._archive, self._checkpoint), apart
 
     def _verify_segment(self, first: Seq) -> None:
@@ -315,29 +315,29 @@ class _Verifier:
 
     # --- without the records
 
-    def _verify_public(self) -> tuple[ArchiveExtent, list[Stretch]]:
+    def _verify_public(self) -> tuple[ArchiveExtent, list[ProvenRange]]:
         """Verify the public folder.  Return its extent, and the ranges that the latest range does not prove.
 
         Without records, a range begins at its first tile.  The last one ends at the checkpoint, as it does for any
         reader of `tlog-tiles`: in a copy that was made during a sync, the list of ranges may be newer than the tiles.
         """
         size = self._checkpoint.size
-        *earlier, last = [each for each in self._stretches if each.start < size]
+        *earlier, last = [each for each in self._proven_ranges if each.start < size]
         if last.tiled.size >= size:
             raise VerificationFailed(
                 f"no tile contains batch {size}: after a gap, tiles resume at a multiple of {WIDTH}, "
                 "and until then only the whole archive can be verified"
             )
-        for stretch in earlier:
-            self._verify_bundles(stretch.tiled, stretch.proof)
+        for proven_range in earlier:
+            self._verify_bundles(proven_range.tiled, proven_range.proof)
         latest = ProvenRoot(self._checkpoint)
         end = self._verify_bundles(last.tiled, latest)
         if last.end.size == size:
             compare(last.proof, latest)
-        self._stretches = [*earlier, last._replace(end=end, proof=latest)]
+        self._proven_ranges = [*earlier, last._replace(end=end, proof=latest)]
         self._verify_level_one(last.tiled)
         apart = [each for each in earlier if self._segments.prove(each.end, latest) is None]
-        ranges = [range(each.tiled.size + 1, each.end.size + 1) for each in self._stretches]
+        ranges = [range(each.tiled.size + 1, each.end.size + 1) for each in self._proven_ranges]
         return ArchiveExtent.of_ranges(list(filter(None, ranges)), self._checkpoint, self._times.get), apart
 
     def _verify_bundles(self, start: Edge, end: ProvenRoot) -> Edge:
@@ -402,15 +402,15 @@ class _Verifier:
 
     # --- tiles
 
-    def _require_tiled(self, stretch: Stretch, edge: Edge) -> None:
-        if edge != stretch.tiled:
+    def _require_tiled(self, proven_range: ProvenRange, edge: Edge) -> None:
+        if edge != proven_range.tiled:
             raise VerificationFailed(f"{self._public}: the list of ranges contains an incorrect tree at {edge.size}")
 
     def _verify_upper_tile(self, tile: Tile) -> None:
         """Verify a tile above level 0.  A tile that spans a gap is optional, because release 0.1 wrote none."""
         known, hashes = known_hashes(tile, self._proven)
         end = known.start + known.width * known.span
-        is_due = any(each.start <= known.start and end <= each.end.size for each in self._stretches)
+        is_due = any(each.start <= known.start and end <= each.end.size for each in self._proven_ranges)
         if hashes:
             self._verify_tile(known, hashes, is_due=is_due)
 

@@ -28,7 +28,7 @@ class Pods:
     """The `Supervisor` of the pods of the replicas in a member's directory."""
 
     def __init__(self, cluster: ClusterDirectory, *, timeout_s: float, kubectl: Kubectl | None = None) -> None:
-        self.patience_s = timeout_s  # another pod may be moving to a different node
+        self.wait_max_s = timeout_s  # another pod may be moving to a different node
         self._cluster = cluster
         self._kubectl = kubectl or Kubectl(cluster.config.cluster, Placement.load(cluster.directory).namespace)
         own = [entry for entry in cluster.config.replicas if cluster.replica(entry.id).is_dir()]
@@ -74,11 +74,11 @@ class Pods:
         release_to_override(self._cluster, replicas, observe(self._cluster), is_allowed=False)
         self._kubectl.delete(list(self._old.values()))
         report("stopping the replicas")
-        deadline = time.monotonic() + self.patience_s
+        deadline = time.monotonic() + self.wait_max_s
         for replica in replicas:
             while why := self._why_not_ready(replica):
                 if time.monotonic() > deadline:
-                    raise NotReady(f"restart aborted: after {self.patience_s:g} s (--timeout), {why}", log_tail=())
+                    raise NotReady(f"restart aborted: after {self.wait_max_s:g} s (--timeout), {why}", log_tail=())
                 time.sleep(_POLL_S)
         report("the replicas vote again")
 

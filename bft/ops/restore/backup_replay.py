@@ -140,13 +140,13 @@ def replay(
     later = sum([len(range(max(part.start, seq + 1), part.stop)) for part in kept])
     later += sum([each > seq and not any(each in part for part in kept) for each in chosen])
     return BackedUpState(
-        snapshot,
-        seq,
-        epochs.config_at(seq),
-        epochs,
-        checkpoint,
-        signers,
-        tuple(sorted(retired)),
+        snapshot=snapshot,
+        seq=seq,
+        config=epochs.config_at(seq),
+        epochs=epochs,
+        checkpoint=checkpoint,
+        signers=signers,
+        retired=tuple(sorted(retired)),
         prepared=sum([not batch.is_committed for batch in stored]),
         archived=seq - checkpoint - len(stored),
         left_out=0 if is_over and not kept else later,

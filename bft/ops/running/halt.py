@@ -29,7 +29,7 @@ from bft_crypto.certificates import Role
 _POLL_S: Final = 0.3
 _STEP_S: Final = 2.0
 _GRACE_S: Final = 10.0
-_PATIENCE_S: Final = 2.0  # for a checkpoint that has just been taken to become stable
+_WAIT_MAX_S: Final = 2.0  # for a checkpoint that has just been taken to become stable
 
 
 def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore) -> None:
@@ -72,7 +72,7 @@ def resume(
         )
     quorums = Quorums.of(parameters.n)
     began = time.monotonic()
-    told = ""
+    reported = ""
     while True:
         observations = observe(cluster, needs_root=True)
         check_certificate(cluster, observations)
@@ -84,7 +84,7 @@ def resume(
         is_split = len(answering) < quorums.quorum or len(states) > len({seq for seq, _ in states})
         reached = quorums.vouched([o.status.last_executed for o in observations])
         if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
-            outcome = "has resumed" if was_restarted or told else "is not halted"
+            outcome = "has resumed" if was_restarted or reported else "is not halted"
             report(f"the cluster {outcome}: checkpoint {stable} is stable")
             return
         if agreeing < quorums.quorum:
@@ -92,8 +92,8 @@ def resume(
                 f"{agreeing} of {quorums.n} replicas have the same state, but {quorums.quorum} are required; every "
                 "member must install the corrected service and restart with `bft cluster resume --accept-results`"
             )
-        elif time.monotonic() < began + _PATIENCE_S:
-            waiting = told
+        elif time.monotonic() < began + _WAIT_MAX_S:
+            waiting = reported
         elif executed < stable + parameters.window:
             waiting = f"checkpoint {stable + parameters.window} has not been reached yet"
             asyncio.run(_order_batches(cluster, identity, stable + parameters.window - executed))
@@ -104,8 +104,8 @@ def resume(
             asyncio.run(_release(cluster, who, root))
         if time.monotonic() > began + timeout_s:
             raise NotReady(f"the cluster has not resumed: {waiting}", log_tail=())
-        if waiting != told:
-            told = waiting
+        if waiting != reported:
+            reported = waiting
             report(f"waiting: {waiting}")
         time.sleep(_POLL_S)
 

@@ -80,7 +80,7 @@ class RollingRestart:
 
         Returns that replica, the verdict just before, and the monotonic time of the restart.
         """
-        deadline = time.monotonic() + self._supervisor.patience_s
+        deadline = time.monotonic() + self._supervisor.wait_max_s
         announced = None
         while True:
             observations = observe(self._cluster, needs_root=True)

@@ -14,7 +14,7 @@ from bft.ops.status.observation import Observation
 class Supervisor(Protocol):
     """Whatever runs a member's replicas.  The methods may raise BftError."""
 
-    patience_s: float  # how long to wait until the cluster can do without the next replica
+    wait_max_s: float  # how long to wait until the cluster can do without the next replica
 
     def select(self, only: int | None) -> list[int]:
         """Return the replicas to restart, after checking that all of them can be."""
@@ -44,7 +44,7 @@ class Supervisor(Protocol):
 class Processes:
     """The `Supervisor` of the local processes that `bft cluster up` has started."""
 
-    patience_s = 10.0  # for replicas that are too busy to answer or are in a view change
+    wait_max_s = 10.0  # for replicas that are too busy to answer or are in a view change
 
     def __init__(self, cluster: ClusterDirectory, *, grace_s: float) -> None:
         self._cluster: Final = cluster

@@ -296,7 +296,15 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
     except BftError as error:
         return replace(unreachable(str(error)), denies_access=isinstance(error, _Denied))
     proofs, invalid_evidence = verify_accusations(status.evidence, config)
-    return Observation(replica, config.replicas[replica].peer, asked, status, "", proofs, invalid_evidence)
+    return Observation(
+        id=replica,
+        address=config.replicas[replica].peer,
+        asked=asked,
+        status=status,
+        trouble="",
+        proofs=proofs,
+        invalid_evidence=invalid_evidence,
+    )
 
 
 def why_not_ready(listen_admin: Address) -> str:

@@ -230,11 +230,11 @@ class Launder(Behaviour):
 
 def _votes(header: Header, context: BehaviourContext) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
     sign = context.signer.sign
-    told = header.message
+    pre_prepare = header.message
     votes: list[Authenticated[Prepare] | Authenticated[Commit]] = []
-    if told.replica != context.id:
+    if pre_prepare.replica != context.id:
         votes.append(sign(Prepare(header, context.id)))
-    return [*votes, sign(Commit(told.view, told.seq, told.digest, context.id))]
+    return [*votes, sign(Commit(pre_prepare.view, pre_prepare.seq, pre_prepare.digest, context.id))]
 
 
 def _reveals_commit(message: object) -> bool:

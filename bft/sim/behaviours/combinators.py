@@ -176,9 +176,9 @@ class OnlyTo(Behaviour):
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         targets = self._targets(context)
-        told = [part for effect in self._inner.transform(effects, context) for part in _apart(effect, context)]
+        transformed = [part for effect in self._inner.transform(effects, context) for part in _apart(effect, context)]
         honest = [part for effect in effects for part in _apart(effect, context)]
-        return [effect for effect in told if self._is_for(effect, targets, otherwise=True)] + [
+        return [effect for effect in transformed if self._is_for(effect, targets, otherwise=True)] + [
             effect for effect in honest if not self._is_for(effect, targets, otherwise=True)
         ]
 

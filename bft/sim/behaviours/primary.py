@@ -47,13 +47,13 @@ class Equivocate(Behaviour):
         if honest is None:
             return (effect,)
 
-        def told(target: ReplicaId) -> Proposal:
+        def proposal_for(target: ReplicaId) -> Proposal:
             number = self._story(target, context)
             if not number:
                 return honest
             return other_proposal(honest, replace(honest.batch, time_ns=honest.batch.time_ns + number), context)
 
-        return send_each(effect, told, context)
+        return send_each(effect, proposal_for, context)
 
 
 class BodySwap(Behaviour):

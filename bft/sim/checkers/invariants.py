@@ -149,7 +149,7 @@ class Checker(HostObserver):
             certificates=proven,
             fail=self._fail,
         )
-        self._processes: dict[ReplicaId, ProcessChecks] = {}  # of each correct replica's latest process
+        self._processes: dict[ReplicaId, ProcessChecks] = {}  # for each correct replica's latest process
         self._parameters = parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = sizes_max(parameters)

@@ -320,10 +320,10 @@ def _line(operation: RecordedCall, origin_ns: int) -> str:
     place = ""
     if operation.witness is not None:
         place = f" {operation.witness}"
-    return f"  {operation.client}: {operation.action} => {_told(operation)} [{invoked} .. {returned} ms]{place}"
+    return f"  {operation.client}: {operation.action} => {_result_text(operation)} [{invoked} .. {returned} ms]{place}"
 
 
-def _told(operation: RecordedCall) -> str:
+def _result_text(operation: RecordedCall) -> str:
     result = operation.result
     match operation.action, result:
         case PutAction(), _:

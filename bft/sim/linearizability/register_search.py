@@ -81,7 +81,7 @@ class _Timeline:
         starts = [step.start for step in self._open]
         self._open_count = [bisect_right(starts, end) for end, _ in closed]  # that have started by each end
         self._open_requires = {step.requires for step in self._open}
-        self._readers: dict[int, list[int]] = {}  # of each requirement, by end
+        self._readers: dict[int, list[int]] = {}  # for each requirement, by end
         for position, required in enumerate(self._requires):
             self._readers.setdefault(required, []).append(position)
         writers = Counter([initial, *(step.writes for step in steps)])

@@ -238,7 +238,7 @@ class Host:
         self._late_votes: set[Any] = set()  # whose records are not durable
         self._unsynced: list[Callable[[], None]] = []  # what follows the next sync
         self._is_syncing = False
-        self._head: tuple[CheckpointCertificate, bytes] | None = None  # of the saved state, from the next commit on
+        self._head: tuple[CheckpointCertificate, bytes] | None = None  # the saved state's, from the next commit on
         make: Callable[..., Replica] = Replica
         if self.behaviour is not None:
             make = partial(

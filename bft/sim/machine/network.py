@@ -119,7 +119,7 @@ class SimulatedNetwork:
     def cut(self, links: Iterable[Link]) -> None:
         self._cut.update(links)
 
-    def mend(self, links: Iterable[Link]) -> None:
+    def restore_links(self, links: Iterable[Link]) -> None:
         self._cut -= Counter(links)
 
     def hold(self, hold: Hold) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 import bft
 from bft.client import _journal_receipts
-from bft.client._journal_receipts import JournalReceipts, Patience
+from bft.client._journal_receipts import JournalReceipts, WaitPolicy
 from bft.codec import WIRE_VERSIONS, Limits, ReceiptAnswer, Unproven, decode_body
 from bft.proofs.envelope import ProofFile, Provenance
 from bft.proofs.epochs import Epochs
@@ -73,11 +73,11 @@ class Replicas:
         pass
 
     async def event(self, *, prefix: bytes = b"", timeout: float = 60, hurry: Any = None) -> bft.EventReceipt:
-        patience = Patience(asyncio.get_running_loop().time() + timeout, hurry)
+        patience = WaitPolicy(asyncio.get_running_loop().time() + timeout, hurry)
         return await self.receipts.of_event(PAID.offset, prefix, NAME, patience)
 
     async def calls(self) -> list[bft.Receipt]:
-        return await self.receipts.of_calls(100, NAME, Patience(asyncio.get_running_loop().time() + 60))
+        return await self.receipts.of_calls(100, NAME, WaitPolicy(asyncio.get_running_loop().time() + 60))
 
 
 def in_turn(*answers: Any) -> Callable[[Any], Any]:

@@ -197,7 +197,17 @@ def outcome_of(
     if results is None:
         executed = status is ReplyStatus.EXECUTED
         results = tuple(encode_ok(b"result of " + operation) for operation in message.operations) if executed else ()
-    return Outcome(message.client, message.session, message.number, request.digest, seq, status, results, NAME, TIME_NS)
+    return Outcome(
+        client=message.client,
+        session=message.session,
+        number=message.number,
+        request_digest=request.digest,
+        seq=seq,
+        status=status,
+        results=results,
+        name=NAME,
+        time_ns=TIME_NS,
+    )
 
 
 def reply_of(outcome: Outcome, replica: int, *, view: int = 0) -> Reply:

@@ -23,7 +23,17 @@ from tests.unit.codec.auth_messages import CLIENT_KEY, SIGNERS, D, N, forged, ga
 
 
 def outcome(number):
-    return Outcome(CLIENT_KEY.public.raw, 1, number, D, 9, ReplyStatus.EXECUTED, (b"ok",), "alice", 1)
+    return Outcome(
+        client=CLIENT_KEY.public.raw,
+        session=1,
+        number=number,
+        request_digest=D,
+        seq=9,
+        status=ReplyStatus.EXECUTED,
+        results=(b"ok",),
+        name="alice",
+        time_ns=1,
+    )
 
 
 def reply(replica=1, index=1):
@@ -75,7 +85,20 @@ class TestEarlyReplies:
     def test_the_largest_early_reply_reaches_a_client(self):
         most, result = (1 << 64) - 1, bytes(EARLY_RESULT_BYTES_MAX // EARLY_OPERATIONS_MAX)
         results, name = (result,) * EARLY_OPERATIONS_MAX, "n" * NAME_LENGTH_MAX
-        early = EarlyReply(most, Outcome(D, most, most, D, most, ReplyStatus.EXECUTED, results, name, most))
+        early = EarlyReply(
+            most,
+            Outcome(
+                client=D,
+                session=most,
+                number=most,
+                request_digest=D,
+                seq=most,
+                status=ReplyStatus.EXECUTED,
+                results=results,
+                name=name,
+                time_ns=most,
+            ),
+        )
         ((_, body),) = FrameSplitter(gate().limits.sdk).feed(encode_frame(early))
         assert open_early_reply(body, gate().limits) == early
 

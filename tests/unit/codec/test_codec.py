@@ -487,7 +487,17 @@ class TestResults:
 
     @staticmethod
     def reply(results):
-        outcome = Outcome(D, 1, 2, D, 300, ReplyStatus.EXECUTED, (b"r",) * results, "alice", 1)
+        outcome = Outcome(
+            client=D,
+            session=1,
+            number=2,
+            request_digest=D,
+            seq=300,
+            status=ReplyStatus.EXECUTED,
+            results=(b"r",) * results,
+            name="alice",
+            time_ns=1,
+        )
         return Replies((Reply(outcome, signed(BatchResult(5, 300, D, 1)), 0, 1, b""),))
 
     def test_an_outcome_may_have_no_result(self):
@@ -524,7 +534,17 @@ def test_the_largest_new_view_fits_its_frame_and_fills_most_of_it(n):
 
 def test_a_status_is_as_long_as_its_bound_allows():
     top = 2**64 - 1
-    frame = encode_frame(Status(top, True, top, top, top, tuple(range(N)), top))
+    frame = encode_frame(
+        Status(
+            view=top,
+            active=True,
+            last_executed=top,
+            stable=top,
+            oldest_batch=top,
+            accused=tuple(range(N)),
+            clock_ns=top,
+        )
+    )
     assert len(frame) - 4 == LIMITS.peer[MessageType.STATUS]
 
 

@@ -65,7 +65,20 @@ def test_a_cached_outcome_takes_at_most_its_footprint() -> None:
     with traced() as memory:
         results = [tuple([bytes(16) for _ in range(count)]) for count in (1, 1, 1, 1024)]
         status = m.ReplyStatus.EXECUTED
-        outcomes = [m.Outcome(bytes(32), BIG + 1, BIG + 2, bytes(32), BIG, status, each, "", BIG) for each in results]
+        outcomes = [
+            m.Outcome(
+                client=bytes(32),
+                session=BIG + 1,
+                number=BIG + 2,
+                request_digest=bytes(32),
+                seq=BIG,
+                status=status,
+                results=each,
+                name="",
+                time_ns=BIG,
+            )
+            for each in results
+        ]
         size = sum([footprint.of_outcome(outcome) for outcome in outcomes if outcome.leaf])
     assert memory.kept <= size
 

@@ -45,7 +45,17 @@ def cluster(tmp_path_factory) -> ClusterConfig:
     )
     parameters = Parameters(n=4, request_timeout_ns=1500 * MS, window=512)
     replicas = tuple(entry(i) for i in range(4))
-    return ClusterConfig("c-1", 0, "a.b:C", members, replicas, parameters, {"history_seconds": 7}, 2, policy=POLICY)
+    return ClusterConfig(
+        cluster="c-1",
+        epoch=0,
+        service="a.b:C",
+        members=members,
+        replicas=replicas,
+        parameters=parameters,
+        service_options={"history_seconds": 7},
+        threshold=2,
+        policy=POLICY,
+    )
 
 
 @pytest.fixture

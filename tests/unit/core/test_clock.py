@@ -81,7 +81,18 @@ class Backup(Stage):
 
     def status(self, replica: int, *, ahead_ns: int) -> None:
         """A peer that has executed as far reports a reading."""
-        self.receive(replica, Status(0, True, self.seq, 0, 1, (), self.reading_ns + ahead_ns))
+        self.receive(
+            replica,
+            Status(
+                view=0,
+                active=True,
+                last_executed=self.seq,
+                stable=0,
+                oldest_batch=1,
+                accused=(),
+                clock_ns=self.reading_ns + ahead_ns,
+            ),
+        )
 
 
 @pytest.fixture
@@ -221,7 +232,12 @@ def test_a_liar_and_a_replica_that_was_set_back_by_an_hour_do_not_stop_the_prima
     begun_ns = primary.commit_batch(1).clock_ns
     primary.wait(SECOND)
     for replica in (2, 3):
-        primary.receive(replica, Status(0, True, 1, 0, 1, (), begun_ns - HOUR))
+        primary.receive(
+            replica,
+            Status(
+                view=0, active=True, last_executed=1, stable=0, oldest_batch=1, accused=(), clock_ns=begun_ns - HOUR
+            ),
+        )
     (proposal,) = sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal)
     assert proposal.batch.clock_ns == begun_ns + SECOND
 
@@ -352,7 +368,12 @@ def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_
     primary.wait(HOUR)
     primary.stop()
     primary.restart()
-    late, right = (Status(0, True, 1, 0, 1, (), begun_ns + passed_ns) for passed_ns in (0, HOUR))
+    late, right = (
+        Status(
+            view=0, active=True, last_executed=1, stable=0, oldest_batch=1, accused=(), clock_ns=begun_ns + passed_ns
+        )
+        for passed_ns in (0, HOUR)
+    )
     primary.receive(3, late)
     primary.receive(1, right)
     assert sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal) == []
@@ -366,7 +387,9 @@ def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_t
     begun_ns = primary.replica._executor.time_ns
     primary.stop()
     primary.restart()
-    primary.receive(3, Status(0, True, 1, 0, 1, (), begun_ns + HOUR))
+    primary.receive(
+        3, Status(view=0, active=True, last_executed=1, stable=0, oldest_batch=1, accused=(), clock_ns=begun_ns + HOUR)
+    )
     primary.step(ClientRequest(primary.request(2), TENANT))
     assert sent(primary.wait(2 * SECOND), Proposal)
 
@@ -379,7 +402,18 @@ def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int
     proof = primary.prepared(view=0, seq=1, digest=first.digest)
     primary.wait(2 * SECOND)
     for replica in (2, 3):
-        primary.receive(replica, Status(0, True, executed, 0, 1, (), primary.replica._clock.read_ns()))
+        primary.receive(
+            replica,
+            Status(
+                view=0,
+                active=True,
+                last_executed=executed,
+                stable=0,
+                oldest_batch=1,
+                accused=(),
+                clock_ns=primary.replica._clock.read_ns(),
+            ),
+        )
     for replica in (2, 3):
         primary.receive(replica, primary.view_change(replica, view=1, prepared=(proof,)))
     (proposal,) = sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal)
@@ -430,7 +464,9 @@ def test_a_liar_cannot_make_a_correct_primary_propose_a_reading_that_is_refused(
     cluster.dead = {2}
     restart(cluster, 0)
     now_ns = cluster.stages[0].replica._clock.read_ns()
-    cluster.tell(0, Received(3, Status(0, True, 1, 0, 1, (), 1)))
+    cluster.tell(
+        0, Received(3, Status(view=0, active=True, last_executed=1, stable=0, oldest_batch=1, accused=(), clock_ns=1))
+    )
     cluster.order(2)
     assert cluster.stages[0].replica._executor.time_ns >= now_ns
 

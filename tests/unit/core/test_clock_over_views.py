@@ -49,7 +49,9 @@ def test_the_vote_follows_when_the_earlier_batch_is_executed(idle: Stage) -> Non
 def test_no_vote_follows_when_a_later_view_held_the_clock_back_in_the_earlier_batch(idle: Stage) -> None:
     propose(idle, 3, idle.now.wall_ns)
     for peer in (0, 1, 3):
-        idle.receive(peer, Status(0, True, 2, 0, 1, (), 0))
+        idle.receive(
+            peer, Status(view=0, active=True, last_executed=2, stable=0, oldest_batch=1, accused=(), clock_ns=0)
+        )
     idle.wait(SECOND)
     held_back = batch_at(idle, 2, idle.executor.time_ns + 1)
     commits = tuple(idle.commit(peer, view=1, seq=2, digest=held_back.digest) for peer in (0, 1, 3))

@@ -33,7 +33,7 @@ def registered(service: StateMachine | None = None) -> Stage:
     return stage
 
 
-def foretold(happened: list[Any]) -> list[Outcome]:
+def predicted(happened: list[Any]) -> list[Outcome]:
     return [e.reply.outcome for e in happened if isinstance(e, SendReply) and isinstance(e.reply, EarlyReply)]
 
 
@@ -44,7 +44,7 @@ def reported(happened: list[Any]) -> list[int]:
 def test_the_early_replies_to_a_small_batch_have_the_outcomes_of_its_execution():
     happened = registered().order(2, operation(1, PUT), operation(2, *[PUT] * (EARLY_OPERATIONS_MAX - 1)))
     assert len(outcomes(happened)) == 2
-    assert foretold(happened) == outcomes(happened)
+    assert predicted(happened) == outcomes(happened)
     assert reported(happened) == []
 
 
@@ -52,7 +52,7 @@ def test_the_early_replies_to_a_small_batch_have_the_outcomes_of_its_execution()
 def test_a_large_batch_is_executed_only_once(operations):
     happened = registered().order(2, operation(1, *operations))
     assert outcomes(happened)
-    assert foretold(happened) == []
+    assert predicted(happened) == []
 
 
 def test_a_service_that_gives_another_result_than_in_the_dry_run_is_reported():
@@ -63,7 +63,7 @@ def test_a_service_is_not_reported_when_another_batch_commits_than_was_foretold(
     stage = registered()
     batch = Batch(stage.now.wall_ns, (operation(1, PUT),))
     stage.receive(0, stage.proposal(seq=2, batch=batch))
-    assert foretold(stage.receive(2, stage.prepare(2, seq=2, digest=batch.digest)))
+    assert predicted(stage.receive(2, stage.prepare(2, seq=2, digest=batch.digest)))
     first = stage.prepared(view=0, seq=1, digest=Batch(stage.now.wall_ns, (register(),)).digest)
     stage.receive(2, stage.new_view(2, [stage.view_change(peer, view=2, prepared=(first,)) for peer in (0, 2, 3)]))
     other = Batch(stage.now.wall_ns, (operation(2, PUT),))
@@ -80,8 +80,8 @@ def test_a_replica_that_repairs_its_state_foretells_nothing():
     pair.wrong.receive(0, pair.certificate(4))
     assert pair.wrong.replica.repairing
     pair.order(5, 5)
-    assert [outcome.seq for outcome in foretold(pair.honest.effects)] == [2, 3, 4, 5]
-    assert [outcome.seq for outcome in foretold(pair.wrong.effects)] == [2, 3, 4]
+    assert [outcome.seq for outcome in predicted(pair.honest.effects)] == [2, 3, 4, 5]
+    assert [outcome.seq for outcome in predicted(pair.wrong.effects)] == [2, 3, 4]
 
 
 def test_nothing_is_foretold_after_the_last_batch_of_an_epoch():
@@ -89,4 +89,4 @@ def test_nothing_is_foretold_after_the_last_batch_of_an_epoch():
     stage = over(registered())
     stage.order(5, operation(5, PUT))
     assert stage.replica.last_prepared == 5
-    assert foretold(stage.effects)[-1].seq == 4
+    assert predicted(stage.effects)[-1].seq == 4

@@ -88,14 +88,34 @@ def test_prepares_of_a_new_view_are_verified_until_it_commits_though_the_batch_c
 
 
 def test_a_result_that_a_client_asks_for_again_is_not_hashed_again():
-    outcome = Outcome(bytes(32), 1, 1, bytes(32), 1, ReplyStatus.EXECUTED, (b"result",), "alice", 1)
+    outcome = Outcome(
+        client=bytes(32),
+        session=1,
+        number=1,
+        request_digest=bytes(32),
+        seq=1,
+        status=ReplyStatus.EXECUTED,
+        results=(b"result",),
+        name="alice",
+        time_ns=1,
+    )
     first = outcome.leaf
     assert outcome.leaf is first
 
 
 @pytest.mark.parametrize("results", [(), (b"",), (b"one", b"", b"three")])
 def test_the_leaf_of_an_outcome_is_the_tagged_digest_of_its_parts(results):
-    outcome = Outcome(b"c" * 32, 1, 2, b"d" * 32, 2**64 - 1, ReplyStatus.REFUSED, results, "alice", 7)
+    outcome = Outcome(
+        client=b"c" * 32,
+        session=1,
+        number=2,
+        request_digest=b"d" * 32,
+        seq=2**64 - 1,
+        status=ReplyStatus.REFUSED,
+        results=results,
+        name="alice",
+        time_ns=7,
+    )
     numbers = b"".join(number.to_bytes(8) for number in (1, 2, 2**64 - 1, ReplyStatus.REFUSED, 7))
     assert outcome.leaf == tagged(b"bft-outcome-v1", b"c" * 32, b"alice", numbers, b"d" * 32, *results)
 

@@ -207,7 +207,7 @@ def test_a_peer_that_changes_its_position_gets_no_large_copy_while_another_is_in
 def test_a_new_view_that_found_no_connection_is_sent_once_there_is_one() -> None:
     scene = begun(slots=120, absent=(0,))
     scene.stage.step(Connected(0))
-    scene.stage.wait(scene.stage.replica._view_changes.acks.patience_ns)
+    scene.stage.wait(scene.stage.replica._view_changes.acks.wait_max_ns)
     assert 0 in new_views(scene.status(0))
 
 

@@ -38,6 +38,14 @@ def request(session: Session, number: int, acked: int = 0) -> Request:
 
 def execute(sessions: Sessions, session: Session, message: Request, *, position: int, result: bytes = b"r") -> None:
     outcome = Outcome(
-        message.client, message.session, message.number, bytes(32), 1, ReplyStatus.EXECUTED, (result,), session.name, 9
+        client=message.client,
+        session=message.session,
+        number=message.number,
+        request_digest=bytes(32),
+        seq=1,
+        status=ReplyStatus.EXECUTED,
+        results=(result,),
+        name=session.name,
+        time_ns=9,
     )
     sessions.record(session, message.number, outcome, acked=message.acked, position=position)

@@ -101,10 +101,10 @@ def test_dry_run_execution_and_replay_agree_on_both_sides_of_the_boundary(kind: 
     stage = Stage(n=4, me=1, service=Nested())
     stage.order(1, register())
     request = operation(1, b"%s %d" % (kind, least - 1), b"%s %d" % (kind, least))
-    (foretold,) = stage.executor.dry_run(Batch(stage.now.wall_ns, (request,)))
+    (predicted,) = stage.executor.dry_run(Batch(stage.now.wall_ns, (request,)))
     (executed,) = outcomes(stage.order(2, request))
     assert (
-        foretold.results
+        predicted.results
         == executed.results
         == tuple([apply(ReplicatedState(Nested()), each) for each in request.message.operations])
     )

@@ -34,11 +34,11 @@ class Bench:
         """The disk cost of a request as foreseen, and as executed."""
         self.number += 1
         request, root = operation(self.number, *operations, kind=kind, acked=self.number - 1), self.executor.root()
-        foreseen = self.executor.foresee(request)
-        assert foreseen is not None
+        disk_estimate = self.executor.estimate_disk_cost(request)
+        assert disk_estimate is not None
         assert self.executor.root() == root
         executed = self.executor.execute(Batch(BEGIN_NS, (request,)), with_disk_costs=True).disk_costs
-        return foreseen, executed[0][1] if executed else DiskCost()
+        return disk_estimate, executed[0][1] if executed else DiskCost()
 
 
 @pytest.fixture

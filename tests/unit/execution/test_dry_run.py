@@ -100,15 +100,15 @@ def test_a_dry_run_tells_the_first_outcomes_and_changes_nothing(batches, rules, 
             number = max(1, number + step)
             requests.append(operation(number, *operations, acked=number - 1 if acknowledges else 0))
         batch = Batch(time_ns, tuple(requests), (), time_ns)
-        foretold = running_dry.dry_run(batch)
+        predicted = running_dry.dry_run(batch)
         assert running_dry.root() == plain.root()
         executed = running_dry.execute(batch)
         assert executed == plain.execute(batch)
-        assert foretold == executed.outcomes[: len(foretold)]
+        assert predicted == executed.outcomes[: len(predicted)]
         assert running_dry.root() == plain.root()
 
 
-def foretold_of(*operations: bytes) -> int:
+def predicted_count(*operations: bytes) -> int:
     """How many requests a dry run answers, of a batch with one request for each operation."""
     requests = [operation(number, each, acked=number - 1) for number, each in enumerate(operations, start=1)]
     return len(executor_with().dry_run(Batch(BEGIN_NS, tuple(requests), (), BEGIN_NS)))
@@ -116,7 +116,7 @@ def foretold_of(*operations: bytes) -> int:
 
 def test_a_dry_run_covers_the_usual_operations():
     get, lease = kv.encode_get(b"a"), kv.encode_lease_grant(7, 5)
-    assert foretold_of(kv.encode_range(b"a", b"c"), PUT, get, kv.encode_cas(b"a", b"1", b"2"), lease) == 5
+    assert predicted_count(kv.encode_range(b"a", b"c"), PUT, get, kv.encode_cas(b"a", b"1", b"2"), lease) == 5
 
 
 def test_a_query_in_a_dry_run_sees_the_writes_before_it():
@@ -127,25 +127,25 @@ def test_a_query_in_a_dry_run_sees_the_writes_before_it():
     executor.execute(Batch(BEGIN_NS, (register(),), (), BEGIN_NS))
     query = operation(2, kv.encode_get(b"a"), kind=RequestKind.QUERY, acked=1)
     batch = Batch(BEGIN_NS, (operation(1, PUT), query), (), BEGIN_NS)
-    foretold = executor.dry_run(batch)
-    assert len(foretold) == 2
-    assert foretold == executor.execute(batch).outcomes
+    predicted = executor.dry_run(batch)
+    assert len(predicted) == 2
+    assert predicted == executor.execute(batch).outcomes
 
 
 def test_a_dry_run_ends_before_a_result_that_fits_no_early_reply():
-    assert foretold_of(LARGE, kv.encode_get(b"a"), PUT) == 1
+    assert predicted_count(LARGE, kv.encode_get(b"a"), PUT) == 1
 
 
 def test_a_dry_run_ends_before_an_expensive_operation():
-    assert foretold_of(PUT, EXPENSIVE, PUT) == 1
+    assert predicted_count(PUT, EXPENSIVE, PUT) == 1
 
 
-@pytest.mark.parametrize(("before_ns", "is_foretold"), [(1, True), (0, False)])
-def test_no_result_is_foretold_from_the_very_instant_in_which_a_key_expires(before_ns: int, is_foretold: bool) -> None:
+@pytest.mark.parametrize(("before_ns", "is_predicted"), [(1, True), (0, False)])
+def test_no_result_is_foretold_from_the_very_instant_in_which_a_key_expires(before_ns: int, is_predicted: bool) -> None:
     """Otherwise an early reply would show a key that the execution finds expired."""
     executor = BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), ReplicatedState(kv.KeyValue()))
     executor.execute(Batch(BEGIN_NS, (register(), operation(1, kv.encode_put(b"a", b"1", 1)))))
     assert executor.state.timers.due_ns is not None
     batch = Batch(executor.state.timers.due_ns - before_ns, (operation(2, kv.encode_get(b"a")),))
-    foretold = executor.dry_run(batch)
-    assert foretold == executor.execute(batch).outcomes[:is_foretold]
+    predicted = executor.dry_run(batch)
+    assert predicted == executor.execute(batch).outcomes[:is_predicted]

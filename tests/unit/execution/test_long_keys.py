@@ -142,10 +142,10 @@ def test_a_dry_run_among_long_keys_is_exact_up_to_the_first_write(long):
 
     operations = [kv.encode_get(group(1)), kv.encode_put(group(1), b""), kv.encode_get(group(2))]
     scratch = long.state.operations.scratch()
-    foretold = [(run(scratch, operation), scratch.is_exact) for operation in operations]
+    predicted = [(run(scratch, operation), scratch.is_exact) for operation in operations]
     long.state.pass_time(seq=long.seq + 1, time_ns=long.time_ns)
-    assert foretold[:2] == [(run(long.state, operation), True) for operation in operations[:2]]
-    assert foretold[2][1] is False
+    assert predicted[:2] == [(run(long.state, operation), True) for operation in operations[:2]]
+    assert predicted[2][1] is False
 
 
 NEIGHBOUR = group(3) + b"\1"

@@ -83,9 +83,9 @@ def test_an_ordered_query_sees_the_writes_of_its_batch_and_gets_no_early_reply()
     executor = executor_of(kv.KeyValue())
     get, others = kv.encode_get(b"a"), (kv.encode_status(), kv.encode_events(1))
     ordered = batch(operation(1, kv.encode_put(b"a", b"new")), query(2, get), query(3, *others), operation(4, *others))
-    foretold, outcomes = executor.dry_run(ordered), sent(executor.execute(ordered))
-    assert len(foretold) == 1
-    assert foretold == outcomes[: len(foretold)]
+    predicted, outcomes = executor.dry_run(ordered), sent(executor.execute(ordered))
+    assert len(predicted) == 1
+    assert predicted == outcomes[: len(predicted)]
     assert outcomes[2].results == outcomes[3].results
     assert b"new" in outcomes[1].results[0]
 

@@ -259,7 +259,17 @@ def test_many_short_results_count_by_their_memory() -> None:
     sessions = table(tenant_reply_bytes_max=100_000)
     session = opened(sessions)
     for number in (1, 2):
-        outcome = Outcome(CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, (b"ok",) * 1024, "", 0)
+        outcome = Outcome(
+            client=CLIENT,
+            session=session.id,
+            number=number,
+            request_digest=bytes(32),
+            seq=1,
+            status=ReplyStatus.EXECUTED,
+            results=(b"ok",) * 1024,
+            name="",
+            time_ns=0,
+        )
         sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
     assert len(session.outcomes) < 2
 
@@ -325,7 +335,15 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
     empty_results = (b"\0",) * parameters.operations_max
     for number in range(1, 4000):
         outcome = Outcome(
-            CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, empty_results, session.name, 9
+            client=CLIENT,
+            session=session.id,
+            number=number,
+            request_digest=bytes(32),
+            seq=1,
+            status=ReplyStatus.EXECUTED,
+            results=empty_results,
+            name=session.name,
+            time_ns=9,
         )
         sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
     state = ReplicatedState(KeyValue())

@@ -124,9 +124,9 @@ def test_a_member_that_foresees_the_number_of_a_lease_does_not_keep_another_memb
         assert isinstance(result, Ok)
         return kv.decode_lease_new(result.value).lease, work
 
-    foreseen, _ = granted_after(range(1, 1 + taken))
-    lease, work = granted_after(range(foreseen, foreseen + taken))
-    assert lease == foreseen + taken
+    disk_estimate, _ = granted_after(range(1, 1 + taken))
+    lease, work = granted_after(range(disk_estimate, disk_estimate + taken))
+    assert lease == disk_estimate + taken
     assert work < SMALL // 2
 
 

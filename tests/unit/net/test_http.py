@@ -109,7 +109,7 @@ async def test_a_connection_that_sends_byte_by_byte_ends_at_its_deadline(monkeyp
 
 
 async def test_a_thread_says_why_the_event_loop_does_not_answer(monkeypatch):
-    monkeypatch.setattr(http, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(http, "WAIT_MAX_S", 0.01)
     async with served(obstacle="waits for its disk") as address:
         with pytest.raises(OSError, match="waits for its disk"):
             fetch_json(address, "/", timeout_s=30)  # blocks the loop

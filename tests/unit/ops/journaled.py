@@ -88,7 +88,7 @@ class Journaled(Recording):
         (path / PRIVATE).mkdir(parents=True, exist_ok=True)
         writer = ArchiveWriter(path, self.epochs, self.epochs.configs[0].dump().encode())
         for start in range(0, self.seq, INTERVAL):
-            if start + 1 in without or any(each.start <= start < each.end.size for each in writer.stretches):
+            if start + 1 in without or any(each.start <= start < each.end.size for each in writer.proven_ranges):
                 continue
             edges, leaves, records = zip(*self.written[start : start + INTERVAL], strict=True)
             head = Head(edges[0], leaves)

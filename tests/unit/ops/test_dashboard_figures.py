@@ -23,7 +23,16 @@ def _clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def sample(at: int, size: int = 100, **changes: Any) -> Sample:
-    return Sample(at, size, size, size, 0, 0, (), ())._replace(**changes)
+    return Sample(
+        time=at,
+        throughput=size,
+        mean_latency_us=size,
+        longest_latency_us=size,
+        epoch=0,
+        view=0,
+        disconnected=(),
+        accused=(),
+    )._replace(**changes)
 
 
 def telling(replica: int, history: Iterable[Sample] = (), **parts: Any) -> Observation:

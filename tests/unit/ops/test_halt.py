@@ -27,7 +27,7 @@ class Resuming:
             "check_certificate": lambda *_: None,
             "observe": lambda _, **__: self._observations,
             "_release": self._release,
-            "_PATIENCE_S": 0,
+            "_WAIT_MAX_S": 0,
         }.items():
             monkeypatch.setattr(halt, name, stub)
 

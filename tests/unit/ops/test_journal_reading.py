@@ -17,7 +17,7 @@ from bft import kv
 from bft.messagepack import pack_strict
 from bft.ops.journal import export as journal_export
 from bft.ops.journal.archive import open_archive
-from bft.ops.journal.words import describe, operation_lines
+from bft.ops.journal.descriptions import describe, operation_lines
 from bft.proofs.journal_operations import JournalOperation
 from bft.protocol.messages import Request, RequestKind
 from bft.service import Context, ReadStore, StateMachine
@@ -194,7 +194,17 @@ _PACKED = st.recursive(st.integers(0, 21) | st.binary(max_size=3) | st.none() | 
 )
 def test_any_operation_and_result_get_printable_words(kind, operation, result, config):
     request = Request(bytes(32), 1, 1, 0, kind, (operation,))
-    done = JournalOperation(1, 0, 0, 0, "north/ada", request, operation, result, ())
+    done = JournalOperation(
+        seq=1,
+        place=0,
+        position=0,
+        time_ns=0,
+        client="north/ada",
+        request=request,
+        operation=operation,
+        result=result,
+        events=(),
+    )
     assert all(line.isprintable() for line in operation_lines(done, describe(done, config)))
 
 

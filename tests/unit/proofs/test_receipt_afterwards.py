@@ -9,11 +9,32 @@ from tests.unit.proofs.vectors import PUT, STORED, Consortium
 
 def test_only_calls_and_queries_that_executed_here_under_the_name_count(tmp_path):
     def outcome(name: str, status: ReplyStatus = ReplyStatus.EXECUTED) -> Outcome:
-        return Outcome(b"", 7, 1, b"", 1, status, (STORED,), name, 1)
+        return Outcome(
+            client=b"",
+            session=7,
+            number=1,
+            request_digest=b"",
+            seq=1,
+            status=status,
+            results=(STORED,),
+            name=name,
+            time_ns=1,
+        )
 
     world = Consortium(tmp_path)
     call, query, audit = (world.request(PUT, kind=RequestKind[kind]) for kind in ("APPLICATION", "QUERY", "AUDIT"))
     batch = Batch(1, (call, query, audit, call, call, call, call))
     outcomes = (*[outcome("ada")] * 3, outcome("bob"), outcome("ada", ReplyStatus.REFUSED), outcome("ada").leaf, None)
-    entry = JournalEntry(0, 1, 1, 1, 1, 1, b"", b"", b"", b"")
+    entry = JournalEntry(
+        epoch=0,
+        seq=1,
+        time_ns=1,
+        clock_ns=1,
+        next_offset=1,
+        record_bytes=1,
+        record=b"",
+        batch=b"",
+        outcomes=b"",
+        events=b"",
+    )
     assert list(calls_of(JournalBatch(entry, batch, outcomes, ()), "ada")) == [0, 1]

@@ -24,7 +24,18 @@ REFERRING = StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_
 )
 def test_what_is_stored_and_what_is_not_can_be_proven(key, value):
     proven = StateProof.decode(proof_of(key, 3, 0, 2).encode()).verify(CLUSTER)
-    assert proven == ProvenState("test", "", 0, key, value, 128, TIME_NS, (0, 2, 3), ("owner",) * 3, ())
+    assert proven == ProvenState(
+        cluster="test",
+        fingerprint="",
+        epoch=0,
+        key=key,
+        value=value,
+        seq=128,
+        time_ns=TIME_NS,
+        signers=(0, 2, 3),
+        members=("owner",) * 3,
+        retired=(),
+    )
 
 
 def test_a_saved_proof_is_a_small_file_that_tells_itself_from_a_receipt(tmp_path):

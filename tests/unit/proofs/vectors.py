@@ -155,12 +155,32 @@ class Consortium:
         epochs, config = (epoch, epoch.current) if isinstance(epoch, Epochs) else (self.epochs, self.configs[epoch])
         request = request or self.request(PUT)
         client, status = request.message.client, m.ReplyStatus.EXECUTED
-        outcome = m.Outcome(client, 7, 1, request.digest, seq, status, results, name, TIME_NS)
+        outcome = m.Outcome(
+            client=client,
+            session=7,
+            number=1,
+            request_digest=request.digest,
+            seq=seq,
+            status=status,
+            results=results,
+            name=name,
+            time_ns=TIME_NS,
+        )
         root, paths = merkle.all_proofs([_A, _B, outcome.leaf, _A, _B])
         signed = [self.sign(config, m.BatchResult(0, seq, root, signer)) for signer in signers]
         vouchers = tuple(Voucher.of((each, 2, 5, paths[2])) for each in signed)
         provenance = epochs.provenance(config.epoch)
-        return Receipt(provenance, request.payload, request.signature, 0, name, seq, TIME_NS, results, vouchers)
+        return Receipt(
+            provenance=provenance,
+            request=request.payload,
+            signature=request.signature,
+            position=0,
+            name=name,
+            seq=seq,
+            time_ns=TIME_NS,
+            results=results,
+            vouchers=vouchers,
+        )
 
     def request(self, *operations: bytes, epoch: int = 0, kind=m.RequestKind.APPLICATION) -> m.Authenticated[m.Request]:
         return KeySigner(_CLIENT, self.configs[epoch].domain).sign(
@@ -185,7 +205,20 @@ class Consortium:
         """The leaf is among both the outcomes and the events of entry `at`, unless `fields` say otherwise."""
         leaves = [_A, _B, leaf, _A, _B]
         root = merkle.root(leaves)
-        entry = encode(JournalEntry(epoch, at, TIME_NS, 1, 9, 1, _A, _A, root, root)._replace(**fields))
+        entry = encode(
+            JournalEntry(
+                epoch=epoch,
+                seq=at,
+                time_ns=TIME_NS,
+                clock_ns=1,
+                next_offset=9,
+                record_bytes=1,
+                record=_A,
+                batch=_A,
+                outcomes=root,
+                events=root,
+            )._replace(**fields)
+        )
         tree, proofs = merkle.all_proofs([entry if seq == at else b"%d" % seq for seq in range(1, size + 1)])
         note = self.note(epoch, JournalCheckpoint(origin_of(self.configs[0].cluster), size, tree), signers)
         return JournalPath.of(SignedEntry(note, entry, proofs[at - 1]), leaves, 2)
@@ -195,7 +228,15 @@ class Consortium:
         r = receipt or self.receipt()
         request = sha256(r.request + r.signature)
         outcome = m.Outcome(
-            _CLIENT.public.raw, 7, 1, request, r.seq, m.ReplyStatus.EXECUTED, r.results, r.name, TIME_NS
+            client=_CLIENT.public.raw,
+            session=7,
+            number=1,
+            request_digest=request,
+            seq=r.seq,
+            status=m.ReplyStatus.EXECUTED,
+            results=r.results,
+            name=r.name,
+            time_ns=TIME_NS,
         )
         provenance = self.epochs.provenance(journal.get("epoch", 0))
         return replace(r, provenance=provenance, vouchers=(), journal=self.journal(outcome.leaf, **journal))

@@ -246,8 +246,29 @@ def test_a_report_that_arrives_during_a_pause_of_the_round_does_not_move_the_agr
     machine = Machine()
     machine.session(machine.client())
     offset_ns = machine.executor.time_ns - machine.now_ns
-    machine.inbound[3].say(Status(0, True, 1, 0, 1, (), offset_ns + 1000 * SECOND))  # a lie
+    machine.inbound[3].say(
+        Status(
+            view=0,
+            active=True,
+            last_executed=1,
+            stable=0,
+            oldest_batch=1,
+            accused=(),
+            clock_ns=offset_ns + 1000 * SECOND,
+        )
+    )  # a lie
     machine.run()
-    machine.inbound[2].say(Status(0, True, 1, 0, 1, (), offset_ns + machine.now_ns + SECOND), takes_ns=SECOND)
+    machine.inbound[2].say(
+        Status(
+            view=0,
+            active=True,
+            last_executed=1,
+            stable=0,
+            oldest_batch=1,
+            accused=(),
+            clock_ns=offset_ns + machine.now_ns + SECOND,
+        ),
+        takes_ns=SECOND,
+    )
     machine.run()
     assert machine.outbound[0].heard(Status)[-1].clock_ns == offset_ns + machine.now_ns

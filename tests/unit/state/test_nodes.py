@@ -21,7 +21,9 @@ from bft.state.nodes import (
 from tests.unit.state.trees import LONG, snapshot_of
 
 CHILDREN = [name_of(1, b"1" * 32), name_of(2, b"2" * 32)]
-INNER_NAME, INNER_BLOCK = encode_node(TreeNode(3, 1, [b"", b"m"], [10, 20], [], [4, 5], CHILDREN))
+INNER_NAME, INNER_BLOCK = encode_node(
+    TreeNode(generation=3, height=1, keys=[b"", b"m"], sizes=[10, 20], values=[], counts=[4, 5], links=CHILDREN)
+)
 
 
 def digest(data: bytes) -> bytes:
@@ -78,8 +80,12 @@ def test_names_sort_by_generation():
         b"\xff" * 9,
         INNER_BLOCK[:-1],
         INNER_BLOCK + b"\x00",
-        encode_node(TreeNode(3, 1, [b""], [10], [], [4], CHILDREN))[1],
-        encode_node(TreeNode(3, 1, [b"", b"m"], [10, 20], [], [4, 5], CHILDREN[:1]))[1],
+        encode_node(TreeNode(generation=3, height=1, keys=[b""], sizes=[10], values=[], counts=[4], links=CHILDREN))[1],
+        encode_node(
+            TreeNode(
+                generation=3, height=1, keys=[b"", b"m"], sizes=[10, 20], values=[], counts=[4, 5], links=CHILDREN[:1]
+            )
+        )[1],
     ],
     ids=["empty", "endless", "cut off", "extended", "more links than keys", "fewer links than keys"],
 )

@@ -62,7 +62,13 @@ def test_an_export_that_ends_early_is_refused(count):
 
 @pytest.mark.parametrize(
     "top",
-    [b"", encode_record(b"k", LONG), encode_record(b"", encode_node(TreeNode(1, 0, [], [], [], [], []))[1][5:])],
+    [
+        b"",
+        encode_record(b"k", LONG),
+        encode_record(
+            b"", encode_node(TreeNode(generation=1, height=0, keys=[], sizes=[], values=[], counts=[], links=[]))[1][5:]
+        ),
+    ],
     ids=["no block", "a record", "a record that decodes as a node"],
 )
 def test_an_export_that_begins_with_no_node_is_refused(top):
@@ -110,6 +116,8 @@ def test_the_keys_that_differ_are_found_without_reading_the_shared_subtrees():
 
 
 def test_an_export_with_a_negative_generation_is_refused():
-    _, block = encode_node(TreeNode(1, 0, [b"a"], [1], [-1], [], [bytes(32)]))
+    _, block = encode_node(
+        TreeNode(generation=1, height=0, keys=[b"a"], sizes=[1], values=[-1], counts=[], links=[bytes(32)])
+    )
     with pytest.raises(ValueError, match=">= 0"):
         next(named_blocks([block]))

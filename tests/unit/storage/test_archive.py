@@ -11,7 +11,7 @@ from bft.errors import EnvironmentFailure, VerificationFailed
 from bft.ops.journal.verification import verify_archive
 from bft.storage import files
 from bft.storage.archive import Archive
-from bft.storage.archive_files import Published, encode_stretches
+from bft.storage.archive_files import Published, encode_ranges
 from bft.storage.directory import DirectoryLock
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
@@ -56,10 +56,10 @@ def test_an_archive_does_not_open_under_the_checkpoint_of_another_history(histor
 
 
 def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
-    (stretch,) = Published.load(archive / "public", history.epochs, []).stretches
-    forged = stretch._replace(end=Edge(320, (bytes(32), bytes(32))))
+    (proven_range,) = Published.load(archive / "public", history.epochs, []).proven_ranges
+    forged = proven_range._replace(end=Edge(320, (bytes(32), bytes(32))))
     for folder in ("public", "private"):
-        (archive / folder / "ranges").write_bytes(encode_stretches([forged]))
+        (archive / folder / "ranges").write_bytes(encode_ranges([forged]))
     with pytest.raises(VerificationFailed, match="root at the end of a range"):
         verify_archive(archive, history.epochs)
     assert Archive.open(archive, history.epochs).root_at(320) == merkle.root(history.leaves)

@@ -18,11 +18,19 @@ Start = Callable[..., RecentResults]
 def executed(
     seq: int = 1, *, result: bytes = b"100", writes: int = 1, timer: int = 0, batch: bytes = b"x"
 ) -> BatchTrace:
-    request = Step("ada", 7, b'["pay",{"to":"bob"}]', result, writes, (), 3)
+    request = Step(
+        client_name="ada",
+        number=7,
+        operation=b'["pay",{"to":"bob"}]',
+        results=result,
+        writes=writes,
+        keys=(),
+        operations=3,
+    )
     return BatchTrace(seq, batch, True, (Step("", 0, b"", b"", timer, ()), request, Step("", 0, b"", b"", 0, ())))
 
 
-def foretold(*, result: bytes = b"100", batch: bytes = b"x") -> BatchTrace:
+def predicted(*, result: bytes = b"100", batch: bytes = b"x") -> BatchTrace:
     return BatchTrace(1, batch, False, (Step("ada", 7, b"", result, None, ()),))
 
 
@@ -54,9 +62,9 @@ def content(directory: Path) -> dict[str, bytes]:
         (executed(), executed(writes=2)),
         (executed(), executed(timer=2)),
         (executed(), BatchTrace(1, b"x", True, executed().steps[:2])),
-        (executed(), foretold(result=b"90")),
-        (foretold(), executed(result=b"90")),
-        (foretold(), foretold(result=b"90")),
+        (executed(), predicted(result=b"90")),
+        (predicted(), executed(result=b"90")),
+        (predicted(), predicted(result=b"90")),
     ],
 )
 def test_a_replay_that_differs_is_refused(start: Start, before: BatchTrace, now: BatchTrace) -> None:
@@ -65,22 +73,22 @@ def test_a_replay_that_differs_is_refused(start: Start, before: BatchTrace, now:
         start(now)
 
 
-@pytest.mark.parametrize("before", [executed(), foretold()])
-@pytest.mark.parametrize("now", [executed(), foretold()])
+@pytest.mark.parametrize("before", [executed(), predicted()])
+@pytest.mark.parametrize("now", [executed(), predicted()])
 def test_other_code_with_the_same_results_starts(start: Start, before: BatchTrace, now: BatchTrace) -> None:
     start().on_batch(before)
     assert start(now, runtime=Runtime("CPython 3.14.0", "b" * 40)).trace(1) is not None
 
 
 def test_early_replies_to_a_batch_that_a_view_change_replaced_bind_nothing(start: Start) -> None:
-    start().on_batch(foretold(batch=b"y"))
+    start().on_batch(predicted(batch=b"y"))
     assert start(executed(result=b"90")).trace(1) == executed(result=b"90")
 
 
 def test_a_batch_that_the_wal_lacks_is_compared_when_it_commits_again(start: Start) -> None:
     start().on_batch(executed())
-    results = start(foretold())
-    results.on_batch(foretold())
+    results = start(predicted())
+    results.on_batch(predicted())
     with pytest.raises(ServiceError):
         results.on_batch(executed(writes=2))
 
@@ -88,7 +96,7 @@ def test_a_batch_that_the_wal_lacks_is_compared_when_it_commits_again(start: Sta
 def test_an_execution_that_differs_from_its_own_dry_run_stops_no_replica(start: Start) -> None:
     """The doctor needs the replicas of a service that is not deterministic."""
     results = start()
-    results.on_batch(foretold())
+    results.on_batch(predicted())
     results.on_batch(executed(result=b"90"))
     assert results.trace(1) == executed(result=b"90")
 

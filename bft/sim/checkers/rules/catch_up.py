@@ -268,16 +268,16 @@ class TransferRules(Rules):
         is_lagging = known.executed == self._executed_at_status or known.executed < self._vouched_at_status
         self._executed_at_status = known.executed
         self._vouched_at_status = known.executed_by_correct_peer
-        patience_ns = known.parameters.thresholds.transfer_lease_ns // 3
-        is_waiting = self._asked_ns is not None and known.now_ns <= self._asked_ns + patience_ns
+        wait_max_ns = known.parameters.thresholds.transfer_lease_ns // 3
+        is_waiting = self._asked_ns is not None and known.now_ns <= self._asked_ns + wait_max_ns
         if not is_lagging or is_waiting or self._target is not None or known.has_effect(fx.CatchingUp):
             return
-        if known.executed < known.stable or (self._able_peers() and known.may_execute and self._asked_ns is None):
+        if known.executed < known.stable or (self._candidate_peers() and known.may_execute and self._asked_ns is None):
             asked = [known.sent_to(peer, kind) for peer in known.peers for kind in (FetchBatches, FetchState)]
             if not any(asked):
                 self.fail(f"is behind at seq {known.executed}, but asks for neither batches nor a state")
 
-    def _able_peers(self) -> list[ReplicaId]:
+    def _candidate_peers(self) -> list[ReplicaId]:
         seq = self.known.executed + 1
         statuses = self.known.statuses
         return [peer for peer, status in statuses.items() if status.oldest_batch <= seq <= status.last_executed]
@@ -289,11 +289,11 @@ class TransferRules(Rules):
         if known.received(Checkpoint):  # a comparison of two histories
             return
         self._asked_ns = known.now_ns
-        able = self._able_peers()
+        candidates = self._candidate_peers()
         is_fetching_state = self._target is not None and not known.has_effect(fx.Diverged)
-        if query.after != known.executed or is_fetching_state or receiver not in able:
+        if query.after != known.executed or is_fetching_state or receiver not in candidates:
             self.fail(f"asked replica {receiver} for batches that it does not need or that the peer does not claim")
-        if known.executed < known.stable and len(able) <= known.f:
+        if known.executed < known.stable and len(candidates) <= known.f:
             self.fail("fetches batches instead of the stable state, although only faulty peers may claim to have them")
 
     @when(Moment.SENT, FetchState)

@@ -18,7 +18,7 @@ class CheckpointRules(Rules):
         super().__init__(known, facts)
         self._released: tuple[Seq, Digest] | None = None
         self._voters: defaultdict[tuple[Seq, Digest], set[ReplicaId]] = defaultdict(set)
-        self._roots: dict[Seq, Digest] = {}  # of the states that this process has computed or fetched
+        self._roots: dict[Seq, Digest] = {}  # for the states that this process has computed or fetched
         self._saved = known.host.disk.saved_seq  # as reported to the core
         self._truncated = max(self._saved, known.parameters.begins.seq)
         self._dropped: Seq = 0  # the last truncation that the disk has carried out

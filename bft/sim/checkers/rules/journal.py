@@ -15,7 +15,7 @@ class JournalRules(Rules):
     def __init__(self, known: Knowledge, facts: ClusterFacts) -> None:
         super().__init__(known, facts)
         self._note = known.host.disk.journal.note
-        self._size = 0  # of the journal in that note, if this process wrote it
+        self._size = 0  # the size of the journal in that note, if this process wrote it
         self._own_size = 0  # in the replica's latest signature
         # By correct peer, the highest size that it has signed:
         self._just_read: dict[ReplicaId, int] = {}  # in this round

@@ -52,7 +52,7 @@ class Knowledge:
         self.quorum: Final = (self.n + self.f) // 2 + 1  # any two share f + 1 replicas
         self.peers: Final = [peer for peer in range(self.n) if peer != host.id]
         self.now_ns = self.started_ns = host.monotonic_ns()  # the first is the date of the latest step
-        self.event: Event | None = None  # of the current step
+        self.event: Event | None = None  # handled in the current step
         self.effects: list[fx.Effect] = []
         self.stable = host.parameters.begins.seq
         self.executed = host.executor.last_executed

@@ -31,7 +31,7 @@ class RecoveryRules(Rules):
         super().__init__(known, facts)
         self._nonce: int | None = None
         self._answers: dict[ReplicaId, ReplyStable] = {}  # the first valid one from each peer
-        self._latest: dict[tuple[ReplicaId, type], Statement] = {}  # of each kind, received from each correct peer
+        self._latest: dict[tuple[ReplicaId, type], Statement] = {}  # by correct peer and kind
         self._returned_view: View = 0  # the highest among the statements in those answers
         self._answered_ns: dict[ReplicaId, int] = {}
         self._is_bound_fresh = False  # this process has computed H and V, so they cover everything signed so far

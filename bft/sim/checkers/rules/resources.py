@@ -20,7 +20,7 @@ _OWN_LIMIT = frozenset(
         *("AccountedConnection.frames", "Connections._open", "Connections._clients", "Accounts.tenants"),
         *("Answers.waiting", "Accounts.ready_tenants", "FairShare._took_ns", "RequestTimers._paced_until_ns"),
         # These have an entry for each kind of message, or a constant limit.
-        *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._stretches"),
+        *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._ranges"),
         *("SlowPrimaryDetector._commits", "JournalSignatures._signed"),
         # These are emptied by each round, by a sync, or by a save.
         *("Rounds._local", "Outgoing._records", "Outgoing._waiting", "Outgoing._unflushed"),

@@ -37,14 +37,16 @@ class VoteRules(Rules):
     def __init__(self, known: Knowledge, facts: ClusterFacts, clock: ClockRules) -> None:
         super().__init__(known, facts)
         self._clock = clock
-        self._voters: defaultdict[Subject, set[ReplicaId]] = defaultdict(set)  # of all delivered votes
-        self._kept: defaultdict[Subject, set[ReplicaId]] = defaultdict(set)  # of those that the replica must have kept
+        self._voters: defaultdict[Subject, set[ReplicaId]] = defaultdict(set)  # from all delivered votes
+        self._kept: defaultdict[Subject, set[ReplicaId]] = defaultdict(
+            set
+        )  # from those that the replica must have kept
         self._early: Counter[ReplicaId] = Counter()  # how many votes of each peer were early
         self._committed: set[Seq] = set()
         # The places at which a vote was allowed at some point.  A vote after a recovery is as safe as a delayed one.
         self._justified = {(known.view, seq) for seq in known.commit_sent}
         self._durable_commits = {(view, seq) for seq, (view, _) in known.prepared.items()}
-        self._foretold: tuple[View, Seq] | None = None  # the last batch for which early replies were sent
+        self._predicted: tuple[View, Seq] | None = None  # the last batch for which early replies were sent
         self._is_compared = False  # a batch has been executed since then
         self._waiting: Proposal | None = None  # a correct primary's latest proposal, if it was kept for later
         self._is_reconsidered = False  # in this round, and after its time had come
@@ -312,7 +314,7 @@ class VoteRules(Rules):
             self.fail(f"sent an early reply, although it has not prepared batch {seq} in view {reply.view}")
         if known.is_recovering or known.is_repairing or known.is_epoch_over:
             self.fail(f"sent an early reply for batch {seq} while it could not vouch for the result")
-        self._foretold = known.view, seq
+        self._predicted = known.view, seq
         self._is_compared = False
 
     @when(Moment.ROUND)
@@ -324,7 +326,7 @@ class VoteRules(Rules):
             return
         batch = known.accepted[seq].batch
         operations = sum([len(request.message.operations) for request in batch.requests])
-        if self._foretold == (known.view, seq) or not 0 < operations <= _EARLY_OPERATIONS or batch.size > _EARLY_BYTES:
+        if self._predicted == (known.view, seq) or not 0 < operations <= _EARLY_OPERATIONS or batch.size > _EARLY_BYTES:
             return
         if known.host.executor.fruitless_dry_run != batch.digest:
             self.fail(f"has prepared the small batch {seq}, but sent no early reply")
@@ -334,7 +336,7 @@ class VoteRules(Rules):
         """A replica reports a service whose results differ from those of the dry run."""
         known = self.known
         was_wrong = (
-            self._foretold == (known.view, executed.seq) and known.host.executor.wrong_dry_run == executed.batch.digest
+            self._predicted == (known.view, executed.seq) and known.host.executor.wrong_dry_run == executed.batch.digest
         )
         if was_wrong and not (self._is_compared or known.has_effect(fx.DryRunDiffered)):
             self.fail(f"did not report that batch {executed.seq} had other results in its dry run")

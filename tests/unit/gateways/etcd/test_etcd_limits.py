@@ -374,7 +374,11 @@ def test_the_log_takes_few_lines_of_one_kind_in_a_minute(monkeypatch):
     monkeypatch.setattr(process, "monotonic", lambda: now)
 
     def passes(line: int) -> bool:
-        return rationed.filter(logging.LogRecord("", logging.WARNING, "file", line, "refused", (), None))
+        return rationed.filter(
+            logging.LogRecord(
+                name="", level=logging.WARNING, pathname="file", lineno=line, msg="refused", args=(), exc_info=None
+            )
+        )
 
     assert sum(passes(1) for _ in range(100)) == 20
     assert passes(2)

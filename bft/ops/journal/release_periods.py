@@ -1,4 +1,4 @@
-"""Chooses the release with which a replay executes each stretch of batches, and reports whether it was approved."""
+"""Chooses the release with which a replay executes each range of batches, and reports whether it was approved."""
 
 from collections import Counter
 from enum import StrEnum
@@ -25,7 +25,7 @@ class Standing(StrEnum):
     UNBOUND = "no release was in force"
 
 
-class Stretch(NamedTuple):
+class ReleasePeriod(NamedTuple):
     """A run of consecutive batches that had the same release in force and were replayed with the same code."""
 
     first: Seq
@@ -66,7 +66,7 @@ class ReleaseChoice:
         self._folder: Final = None if is_trial else folder
         self._installed: Final = installed_release(service)
         self._found: dict[str, Release | None] = {}
-        self.stretches: Final[list[Stretch]] = []
+        self.periods: Final[list[ReleasePeriod]] = []
 
     def prepare(self, run: Reexecution) -> None:
         """Load the code for the next batch into `run`.  Raises ConfigurationError if no code is available."""
@@ -121,8 +121,8 @@ class ReleaseChoice:
             standing = Standing.CORRECTION if is_approved else Standing.OVERRIDE
         else:
             standing = Standing.APPROVED if is_approved else Standing.UNAPPROVED
-        last = self.stretches[-1] if self.stretches else None
+        last = self.periods[-1] if self.periods else None
         if last is not None and (last.in_force, last.code, last.standing) == (in_force, code, standing):
-            self.stretches[-1] = last._replace(last=seq)
+            self.periods[-1] = last._replace(last=seq)
         else:
-            self.stretches.append(Stretch(seq, seq, in_force, code, standing))
+            self.periods.append(ReleasePeriod(seq, seq, in_force, code, standing))

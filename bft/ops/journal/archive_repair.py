@@ -16,7 +16,7 @@ from bft.storage.archive_writer import ArchiveWriter
 from bft_crypto.merkle import Edge
 
 
-class Mender:
+class ArchiveRepair:
     """Completes and heals the committed ranges of an archive.
 
     It never deletes anything, and leaves committing to the caller.  Methods may raise BftError or OSError.
@@ -37,19 +37,19 @@ class Mender:
         """
         segments = self._writer.segments
         before = None
-        for stretch in self._writer.stretches:
-            gap = range(0 if before is None else before.end.size, stretch.start, segments.hashes.unit)
-            top = stretch.start if thorough else _lowest_known(segments, gap)
-            if thorough or segments.edge_at(stretch.start) is None:  # the range's own segments may be lost
-                await self._fetch_hashes(segments, stretch.end, stretch.start)
-            found = (segments.edge_at(top) or segments.edge_at(stretch.start)) if top > gap.start else None
+        for proven_range in self._writer.proven_ranges:
+            gap = range(0 if before is None else before.end.size, proven_range.start, segments.hashes.unit)
+            top = proven_range.start if thorough else _lowest_known(segments, gap)
+            if thorough or segments.edge_at(proven_range.start) is None:  # the range's own segments may be lost
+                await self._fetch_hashes(segments, proven_range.end, proven_range.start)
+            found = (segments.edge_at(top) or segments.edge_at(proven_range.start)) if top > gap.start else None
             if found is not None:
                 await self._fetch_hashes(segments, found[0], gap.start)
             if before is not None:
-                later = segments.edge_at(before.end.size, by=stretch.proof)
+                later = segments.edge_at(before.end.size, by=proven_range.proof)
                 if later is not None:
                     compare(later[1], before.proof)
-            before = stretch
+            before = proven_range
 
     async def _fetch_hashes(self, segments: ArchivedSegments, end: Edge, since: int) -> None:
         top = end.size
@@ -80,24 +80,24 @@ class Mender:
     async def repair(self) -> None:
         """Check every segment and fetch the damaged ones again.  Batches that no source has are marked as lost."""
         segments = self._writer.segments
-        total = sum([len(each.batches) for each in self._writer.stretches])
+        total = sum([len(each.batches) for each in self._writer.proven_ranges])
         done = 0
-        for stretch in self._writer.stretches:
-            for first in stretch.batches[:: segments.interval]:
-                await self._mend(segments, first, stretch.proof)
+        for proven_range in self._writer.proven_ranges:
+            for first in proven_range.batches[:: segments.interval]:
+                await self._repair_segment(segments, first, proven_range.proof)
                 done += segments.interval
                 self._progress(done, total)
 
     async def retry_lost(self) -> None:
         """Try again to fetch the segments that contain batches marked as lost."""
         segments = self._writer.segments
-        for stretch in self._writer.stretches:
+        for proven_range in self._writer.proven_ranges:
             for lost in self._writer.lost:
-                start = max(segments.batches_of(lost.start).start, stretch.batches.start)
-                for first in range(start, min(lost.stop, stretch.batches.stop), segments.interval):
-                    await self._mend(segments, first, stretch.proof)
+                start = max(segments.batches_of(lost.start).start, proven_range.batches.start)
+                for first in range(start, min(lost.stop, proven_range.batches.stop), segments.interval):
+                    await self._repair_segment(segments, first, proven_range.proof)
 
-    async def _mend(self, segments: ArchivedSegments, first: int, later: ProvenRoot) -> None:
+    async def _repair_segment(self, segments: ArchivedSegments, first: int, later: ProvenRoot) -> None:
         await asyncio.sleep(0)
         batches = segments.batches_of(first)
         try:

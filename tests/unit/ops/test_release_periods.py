@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from bft.config.release import Release
+from bft.ops.journal.release_periods import ReleaseChoice, Standing
 from bft.ops.journal.releases import Correction, ReleaseHistory
-from bft.ops.journal.stretches import ReleaseChoice, Standing
 
 FIX = Release.of_files("shop", {b"": b"corrected"})
 OVERRIDE = Correction(FIX.digest, since=500, stated_at=510)
@@ -43,7 +43,7 @@ def test_only_an_approval_after_an_override_makes_it_a_correction(tmp_path, appr
     )
     choice = ReleaseChoice("shop:Shop", history, tmp_path, is_trial=False)
     choice.prepare(run_at(501, 0))
-    assert choice.stretches[0].standing is standing
+    assert choice.periods[0].standing is standing
 
 
 def test_replicas_that_have_left_do_not_prolong_an_override():

@@ -1,4 +1,4 @@
-# The campaigns of the release check.  Its other steps need an idle machine, root or programs that are fetched by hand.
+# The campaigns of the release check.  Its other steps need an idle machine, root or Debian's packages.
 name: Campaigns
 
 on:
@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [dense, sim, fuzz, mutants, crash, soak, upgrade, python, lowest]
+        step: [dense, sim, fuzz, mutants, crash, soak, upgrade, python, lowest, spec]
     steps:
       - uses: actions/checkout@v5
         with:

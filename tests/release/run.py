@@ -20,6 +20,7 @@ from tests.programs import REQUIRE
 from tests.release.runner import ROOT, Part, Runner, Step
 
 FOLDER: Final = ROOT / "build" / "release-check"
+INSTALL: Final = ROOT / "tests" / "release" / "install.sh"
 _MINUTE: Final = 60
 _SEEDS_IN_A_PART: Final = 25
 _SIZES: Final = "-n 4 -n 5 -n 6 -n 7"
@@ -159,6 +160,8 @@ def main() -> int:
         parser.error("there are uncommitted changes, and the results have to belong to one commit: commit them first")
     commit = _git("rev-parse", "--short=8", "HEAD")
     wanted = options.steps or names
+    if subprocess.run((INSTALL, *wanted), stdin=subprocess.DEVNULL, check=False).returncode:
+        return 1
     every = steps(options.jobs, options.seeds, slow_files() if "slow" in wanted else [], commit)
     chosen = [step for step in every if step.name in wanted]
     # Otherwise make would hand our own ARGS to `make test`.

@@ -1,7 +1,9 @@
 """`make release-check` passes nothing silently, and goes on where it stopped."""
 
 import os
+import shutil
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
@@ -9,7 +11,7 @@ import pytest
 
 from tests.programs import REQUIRE, need
 from tests.release.lowest import pins
-from tests.release.run import ELSEWHERE, branch_coverage, steps, tally
+from tests.release.run import ELSEWHERE, INSTALL, branch_coverage, steps, tally
 from tests.release.runner import ROOT, Part, Runner, Step
 
 
@@ -125,3 +127,10 @@ def test_a_missing_program_skips_a_test_unless_programs_are_required(monkeypatch
     with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match=f"{program} is not installed") as raised:
         need("sh", program)
     assert raised.type is ending
+
+
+def test_without_apt_the_missing_packages_of_the_chosen_steps_are_listed(tmp_path):
+    command = (str(shutil.which("bash")), INSTALL, "spec")
+    done = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert done.stderr.endswith(" strace default-jre-headless\n")

@@ -12,7 +12,7 @@ from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import Cluster, stop
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.programs import skip_unless_required
-from tests.upgrade import scenario
+from tests.upgrade import changelog, scenario
 from tests.upgrade.mixed_cluster import PATIENT
 from tests.upgrade.releases import NEW, ROOT, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
@@ -49,6 +49,15 @@ def test_a_cluster_with_the_default_parameters_survives_several_upgrades_and_rol
     pairs = itertools.cycle([(0, 1), (2, 0), (3, 2), (1, 3), (0, 3), (2, 1)])
     form = scenario.Form(protocol={}, pause_s=0.02, first_upgraded=list(itertools.islice(pairs, ROUNDS)))
     scenario.run(old, workload, form, tmp_path)
+
+
+@pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+def test_a_consortium_follows_the_changelog_word_by_word_and_no_call_fails(
+    old: Release, workload: Workload, tmp_path: Path
+) -> None:
+    changelog.follow(old, workload, tmp_path)
 
 
 @pytest.mark.timeout(600)

@@ -3,8 +3,8 @@
 In a block, `north$ COMMAND` is typed by north.  The following lines must be among the output, and `...` in a line
 stands for any text.  A command that is shown to wait for other members runs until the end of its block.  A command that
 ends with `&` runs until `kill %1`, which stops the oldest such command, and then all must end well.  A block of TOML
-or Python that begins with `# PATH` is that file.  `export` lasts for the party's later commands.  Only
-the ports differ from the page.
+or Python that begins with `# PATH` is that file.  `export` lasts for the party's later commands.  A party
+that exports `PATH` uses the `bft` that is installed there.  Only the ports differ from the page.
 """
 
 import contextlib
@@ -77,7 +77,7 @@ class Transcript:
                 exported.update([word.partition("=")[::2] for word in words])
                 continue
             with contextlib.chdir(self.root / party), _with_variables(exported):
-                code, output = self._type(command, shown)
+                code, output = self._type(command, shown, has_own_bft="PATH" in exported)
             context = f"{party}$ {command}\n{output}"
             assert bool(code) == (shown.startswith("error: ") or "makes no progress" in shown), context
             for line in shown.replace(_CONFIRMED, "[y/N]: ...").splitlines():
@@ -100,14 +100,18 @@ class Transcript:
         self.kill_jobs()
         launcher.stop([*self.root.glob("*/*/replica-*")], grace_s=2.0)
 
-    def _type(self, command: str, shown: str) -> tuple[int, str]:
+    def _type(self, command: str, shown: str, *, has_own_bft: bool) -> tuple[int, str]:
         if command.endswith(" &"):
             return 0, self._start_job(command.removesuffix(" &"), shown)
         if command == "kill %1":
             return self._end_jobs()
-        if command.startswith("bft ") and ">" not in command and not any(each in shown for each in _WAITS):
-            return _in_this_process(command, "y\n" * shown.count(_CONFIRMED))
-        process = _in_a_shell(command)
+        answers = "y\n" * shown.count(_CONFIRMED)
+        if has_own_bft:
+            process = _in_a_shell(f"{command} <<< {shlex.quote(answers)}")
+        elif command.startswith("bft ") and ">" not in command and not any(each in shown for each in _WAITS):
+            return _in_this_process(command, answers)
+        else:
+            process = _in_a_shell(_with_this_bft(command))
         self._waiting.append(process)
         assert process.stdout is not None
         output = ""
@@ -120,7 +124,7 @@ class Transcript:
 
     def _start_job(self, command: str, shown: str) -> str:
         """Returns as many lines of the output as the page shows."""
-        self._jobs.append(process := _in_a_shell(f"exec {command}"))
+        self._jobs.append(process := _in_a_shell(_with_this_bft(f"exec {command}")))
         assert process.stdout is not None
         return "".join(islice(process.stdout, shown.count("\n")))
 
@@ -155,8 +159,11 @@ def _with_variables(exported: dict[str, str]) -> Iterator[None]:
         yield
 
 
-def _in_a_shell(command: str) -> subprocess.Popen[str]:
-    script = re.sub(r"\bbft ", f"{shlex.quote(sys.executable)} -m bft.cli.main ", command, count=1)
+def _with_this_bft(command: str) -> str:
+    return re.sub(r"\bbft ", f"{shlex.quote(sys.executable)} -m bft.cli.main ", command, count=1)
+
+
+def _in_a_shell(script: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         ["bash", "-c", script], env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     )

@@ -107,7 +107,7 @@ def _install(environment: Path, lock: IO[bytes]) -> None:
         # The child inherits the lock, so that it keeps other installers out even if this process is killed.
         subprocess.run(command, check=True, pass_fds=[lock.fileno()])
 
-    archive = _archive()
+    archive = old_sources()
     shutil.rmtree(environment, ignore_errors=True)  # the remains of an interrupted installation
     with tempfile.TemporaryDirectory() as source:
         subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
@@ -117,7 +117,8 @@ def _install(environment: Path, lock: IO[bytes]) -> None:
         run(*install, "--no-deps", "--no-build-isolation", source)
 
 
-def _archive() -> bytes:
+def old_sources() -> bytes:
+    """Return the files of release 0.2.0 as a tar archive.  Raises MissingHistory."""
     if shutil.which("git") is None:
         raise MissingHistory(f"cannot install release {OLD_VERSION}: git is not installed")
     done = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True, check=False)

@@ -1,0 +1,93 @@
+"""Four members follow the changelog's upgrade under load.  Each has its own installation, which pip really replaces."""
+
+import re
+import shutil
+import subprocess
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from bft.config import load_cluster
+from tests.e2e.harness import ENVIRONMENT, wait_until
+from tests.e2e.transcript import Transcript
+from tests.golden.executions import depot
+from tests.upgrade.load import Load
+from tests.upgrade.mixed_cluster import Status, status_at
+from tests.upgrade.releases import NEW, ROOT, Release, old_sources
+from tests.upgrade.workloads import Workload
+
+_PAGE: Final = ROOT / "docs" / "CHANGELOG.md"
+_MEMBERS: Final = ("north", "south", "east", "west")
+_POLICY: Final = """
+access_control = true
+roles.user = {readwrite = ["*"]}
+grants."north/*" = ["user"]
+"""
+
+
+def follow(old: Release, workload: Workload, folder: Path) -> None:
+    section = _PAGE.read_text().partition("### Upgrading from 0.2\n")[2].partition("\n### ")[0]
+    backup, installation, switch = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    code = folder / "code"
+    shutil.copytree(Path(depot.__file__).parent, code / "depot")
+    (folder / "bft").symlink_to(ROOT)
+    north = folder / "north" / "north"
+    with closing(Transcript(_PAGE, folder)) as page, closing(Load(workload, folder, pause_s=0.5)) as load:
+        _install_old_release(page, code)
+        _found(page, workload)
+        load.start(old.with_service(code), north)
+        wait_until(lambda: all(status["stable_checkpoint"]["seq"] for status in _statuses(north)))
+        assert _versions_of_execution(north) == {"2"}
+
+        page.run(backup)
+        page.run(installation)
+        assert _versions_of_execution(north) == {"2"}
+        load.start(NEW.with_service(code), north)  # the old clients keep running, as if they had been forgotten
+        page.run(switch)
+        wait_until(lambda: _versions_of_execution(north) == {"3"})
+
+        since_ns = time.monotonic_ns()
+        load.assert_running()
+        wait_until(lambda: load.has_every_client_worked(since_ns))
+        load.finish()
+        load.assert_linearizable()
+        load.assert_events_agree()
+
+
+def _install_old_release(page: Transcript, code: Path) -> None:
+    sources = page.root / "old"
+    sources.mkdir()
+    subprocess.run(["tar", "-x", "-C", sources], input=old_sources(), check=True)
+    path = ENVIRONMENT["PATH"]
+    for member in _MEMBERS:
+        page.run(
+            f"{member}$ {sys.executable} -m venv venv\n"
+            f"{member}$ export PATH=$PWD/venv/bin:{path} PYTHONPATH={code}\n"
+            f"{member}$ pip install --no-compile ../old\n"
+        )
+
+
+def _found(page: Transcript, workload: Workload) -> None:
+    (page.public / "policy.toml").write_text(_POLICY)
+    for number, member in enumerate(_MEMBERS):
+        page.run(page.with_own_ports(f"{member}$ bft member init {member} --base-port 710{number}\n"))
+        page.run(f"{member}$ cp {member}/{member}.card ../public\n")
+    options = f"--name trade --service {workload.implementation} --policy ../public/policy.toml --anyway"
+    for member in _MEMBERS:
+        page.run(f"{member}$ bft cluster found {member} ../public/*.card {options}\n")
+        page.run(f"{member}$ bft cluster up {member} --timeout 120\n")
+
+
+def _statuses(directory: Path) -> list[Status]:
+    statuses = []
+    for replica in load_cluster(directory).replicas:
+        status = status_at(replica.admin)
+        assert status is not None
+        statuses.append(status)
+    return statuses
+
+
+def _versions_of_execution(directory: Path) -> set[str]:
+    return {status["execution"]["active"].partition(".")[0] for status in _statuses(directory)}

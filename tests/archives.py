@@ -28,7 +28,7 @@ from tests.unit.proofs.epochs import FOUR, World
 
 INTERVAL = 32
 SECOND = 10**9
-BEGAN_NS = 1_800_000_000 * SECOND  # batch s is s seconds later
+BEGAN_NS = 1_800_000_000 * SECOND  # batch s happens s seconds after this
 
 
 def make_world(directory: Path, interval: int = INTERVAL) -> World:
@@ -36,7 +36,7 @@ def make_world(directory: Path, interval: int = INTERVAL) -> World:
 
 
 def with_west_replaced(world: World) -> Epochs:
-    """Replica 3 is another one after batch 128."""
+    """Replica 3 is replaced after batch 128."""
     change = MemberChange(3, card=world.card(world.config.members[3], world.newcomer("west")))
     return world.after(Epochs((world.config,)), change)
 
@@ -105,7 +105,7 @@ class Replica:
         self.signed = history.note(last or history.size, signers)
         self.firsts = list(range(first, last or history.size, history.interval))
         self.sizes = {each: len(history.segments[each]) for each in self.firsts}
-        self.asked = 0  # for heads and records
+        self.asked = 0  # requests for heads and records
         self.has_hashes = True  # unlike a replica of release 0.1
         self.last = last or history.size
         self.reports: list[int] = []
@@ -184,7 +184,7 @@ class Replicas:
 
 
 def sync(archive: Path, replicas: Sequence[Replica], *, are_present: bool = False, **options: Any) -> Synced:
-    """As an auditor that knows only the first cluster.toml."""
+    """Sync as an auditor that knows only the first cluster.toml."""
     config = replicas[0].history.world.config
     sources = Replicas(replicas, are_present=are_present)
     return sync_archive(archive, Origin(Epochs((config,)), config.dump().encode(), sources), **options)

@@ -12,12 +12,12 @@ from hypothesis import settings
 from bft.config.release_path import Isolation
 from tests.programs import need
 
-# By default a property test repeats exactly: red means a change, not luck. HYPOTHESIS_PROFILE=explore searches.
+# Property tests are deterministic by default, so a failure means a change. HYPOTHESIS_PROFILE=explore searches.
 settings.register_profile("repeatable", derandomize=True, database=None, deadline=None, max_examples=60)
 settings.register_profile("explore", deadline=None, max_examples=2000, print_blob=True)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "repeatable"))
 
-# A shell lets what it starts in the background ignore SIGINT, and so would every program that a test starts.
+# A shell's background jobs ignore SIGINT, and every program that a test starts would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # Thousands of collected tests make a full collection take most of a second, which also stalls the nodes of a test.
@@ -37,7 +37,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()
-    os.environ.pop("PYTEST_ADDOPTS", None)  # not for a pytest that a test starts
+    os.environ.pop("PYTEST_ADDOPTS", None)  # a pytest started by a test must not inherit these
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -50,7 +50,7 @@ def small_reserve() -> Iterator[None]:
 
 @pytest.fixture(scope="module", autouse=True)
 def same_import_path() -> Iterator[None]:
-    """A replica takes its service's folder off the import path for the life of its process, which is this one."""
+    """Restore the import path, because a replica in this process permanently removes its service's folder from it."""
     entries = list(sys.path)
     yield
     sys.meta_path[:] = [finder for finder in sys.meta_path if not isinstance(finder, Isolation)]

@@ -1,4 +1,4 @@
-"""Programs that tests need beside Python.  A test names them with `@pytest.mark.needs("node")`, a fixture with `need`.
+"""Programs that tests need besides Python.  A test names them with `@pytest.mark.needs("node")`, a fixture with `need`.
 
 Without the program the test is skipped.  With REQUIRE_PROGRAMS=1, as in `.ci/run` and `make release-check`, it fails.
 """

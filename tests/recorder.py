@@ -24,7 +24,7 @@ class Recorder:
     """
 
     def __init__(self, clock_ns: Callable[[], int] = time.monotonic_ns) -> None:
-        self.history: Final[list[RecordedCall]] = []  # by return
+        self.history: Final[list[RecordedCall]] = []  # in order of completion
         self._clock_ns = clock_ns
 
     async def perform(self, name: str, client: Caller, action: Action, *, timeout: float | None = None) -> Observed:

@@ -4,7 +4,7 @@ from bft.config.release import find_release
 
 
 def code_digest(service: str) -> str:
-    """The digest of the installed release; of its source alone if it is too large for a release, as `tests` is."""
+    """The digest of the installed release, or of the source alone if the package is too large, as `tests` is."""
     release = find_release(service)
     assert release is not None
     return release.digest or release.source_digest

@@ -6,7 +6,7 @@ Timers then fire in the order of their times on any machine.  It suits tests tha
 import asyncio
 from typing import Any
 
-WAIT_MAX_S = 3600  # of the simulated clock
+WAIT_MAX_S = 3600  # on the simulated clock
 
 
 def skip_waits(loop: asyncio.AbstractEventLoop) -> None:

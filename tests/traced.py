@@ -1,4 +1,4 @@
-"""How much memory a block of code takes."""
+"""Measure how much memory a block of code uses."""
 
 import gc
 import tracemalloc
@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-_ALIGNMENT = 16  # of Python's allocator
+_ALIGNMENT = 16  # used by Python's allocator
 
 
 @dataclass(slots=True)
 class Memory:
-    """In bytes, known after the block."""
+    """Sizes in bytes, available after the block ends."""
 
     kept: int = 0  # as the allocator rounds it up
     peak: int = 0

@@ -1,6 +1,6 @@
-"""Attacks below the frame, by tenants, by a member whose replica does not run, and by strangers.
+"""Transport-level attacks by tenants, by a member whose replica is down, and by strangers.
 
-Each attack is a list of endless loops; a loop begins again when the replica closes its connection.
+Each attack is a list of endless loops. A loop restarts when the replica closes its connection.
 """
 
 import asyncio
@@ -45,11 +45,11 @@ async def _acting(dial: Callable[[], Awaitable[RawTls]], act: Act) -> None:
         await act(connection)
 
 
-# --- what a certified end does with a connection
+# --- how a certified peer abuses a connection
 
 
 async def tiny_records(connection: RawTls, kind: MessageType = MessageType.REQUEST, size: int = FRAME_BYTES) -> None:
-    """Nearly all of a frame, in TLS records of one byte."""
+    """Send nearly all of a frame, in one-byte TLS records."""
     await connection.write(connection.unfinished_frame(size, kind))
     for _ in range(size // 500 - 1):
         await connection.write(connection.records(500))
@@ -57,7 +57,7 @@ async def tiny_records(connection: RawTls, kind: MessageType = MessageType.REQUE
 
 
 async def unfinished(connection: RawTls) -> None:
-    """Most of a long frame at once, and then a byte a second."""
+    """Send most of a long frame immediately, and then one byte per second."""
     await connection.write(connection.unfinished_frame(FRAME_BYTES) + connection.encrypt(bytes(FRAME_BYTES - 1000)))
     while True:
         await asyncio.sleep(1)
@@ -65,7 +65,7 @@ async def unfinished(connection: RawTls) -> None:
 
 
 async def unread(connection: RawTls, question: Any = None) -> None:
-    """Questions for a large value, whose answers are never read."""
+    """Request a large value repeatedly, and never read the answers."""
     frames = encode_frame(question or Query(1, (kv.encode_get(b"large0"),))) * 5 + encode_frame(Heartbeat())
     while True:
         await connection.write(connection.encrypt(frames))
@@ -73,10 +73,10 @@ async def unread(connection: RawTls, question: Any = None) -> None:
 
 
 async def leave(connection: RawTls) -> None:
-    """Nothing but the handshake."""
+    """Disconnect right after the handshake."""
 
 
-# For each role of a tenant: the act, on how many connections to each replica, and the pause before the next connection.
+# For each tenant role: the action, the connections per replica, and the pause before reconnecting.
 ROLES: Final[dict[str, tuple[Act, int, float]]] = {
     "records": (tiny_records, 16, AGAIN_S),
     "unfinished": (unfinished, 48, AGAIN_S),
@@ -98,13 +98,13 @@ async def tenant(directory: Path, name: str, role: str) -> None:
 
 
 async def member(directory: Path, plan: str) -> None:
-    """`records`: tiny records in both directions.  `unread`: asks for state, and reads nothing.  Or `forwards`."""
+    """Attack with `records` (tiny ones, both ways), `unread` (request state but never read it) or `forwards`."""
     config = load_replica(directory / "replica-3")
     cluster, identity = config.cluster, OwnIdentity(config)
     hello = encode_frame(Hello(cluster.cluster, cluster.epoch, identity.subject.role, identity.subject.name))
 
     async def answer(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """On a connection that a peer dialled, a HEARTBEAT is all that may come: here in records of one byte."""
+        """Send HEARTBEATs in one-byte records.  No other frame is allowed on a connection that a peer dialled."""
         writer.transport.pause_reading()  # type: ignore[attr-defined]
         writer.write(hello)
         with suppress(OSError), closing(writer):
@@ -130,7 +130,7 @@ async def member(directory: Path, plan: str) -> None:
 
 
 async def _ask_for_state(connection: RawTls, interval: int) -> None:
-    """Of the first checkpoints, so that some are held."""
+    """Request the first checkpoints, so that the peers still hold some of them."""
     questions = b"".join([encode_frame(FetchState(interval * number, (TOP,) * 256)) for number in range(1, 40)])
     while True:
         await connection.write(connection.encrypt(questions))
@@ -138,7 +138,7 @@ async def _ask_for_state(connection: RawTls, interval: int) -> None:
 
 
 def _forwarder(target: Address) -> Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]:
-    """Passes each call on to another replica, unread."""
+    """Forward each incoming connection to another replica without inspecting it."""
 
     async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError), closing(writer):
@@ -156,7 +156,7 @@ def _forwarder(target: Address) -> Callable[[asyncio.StreamReader, asyncio.Strea
 
 
 async def strangers(directory: Path) -> None:
-    """From thousands of addresses, on every port: silent sockets, half handshakes, long headers, and many scrapes."""
+    """Attack every port from thousands of addresses: silent sockets, half handshakes, long headers and scrapes."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with suppress(ssl.SSLWantReadError):

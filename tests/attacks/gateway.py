@@ -25,7 +25,7 @@ from tests.integration.harness import PATIENT, add_client, make_cluster
 from tests.integration.identity_provider import AUDIENCE, Issuer, running_issuer
 
 NAME: Final = "gateway"
-CONNECTIONS: Final = 600  # more than the calls of a client
+CONNECTIONS: Final = 600  # more than a client's limit on concurrent calls
 HEAVY_CONNECTIONS: Final = 100  # for large bodies, so that the attacker leaves CPU time to the replicas
 BOUND_MIB: Final = 400  # for one user, from docs/operating/gateways.md; we leave out its allowance for connections
 WAIT_MAX_S: Final = 30.0
@@ -102,7 +102,7 @@ def running_cluster(directory: Path) -> Iterator[None]:
 
 @asynccontextmanager
 async def running_gateway(directory: Path, port: int, issuer: Issuer) -> AsyncIterator[int]:
-    """Yields the ID of the process."""
+    """Yield the process ID."""
     command = [
         str(Path(sys.executable).with_name("bft")),
         "http",

@@ -1,7 +1,7 @@
 """Hostile tenants, and a faulty backup that only relays.
 
 The attackers share the cores with the replicas, and must not win by their own use of the CPU.  So an attacker signs
-ahead where a frame can be sent again, sends no more than the replicas read, and decodes the answers of one replica.
+reusable frames in advance, sends no more than the replicas read, and decodes the answers of one replica.
 """
 
 import asyncio
@@ -40,17 +40,17 @@ from bft_crypto.certificates import Role, Subject, der_of_pem
 from bft_crypto.keys import PrivateKey
 
 HEARD: Final = 1  # the replica whose answers are decoded, which is correct in every attack
-UNDER_WAY: Final = 16  # how often a tenant plays its role at the same time
-ALONE: Final = ("proofs", "ranges", "bursts", "refused", "administrator")  # roles that a tenant plays once at a time
-UNSENT_MAX: Final = 4 << 20  # of a connection: more for a slow reader would keep only this process busy
+UNDER_WAY: Final = 16  # concurrent instances of a tenant's role
+ALONE: Final = ("proofs", "ranges", "bursts", "refused", "administrator")  # roles with only one instance per tenant
+UNSENT_MAX: Final = 4 << 20  # per connection; buffering more for a slow reader only burdens this process
 RESEND_S: Final = 1.0
 FILLING_S: Final = 2.0  # until a flood has filled the backlog at the primary
-UNACKED: Final = 100  # results of a session; the window is 128
+UNACKED: Final = 100  # results per session; the window is 128
 SESSIONS: Final = 60
 NESTED: Final = 14_000  # watches, about as many as an account holds
 DELETED: Final = 7 << 10  # keys, fewer than one operation may remove
 UNKNOWN_SESSION: Final = 1  # a request in this session changes nothing, and so can be sent again and again
-RELAYED_BYTES: Final = 1_600_000  # of a large request under a made-up key
+RELAYED_BYTES: Final = 1_600_000  # the size of a large request under a forged key
 LARGE: Final = bytes(900_000)
 BUNDLE: Final = tuple(kv.encode_put(b"h%d" % number, b"x" * 16) for number in range(1024))
 _REFUSED: Final = kv.Range(revision=1 << 46)  # a future revision: refused only after the earlier parts were executed
@@ -59,7 +59,7 @@ TRANSACTIONS: Final = (kv.encode_txn([], [*[kv.Range()] * 9, _REFUSED]),) * 1024
 
 
 class Connection(asyncio.Protocol):
-    """A connection to a replica, opened again whenever the replica closes the connection."""
+    """A connection to a replica, which is reopened whenever the replica closes it."""
 
     def __init__(self, cluster: ClusterConfig, on_frame: Callable[[int, bytes], None] | None = None) -> None:
         self._cluster = cluster
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
         await self._writable.wait()
 
     async def flood(self, pieces: Sequence[bytes]) -> None:
-        """Send the pieces again and again, as fast as the replica reads."""
+        """Send the pieces repeatedly, as fast as the replica reads them."""
         while True:
             for piece in pieces:
                 await self._writable.wait()
@@ -123,13 +123,13 @@ class Connection(asyncio.Protocol):
 
 
 def _pieces(frames: Sequence[bytes]) -> list[bytes]:
-    """Small frames joined, so that a flood needs few writes."""
+    """Join small frames, so that a flood needs few writes."""
     return [b"".join(frames[first : first + 64]) for first in range(0, len(frames), 64)]
 
 
 # --- a faulty backup
 
-# The kind and the operations of the made-up requests, given a certificate of the CA for another key.
+# The kind and the operations of the forged requests, given a certificate of the CA for another key.
 RELAYS: Final[dict[str, Callable[[bytes], list[tuple[RequestKind, tuple[bytes, ...]]]]]] = {
     "large": lambda _: [(RequestKind.APPLICATION, (bytes(RELAYED_BYTES),))] * 5,
     "small": lambda certificate: (
@@ -145,7 +145,7 @@ RELAYS: Final[dict[str, Callable[[bytes], list[tuple[RequestKind, tuple[bytes, .
 
 
 class Relayer:
-    """Has the key of replica 3, and relays requests to the primary and to the backups, each under a made-up key."""
+    """Uses replica 3's key to relay requests to the primary and the backups, each under a forged client key."""
 
     def __init__(self, directory: Path, relays: str, tasks: asyncio.TaskGroup) -> None:
         config = load_replica(directory / "replica-3")
@@ -209,7 +209,7 @@ class Tenant:
 
         await asyncio.gather(*(repeat() for _ in range(1 if role in ALONE else UNDER_WAY)))
 
-    # --- roles that order
+    # --- roles that send ordered requests
 
     async def bundles(self) -> None:
         await self._order(BUNDLE)
@@ -229,15 +229,15 @@ class Tenant:
         await self._order(TRANSACTIONS)
 
     async def deletions(self) -> None:
-        """Small requests with much work: each removes seven thousand keys, and is rolled back at the last part."""
+        """Small but expensive requests: each removes seven thousand keys, and is rolled back at its last part."""
         await self._order(DELETION)
 
     async def piles(self) -> None:
-        """Nearly a session's window of deletions, for a faulty primary to propose."""
+        """Nearly fill a session's window with deletions, for a faulty primary to propose."""
         await self._order(DELETION, times=6)
 
     async def bursts(self) -> None:
-        """Deletions, different ones for each replica; all tenants begin the next burst at a full second."""
+        """Send different deletions to each replica.  All tenants start the next burst on a whole second."""
         await asyncio.gather(*(self._order(DELETION, times=2, to=[connection]) for connection in self._connections))
         await asyncio.sleep(1 - time.monotonic() % 1)
 
@@ -257,7 +257,7 @@ class Tenant:
     async def refused(self) -> None:
         """Keep the tenant's backlog at the primary full, and send further requests to the backups only.
 
-        Most of those requests are small, and each backup gets another request under the same number.
+        Most of those requests are small, and each backup receives a different request under the same number.
         """
         primary = self._connections[self._primary]
         filling = self._tasks.create_task(primary.flood(self._fill))
@@ -272,7 +272,7 @@ class Tenant:
         filling.cancel()
 
     async def administrator(self) -> None:
-        """Propose an upgrade in a session that the tenant's registrations end before the backups see the batch."""
+        """Propose an upgrade, and evict its session with new registrations before the backups see the batch."""
         session, most = await self.registers(), self._cluster.parameters.sessions_per_client_max
         versions, now_ns = str(self._cluster.versions).encode(), time.time_ns()
         upgrade = encode_decision(
@@ -284,22 +284,22 @@ class Tenant:
         self._connections[self._primary].send(b"".join([*registrations, ends_the_batch, proposal]))
         await asyncio.sleep(0.1)
 
-    # --- roles that ask
+    # --- roles that read
 
     async def queries(self) -> None:
         await self._ask(Query(1, (kv.encode_get(b"large0"),) * QUERY_OPERATIONS))
 
     async def scans(self) -> None:
-        """Queries with much work and short answers."""
+        """Expensive queries with short answers."""
         await self._ask(Query(1, (kv.encode_range(),) * QUERY_OPERATIONS))
 
     async def watches(self) -> None:
-        for number in range(16):  # of everything, from the beginning
+        for number in range(16):  # watch everything, from the beginning
             await self._ask(Watch(number, number, kv.encode_events(1)))
 
     async def ranges(self) -> None:
-        """Fill the account with quiet watches of nested ranges, and have one write wake them all, again and again."""
-        since, name = 1 << 40, self._identity.subject.name.encode()  # no revision to come is news
+        """Fill the account with idle watches on nested ranges, and repeatedly wake them all with one write."""
+        since, name = 1 << 40, self._identity.subject.name.encode()  # too far in the future to match any write
         watches = [
             kv.encode_events(since, b"%s/%05d" % (name, at), b"%s/%d" % (name, 99_999 - at)) for at in range(NESTED)
         ]
@@ -327,7 +327,7 @@ class Tenant:
         return self._frame(0, nonce, (self._identity.certificate,), RequestKind.REGISTER)
 
     async def _order(self, operations: tuple[bytes, ...], *, times: int = 1, to: Sequence[Connection] = ()) -> None:
-        """Send so many requests with the operations, by default to all replicas, and wait for the last request."""
+        """Send several requests with the operations, by default to all replicas, and wait for the last one."""
         frames = [self._frame(self._session, self._number + 1 + index, operations) for index in range(times)]
         self._number += times
         await self._submit(self._number, b"".join(frames), to or self._connections)

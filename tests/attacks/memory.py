@@ -1,8 +1,8 @@
-"""The peak of a replica's anonymous memory in the worst cases that its peers can bring about.
+"""Measure a replica's peak anonymous memory in the worst cases that its peers can cause.
 
-One real replica runs, and this program speaks with the keys of the other three.  That is more than f faulty replicas
-can do at will, but a slow network can bring about the same messages.  The exit code is 1 if the replica ends, or takes
-more than its formula allows.
+One real replica runs, and this program uses the keys of the other three.  That is more than f faulty replicas can do at
+will, but a slow network can produce the same messages.  The exit code is 1 if the replica exits, or uses more memory
+than its formula allows.
 """
 
 import argparse
@@ -58,7 +58,7 @@ SHAPES: Final[dict[str, Callable[[Parameters], list[tuple[bytes, ...]]]]] = {
 
 
 def _anonymous_bytes(pid: int) -> int:
-    """0 if the process does not run."""
+    """Return 0 if the process is not running."""
     with suppress(OSError):
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
         return sum([int(line.split()[1]) << 10 for line in lines if line.startswith("RssAnon")])
@@ -147,7 +147,7 @@ class Siege:
 
 
 async def play(siege: Siege, batches: int, report: Callable[[str, int], None]) -> None:
-    """Report the peak of each scene, in bytes."""
+    """Report the peak memory of each scenario, in bytes."""
 
     async def scene(name: str, is_over: Callable[[Any], bool]) -> None:
         await siege.until(is_over)

@@ -21,7 +21,7 @@ from tests.attacks import below_frames
 from tests.attacks.hostile import LARGE, Relayer, Tenant
 from tests.attacks.table import ATTACKS, Attack
 
-CONCURRENCY: Final = 32  # of an ordinary client
+CONCURRENCY: Final = 32  # for an ordinary client
 VALUE: Final = bytes(64)
 WAIT_MAX_S: Final = 120.0
 
@@ -73,7 +73,7 @@ async def main(directory: Path, attack: Attack, kind: str) -> None:
             tasks.create_task(work())
         await asyncio.to_thread(sys.stdin.read)
         os.write(sys.stdout.fileno(), b"%f\n" % (time.process_time() - began_s))
-        os._exit(0)  # closing the connections in order would wait until the replicas have read everything
+        os._exit(0)  # a clean shutdown would wait until the replicas have read everything
 
 
 if __name__ == "__main__":

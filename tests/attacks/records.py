@@ -1,4 +1,4 @@
-"""A TLS connection whose records, and whose reading, are the attacker's choice."""
+"""A TLS connection on which the attacker controls the record sizes and the reading."""
 
 import asyncio
 import socket
@@ -50,7 +50,7 @@ class RawTls:
         return self.encrypt(FRAME_HEAD.pack(size, FIRST_WIRE_VERSION, kind))
 
     def records(self, count: int) -> bytes:
-        """So many records of one byte."""
+        """Return the given number of one-byte records."""
         for _ in range(count):
             self._tls.write(b"\0")
         return self._outgoing.read()

@@ -34,12 +34,12 @@ from bft.state.transfer import TOP
 from bft_crypto.keys import PrivateKey
 from tests.attacks.table import VICTIM
 
-QUESTIONS: Final = 20  # of a greedy backup, each time
-NAMES: Final = 17  # in one question; a source answers a repeated name each time
+QUESTIONS: Final = 20  # sent by a greedy backup in each round
+NAMES: Final = 17  # per request; a source answers every duplicate of a name
 ASKS_EVERY_NS: Final = 2 * MS
 PROPOSES_EVERY_NS: Final = 20 * MS
 DECOYS: Final = 15
-EXPENSIVE: Final = 8  # so many expensive requests use up the work that a batch may take
+EXPENSIVE: Final = 8  # this many expensive requests exhaust a batch's work limit
 
 Signed = Authenticated[Request]
 
@@ -71,7 +71,7 @@ class GreedyBackup(Switched):
 
 
 class FaultyPrimary(Switched):
-    """The primary of view 0 keeps the requests from its core and makes the proposals itself, until it is deposed.
+    """The primary of view 0 hides requests from its core and proposes them itself, until it is deposed.
 
     The three backups are a quorum, and the core learns of the batches by catch-up.  So the attack depends on none of
     the core's rules for proposing.
@@ -80,14 +80,14 @@ class FaultyPrimary(Switched):
     def __init__(self, directory: Path) -> None:
         cluster = load_cluster(directory)
         self.victim = PrivateKey.load(directory / "clients" / VICTIM / "client.key").public.raw
-        self.waiting: dict[RequestId, tuple[int, Signed]] = {}  # in no proposal, each with its time of arrival
-        self.seq = 0  # of the latest proposal
+        self.waiting: dict[RequestId, tuple[int, Signed]] = {}  # not yet proposed, with their arrival times
+        self.seq = 0  # the latest proposal
         self.committed = 0  # the highest sequence number in a backup's COMMIT
         self._seen: set[RequestId] = set()
-        self._reading_ns = 0  # of the agreed clock, which stands still during the attack
+        self._reading_ns = 0  # the agreed clock, which stands still during the attack
         self._key = PrivateKey.generate()
         self._signer = KeySigner(self._key, cluster.domain)
-        self.padding = self.made_up(bytes(cluster.parameters.batch_bytes_max // 2))  # a batch with it counts as full
+        self.padding = self.made_up(bytes(cluster.parameters.batch_bytes_max // 2))  # makes a batch count as full
 
     def strike(self, context: BehaviourContext) -> list[Effect]:
         """The messages to send now."""
@@ -100,7 +100,7 @@ class FaultyPrimary(Switched):
         )
 
     def take(self, most: int, is_wanted: Callable[[int, Signed], bool] = lambda *_: True) -> list[Signed]:
-        """Remove the oldest waiting requests that are wanted."""
+        """Remove and return the oldest matching requests."""
         wanted = list(islice((request for at_ns, request in self.waiting.values() if is_wanted(at_ns, request)), most))
         for request in wanted:
             del self.waiting[request.message.id]
@@ -142,9 +142,9 @@ def _proposal_in(effect: Effect) -> Proposal | None:
 
 
 class Delaying(FaultyPrimary):
-    """Hands the backups made-up requests that look expensive, and orders one of them now and then in a padded batch.
+    """Sends the backups forged requests that look expensive, and occasionally orders one in a padded batch.
 
-    The clients' requests are ordered after the last made-up request.  The attack works on backups that time only the
+    The clients' requests are ordered after the last forged request.  The attack works on backups that time only the
     oldest request, and that allow an expensive request four timeouts while another client waits.
     """
 
@@ -168,7 +168,7 @@ class Delaying(FaultyPrimary):
 
 
 class Late(FaultyPrimary):
-    """Orders each request after half a timeout, in a padded batch: no timer of a backup ever expires."""
+    """Orders each request after half a timeout, in a padded batch, so that no backup's timer ever expires."""
 
     def strike(self, context: BehaviourContext) -> list[Effect]:
         due_ns = context.now_ns - context.parameters.request_timeout_ns // 2
@@ -179,7 +179,7 @@ class Late(FaultyPrimary):
 class Colluding(FaultyPrimary):
     """Serves only the hostile tenants; half a timeout later, skips a sequence number and fills the window.
 
-    Nothing behind the gap can be executed in this view, so the next primary inherits all the expensive batches.
+    Nothing after the gap can be executed in this view, so the next primary inherits all the expensive batches.
     """
 
     def __init__(self, directory: Path) -> None:

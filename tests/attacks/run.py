@@ -1,14 +1,14 @@
-"""What a correct client, the victim, keeps beside hostile tenants and a faulty replica.
+"""Measure how hostile tenants and a faulty replica affect a correct client, the victim.
 
-Each attack gets four replicas on this machine.  The victim works beside the attackers, and before and afterwards beside
-as many ordinary tenants.  The exit code is 1 unless in every attack
-- the victim keeps 40 % of the throughput that it has beside the ordinary tenants,
+Each attack runs on four replicas on this machine.  The victim works alongside the attackers, and before and afterwards
+alongside the same number of ordinary tenants.  The exit code is 1 unless in every attack
+- the victim keeps 40 % of the throughput that it has alongside the ordinary tenants,
 - the victim's slowest call takes at most three request timeouts,
-- no correct replica ends, or asks to depose a correct primary,
-- no correct replica takes more memory than the manual says,
+- no correct replica exits, or asks to depose a correct primary,
+- no correct replica uses more memory than the manual says,
 - each correct replica returns to 1.5 times its earlier memory within two checkpoints and 20 s.
 
-A faulty primary can attack only until it is deposed, and may take three timeouts from the victim by then.  So its
+A faulty primary can attack only until it is deposed, and may cost the victim three timeouts by then.  So its
 attack lasts longer, and the share covers the whole attack, the view change included.
 
 The column "attackers' CPU" shows the part of a core that the attackers' process used, and in brackets the part that the
@@ -48,7 +48,7 @@ ROW: Final = "{:17} {:>6} {:>13} {:>13} {:>8} {:>10} {:>15}  {}\n"
 
 
 class Durations(NamedTuple):
-    """Of the phases, in seconds."""
+    """The length of each phase, in seconds."""
 
     ordinary_s: int
     attack_s: int
@@ -66,8 +66,8 @@ class Result:
     ordinary: Phase
     attacked: Phase
     view_changes: dict[int, set[str]]
-    growth: float | None  # of the memory; None: not measured
-    ended: int  # correct replicas
+    growth: float | None  # memory growth; None if not measured
+    ended: int  # correct replicas that exited
 
     @property
     def share(self) -> float:
@@ -86,7 +86,7 @@ class Result:
 
 
 async def pass_two_checkpoints(victim: bft.Client) -> None:
-    """Until then the replicas keep the earlier batches."""
+    """Advance by two checkpoints, because the replicas keep the earlier batches until then."""
     for _ in range(2 * Parameters(n=4).checkpoint_interval):
         await victim.put(f"{VICTIM}/small".encode(), b"")
 
@@ -106,7 +106,7 @@ async def lasting_growth(target: Target, before: list[int]) -> float:
 
 @asynccontextmanager
 async def watching(victim: bft.Client, count: int) -> AsyncIterator[None]:
-    """Keep so many watches of keys that nobody writes; a watch that fails ends the run."""
+    """Keep watches open on keys that nobody writes.  A failed watch aborts the run."""
     since = await victim.put(f"{VICTIM}/small".encode(), b"") + 1
 
     async def follow(number: int) -> None:
@@ -124,7 +124,7 @@ async def watching(victim: bft.Client, count: int) -> AsyncIterator[None]:
 async def attack(target: Target, *, short: bool) -> Result:
     durations = SHORT if short else FULL
     async with target.victim() as victim, watching(victim, target.attack.quiet_watches):
-        # Any client may fill the caches with large values, so that counts as memory of before.
+        # Any client may fill the caches with large values, so that counts as baseline memory.
         for _ in range(WARM_UP_BYTES // len(LARGE) + 1):
             await victim.put(f"{VICTIM}/large".encode(), LARGE)
         if not short:
@@ -203,7 +203,7 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := sorted({*options.attacks} - {*NAMES}):
         parser.error(f"no such attack: {', '.join(unknown)}; there are {', '.join(NAMES)}")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # replicas are stopped also then
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that SIGTERM stops the replicas too
     sys.stdout.write(
         ROW.format("attack", "share", "slowest call", "view changes", "peak", "afterwards", "attackers' CPU", "verdict")
     )

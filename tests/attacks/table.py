@@ -17,8 +17,8 @@ class Attack:
     backup: str = ""  # the behaviour of replica 3
     relays: str = ""  # replica 3 does not run, and its key sends the requests that `hostile.RELAYS` makes
     member: str = ""  # replica 3 does not run, and its member follows this plan of `below_frames.member`
-    strangers: bool = False  # without a certificate, on every port; meanwhile new clients and probes have to get in
-    quiet_watches: int = 0  # of the victim, on keys that nobody writes
+    strangers: bool = False  # attack every port without a certificate; new clients and probes must still get in
+    quiet_watches: int = 0  # the victim's watches on keys that nobody writes
     administrators: bool = False  # the victim and its two neighbours have admin certificates
 
     @property
@@ -57,7 +57,7 @@ ATTACKS: Final = {
     "results": Attack(("results",)),
     "refused": Attack(("refused",)),
     "administrator": Attack(("administrator",), administrators=True),
-    # below the frame
+    # transport level
     "records": Attack(("records",)),
     "unfinished": Attack(("unfinished",)),
     "unread": Attack(("unread",)),

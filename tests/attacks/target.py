@@ -28,17 +28,17 @@ from tests.attacks.table import ATTACKS, VICTIM
 from tests.e2e.harness import ENVIRONMENT, ROOT
 from tests.integration.harness import add_client
 
-BOUND_TIMEOUTS: Final = 3  # a small request is executed within so many request timeouts
+BOUND_TIMEOUTS: Final = 3  # a small request is executed within this many request timeouts
 
 
 @dataclass(slots=True)
 class Phase:
-    """The victim's calls beside one kind of neighbours."""
+    """The victim's calls alongside one kind of neighbour."""
 
-    calls: list[int] = field(default_factory=list)  # that ended in each second
+    calls: list[int] = field(default_factory=list)  # calls completed in each second
     slowest_s: float = 0.0
-    unanswered: int = 0  # calls that were given up after the phase
-    peak_bytes: int = 0  # of the largest correct replica
+    unanswered: int = 0  # calls abandoned after the phase
+    peak_bytes: int = 0  # the maximum over the correct replicas
     neighbours_cpu: float = 0.0  # in cores
 
 
@@ -86,7 +86,7 @@ class Target:
 
     @asynccontextmanager
     async def neighbours(self, phase: Phase, *, hostile: bool) -> AsyncIterator[None]:
-        """The attackers, or as many ordinary tenants, work during the block."""
+        """Run the attackers, or the same number of ordinary tenants, during the block."""
         arguments = ["-m", "tests.attacks.neighbours", self.directory, self._name, "hostile" if hostile else "ordinary"]
         process = await asyncio.create_subprocess_exec(
             sys.executable, *map(str, arguments), stdin=PIPE, stdout=PIPE, env=ENVIRONMENT
@@ -119,7 +119,7 @@ class Target:
             os.kill(process.pid, signal.SIGUSR1)
 
     async def measure(self, victim: bft.Client, seconds: int, *, hostile: bool) -> Phase:
-        """The victim writes for so long beside the neighbours, who go on until the last call ends or is overdue."""
+        """Measure the victim's writes.  The neighbours continue until the last call completes or is overdue."""
         phase = Phase([0] * seconds)
 
         async def work(key: bytes) -> None:
@@ -134,7 +134,7 @@ class Target:
                     phase.calls[int(ended_s - began_s)] += 1
 
         async def arrive() -> None:
-            """A probe and a new process of the victim, once a second; each counts as a call."""
+            """Once a second, send a probe and connect as a new victim process.  Each counts as a call."""
             while (called_s := time.monotonic()) < began_s + seconds:
                 await asyncio.to_thread(fetch_json, self._cluster.replicas[1].admin, "/healthz", timeout_s=WAIT_MAX_S)
                 phase.slowest_s, called_s = max(phase.slowest_s, time.monotonic() - called_s), time.monotonic()

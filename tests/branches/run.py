@@ -1,7 +1,7 @@
 """The branches of `bft/core` and `bft/rounds` that a campaign of the simulator never takes: `make coverage-sim`.
 
 Each such branch needs a reason in `reasons.toml`.  A branch is named by its file, its function and the text of the line
-at which it begins, so that the name outlasts changes elsewhere in the file.
+at which it begins, so that the name survives changes elsewhere in the file.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _LONG_IN_A_PART = 20
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """A line of which one way on is never taken, or a function that is never called."""
+    """A line with a branch that is never taken, or a function that is never called."""
 
-    function: str  # as "core/clock.py AgreedClock.read_ns"
+    function: str  # for example "core/clock.py AgreedClock.read_ns"
     line: int
     text: str  # empty: the whole function
 
@@ -48,7 +48,7 @@ def read_reasons() -> dict[str, str]:
 
 
 def unreached(report: dict[str, Any]) -> Iterator[Branch]:
-    """The branches that a JSON report of coverage.py misses, without those that lie behind another missed branch."""
+    """Return the missed branches in a coverage.py JSON report, except those nested in another missed branch."""
     for path, file in report["files"].items():
         lines = (ROOT / path).read_text().splitlines()
         for name, region in file["functions"].items():

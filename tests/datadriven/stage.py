@@ -1,4 +1,4 @@
-"""The stage of a script: a real replica core, and handles to sign as any other replica or client."""
+"""The harness for scripts: a real replica core, with signers for every other replica and for clients."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ _WALL_NS = 1_800_000_000_000_000_000
 
 @dataclass
 class Arguments:
-    """`key=value` words of a command; whatever nobody asked for is an error of the script."""
+    """The `key=value` arguments of a command. An argument that the command does not use is an error in the script."""
 
     values: dict[str, str]
     used: set[str] = field(default_factory=set)
@@ -84,22 +84,22 @@ class Arguments:
 
 
 def _place(item: str) -> tuple[int, Seq, str]:
-    """View, sequence number and batch of `1@0:x`."""
+    """Parse `1@0:x` (batch x at sequence number 1 in view 0) into its view, sequence number and batch name."""
     where, name = item.split(":")
     seq, view = where.split("@")
     return int(view), int(seq), name
 
 
 class Stage:
-    """Runs commands; each gives the effects, in words."""
+    """Runs script commands, each of which returns its effects as lines of text."""
 
     def __init__(self) -> None:
         self.now = Instant(0, _WALL_NS)
         self.words = Words()
         self._records: list[effects.Record] = []
-        self._synced = 0  # so many records are on disk for certain; the others are late
-        self._collectors: dict[str, ReplyCollector] = {}  # of each request's client
-        self._early_replies: dict[str, EarlyReply] = {}  # the replica's latest for each request
+        self._synced = 0  # the number of records that are certainly on disk; the rest are late
+        self._collectors: dict[str, ReplyCollector] = {}  # the client's collector for each request
+        self._early_replies: dict[str, EarlyReply] = {}  # the replica's latest early reply to each request
         self._view_changes: dict[int, dict[int, Authenticated[ViewChange]]] = {}
         self._requests: dict[str, Authenticated[Request]] = {}
         self._batches: dict[str, Batch] = {"null": NULL_BATCH}
@@ -107,7 +107,7 @@ class Stage:
         self._sessions: dict[str, SessionId] = {}
 
     def run(self, line: str) -> list[str]:
-        """Run a command; returns the printed lines."""
+        """Run a command and return its output lines."""
         name, *rest = line.split()
         flags = [word for word in rest if "=" not in word]
         arguments = Arguments(dict(word.split("=", 1) for word in rest if "=" in word))
@@ -144,9 +144,9 @@ class Stage:
         return self._step(Start())
 
     def do_restart(self, a: Arguments) -> list[str]:
-        """A new process with the records that were persisted, and no snapshot; `lost=1`: without the records.
+        """Restart from the persisted records, without a snapshot. With `lost=1`, the records are lost too.
 
-        With `nonce=` the replica asks the peers for its earlier statements.
+        With `nonce=`, the replica asks its peers for its earlier statements.
         """
         if lost := bool(a.number("lost", 0)):
             self._records.clear()
@@ -157,19 +157,19 @@ class Stage:
         return self._step(Start(nonce, lost) if nonce else Start())
 
     def do_lose_power(self, a: Arguments) -> list[str]:
-        """The late records at the end of the WAL are lost; `restart` has to follow."""
+        """Drop the late records at the end of the WAL. The next command must be `restart`."""
         lost, self._records = self._records[self._synced :], self._records[: self._synced]
         return [f"lost {self.words.record(record)}" for record in lost]
 
     def do_stop(self, a: Arguments) -> list[str]:
-        """The process stops in order; `restart` has to follow.  `unwritten=N`: an error kept N records from the WAL."""
+        """Shut down cleanly before a `restart`. With `unwritten=N`, the last N records fail to reach the WAL."""
         del self._records[len(self._records) - a.number("unwritten", 0) :]
         self._records.append(self._replica.last_record())
         return [f"persist {self.words.record(self._records[-1])}"]
 
     def _new_replica(self) -> Replica:
         executor = BatchExecutor(self._parameters, SymbolicMemberKeys(), state := ReplicatedState(KeyValue()))
-        executor.time_ns = self.now.wall_ns - 1  # the agreed clock has begun, so that the pipeline may fill
+        executor.time_ns = self.now.wall_ns - 1  # start the agreed clock, so that the pipeline can fill
         return Replica(
             id=self._me,
             parameters=self._parameters,
@@ -187,11 +187,11 @@ class Stage:
         return [f"view={r.view} {phase} executed={r.last_executed} stable={r.stable.seq} {sizes}"]
 
     def do_blocks_shutdown(self, a: Arguments) -> list[str]:
-        """Whether clients would wait if the process stopped now."""
+        """Print whether clients would have to wait if the process stopped now."""
         return ["yes" if self._replica.blocks_shutdown else "no"]
 
     def do_tick(self, a: Arguments, by: str) -> list[str]:
-        """Let time pass; every timer that comes due on the way fires."""
+        """Advance the time, and fire every timer that expires."""
         printed: list[str] = []
         end = self.now.monotonic_ns + int(by.removeprefix("+").removesuffix("ms")) * MS
         while (due := self._replica.next_deadline_ns) is not None and due <= end:
@@ -267,7 +267,7 @@ class Stage:
                 return self._receive(int(replica), signed)
 
     def do_early_reply(self, a: Arguments) -> list[str]:
-        """A peer tells the client of `request=` the outcome that the replica has foretold, and names `view=`."""
+        """Send the client of `request=` a peer's early reply for `view=`, with the same outcome as this replica's."""
         name = a.text("request")
         return self._collect(name, a.number("from"), EarlyReply(a.number("view"), self._early_replies[name].outcome))
 
@@ -282,7 +282,7 @@ class Stage:
                 self._sessions[self.words.client_name(outcome.client)] = int.from_bytes(outcome.results[0], "big")
 
     def do_batch(self, a: Arguments) -> list[str]:
-        """Name a batch: `requests=a1,a2`, proposed `late=` milliseconds after now."""
+        """Define a named batch of `requests=a1,a2`, with a timestamp `late=` milliseconds in the future."""
         requests = tuple(self._requests[name] for name in a.items("requests"))
         self._batches[a.text("name")] = Batch(self.now.wall_ns + a.number("late", 0) * MS, requests)
         self.words.batches[self._batches[a.text("name")].digest] = a.text("name")
@@ -292,7 +292,7 @@ class Stage:
         return self._batch_named(a.text("batch"))
 
     def _batch_named(self, name: str) -> Batch:
-        """A batch that the script did not describe holds a request of a new client that never registered."""
+        """Return the named batch. An undefined name creates one with a request from an unregistered client."""
         if name not in self._batches:
             key = self.words.client(f"client-of-{name}")
             request = Request(key, 1, 1, 0, RequestKind.APPLICATION, (name.encode(),))
@@ -302,7 +302,7 @@ class Stage:
         return self._batches[name]
 
     def do_evidence_batch(self, a: Arguments) -> list[str]:
-        """A batch named `name` that carries two headers of the primary of `view` at `seq`, for `batches=x,y`."""
+        """Define batch `name`, with evidence that the primary of `view` proposed both `batches=x,y` at `seq`."""
         first, second = (self._header(a.number("view"), a.number("seq"), name) for name in a.items("batches"))
         batch = Batch(self.now.wall_ns, (), (Evidence(first, second),))
         self._batches[a.text("name")] = batch
@@ -333,7 +333,7 @@ class Stage:
         return self._signers[signer].sign(Commit(view, seq, self._batch_named(name).digest, signer))
 
     def do_order(self, a: Arguments) -> list[str]:
-        """All peers take the batch through the three phases; prints only the effects outside the phases."""
+        """Let all peers run the three phases for the batch, and print the effects except those of the voting itself."""
         view, seq, name = a.number("view", 0), a.number("seq"), a.text("batch")
         header = self._header(view, seq, name)
         primary = self._quorums.primary(view)
@@ -353,7 +353,7 @@ class Stage:
         return self._receive(a.number("from"), self._checkpoint(a.number("from"), a.number("seq"), a.text("root", "")))
 
     def _checkpoint(self, replica: int, seq: Seq, root: str) -> Authenticated[Checkpoint]:
-        """`root` is a made-up one by name; by default the replica's own."""
+        """Return a CHECKPOINT for the made-up root named `root`, or by default for the replica's real root."""
         digest = root.encode().ljust(32, b"-") if root else self._roots[seq]
         return self._signers[replica].sign(Checkpoint(seq, digest, replica))
 
@@ -370,7 +370,7 @@ class Stage:
     # --- view changes
 
     def do_view_change(self, a: Arguments) -> list[str]:
-        """`prepared=1@0:x` is batch x prepared at 1 in view 0; `by=` names the voters."""
+        """Deliver a VIEW-CHANGE. `prepared=1@0:x` means that x was prepared at 1 in view 0; `by=` lists the voters."""
         signer = a.number("signer", a.number("from"))
         certificates = tuple(self._prepared(item, a) for item in a.items("prepared"))
         message = ViewChange(a.number("view"), self._stable(a), certificates, signer)
@@ -386,7 +386,7 @@ class Stage:
         return PreparedCertificate(header, tuple(self._signers[v].sign(Prepare(header, v)) for v in voters))
 
     def do_new_view(self, a: Arguments) -> list[str]:
-        """From the VIEW-CHANGEs of `view-changes=`; `pre-prepares=1:x` replaces the computed PRE-PREPAREs."""
+        """Deliver a NEW-VIEW built from `view-changes=`. `pre-prepares=1:x` overrides the computed PRE-PREPAREs."""
         view = a.number("view")
         primary = self._quorums.primary(view)
         known = self._view_changes.get(view, {})
@@ -400,10 +400,10 @@ class Stage:
         return self._receive(a.number("from", primary), sign(message))
 
     def do_transfer_leadership(self, a: Arguments) -> list[str]:
-        """The process is about to stop."""
+        """Tell the replica that its process is about to stop."""
         return self._step(TransferLeadership())
 
-    # --- what was said before a restart
+    # --- votes from before a restart
 
     def do_query_stable(self, a: Arguments) -> list[str]:
         return self._receive(
@@ -419,7 +419,7 @@ class Stage:
         reply = ReplyStable(a.number("nonce"), a.number("view", 0), self._stable(a), tuple(votes), ())
         return self._receive(a.number("from"), reply)
 
-    # --- the rest
+    # --- other messages
 
     def do_bodies(self, a: Arguments) -> list[str]:
         return self._receive(a.number("from"), Bodies(tuple(self._batch_named(name) for name in a.items("batches"))))
@@ -438,12 +438,12 @@ class Stage:
         return self._receive(a.number("from"), status)
 
     def do_evidence(self, a: Arguments) -> list[str]:
-        """Two headers of the primary of `view` at `seq`."""
+        """Deliver evidence consisting of two PRE-PREPAREs for `seq` from the primary of `view`."""
         first, second = (self._header(a.number("view"), a.number("seq"), name) for name in a.items("batches"))
         return self._receive(a.number("from"), Evidence(first, second))
 
     def do_batches(self, a: Arguments) -> list[str]:
-        """Certified batches `1:x,2:y`, committed in `view` by `by`."""
+        """Deliver the batches `certified=1:x,2:y`, with COMMITs for `view` from the replicas in `by`."""
         voters = a.numbers("by") or list(range(self._quorums.quorum))
         view = a.number("view", 0)
         certified = []

@@ -1,7 +1,7 @@
-"""Scripts that drive a replica and state the expected effects: `tests/datadriven/*.txt`.
+"""Run the scripts in `tests/datadriven/*.txt`, which drive a replica and list the expected effects.
 
-A block is commands, `----`, and the output.  `BFT_REWRITE=1 pytest tests/datadriven` writes the current output; read
-the difference before you commit.
+Each block consists of commands, a `----` line and the expected output. `BFT_REWRITE=1 pytest tests/datadriven`
+regenerates the output. Review the diff before you commit it.
 """
 
 import os
@@ -15,7 +15,7 @@ _SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 def played(text: str) -> str:
-    """The script with the current output of the commands."""
+    """Run the script, and return it with the actual output in place of the expected output."""
     stage = Stage()
     blocks = []
     for block in text.strip("\n").split("\n\n"):

@@ -1,4 +1,4 @@
-"""Effects in the words of the scripts: one line each, with names in place of digests and keys."""
+"""Format effects as script output: one line each, with names in place of digests and keys."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from bft.protocol.messages import (
 
 
 class Words:
-    """Knows the names of clients, requests and batches."""
+    """Formats effects using the script's names for clients, requests and batches."""
 
     def __init__(self) -> None:
         self.requests: dict[Digest, str] = {}
@@ -54,7 +54,7 @@ class Words:
         return self._clients[key]
 
     def name_own(self, batch: Batch) -> str:
-        """A batch that the replica under test proposed is named after the requests."""
+        """Name a batch that the replica under test has proposed, after the requests in it."""
         names = [self.requests.get(request.digest, "?") for request in batch.requests]
         names += [f"proof-against-{evidence.accused}" for evidence in batch.evidence]
         return self.batches.setdefault(batch.digest, "+".join(names) or "empty")

@@ -18,7 +18,7 @@ def small_reserve() -> None:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """A cluster that was made and not started; any process that still runs at the end is stopped."""
+    """A cluster that has not been started.  Any process still running at the end is stopped."""
     cluster = make(tmp_path / "c")
     yield cluster
     stop(cluster)
@@ -33,7 +33,7 @@ def running(cluster: Cluster) -> Cluster:
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A running cluster for tests that do no harm."""
+    """A running cluster shared by non-destructive tests."""
     cluster = make(tmp_path_factory.mktemp("shared") / "c")
     make_patient(cluster)
     cluster.up()
@@ -47,13 +47,13 @@ def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShopCode:
     code = ShopCode(tmp_path / "code")
     monkeypatch.setenv("PYTHONPATH", str(code.directory), prepend=os.pathsep)
     monkeypatch.syspath_prepend(code.directory)
-    monkeypatch.delitem(sys.modules, "shop", raising=False)  # an earlier test's
+    monkeypatch.delitem(sys.modules, "shop", raising=False)  # left by an earlier test
     return code
 
 
 @pytest.fixture
 def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
-    """As `cluster`, with the service `Shop` under version 1 of execution, where replicas run whatever is installed."""
+    """Like `cluster`, but with `Shop` under version 1 of execution, where replicas run whatever is installed."""
     cluster = make_shop(tmp_path / "c", FIRST)
     yield cluster
     stop(cluster)
@@ -61,7 +61,7 @@ def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
 
 @pytest.fixture
 def members(tmp_path: Path, code: ShopCode) -> Iterator[list[Cluster]]:
-    """The directories of four members, each with a replica as in `shop` that does not run yet.  East may read all."""
+    """The directories of four members, each with an unstarted replica as in `shop`.  East may read everything."""
     base = free_base_port(4)
     members = [Cluster(tmp_path / name) for name in ("east", "north", "south", "west")]
     for port, member in enumerate(members, base):

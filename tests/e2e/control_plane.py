@@ -72,7 +72,7 @@ class ControlPlane:
         return (self._directory / f"{name}.log").read_text(errors="replace")
 
     def wait_until(self, condition: Callable[[], object]) -> None:
-        """Wait until the condition holds, also through refusals; fails as soon as a process has exited."""
+        """Wait until the condition holds, ignoring kubectl errors.  Fail as soon as a process exits."""
         while True:
             for name, process in self._processes.items():
                 assert process.poll() is None, f"{name} exited:\n{self.log(name)[-1500:]}"
@@ -107,7 +107,7 @@ class ControlPlane:
             "watch-cache-sizes": "configmaps#0",  # so the gateway itself serves each watch and each page of ConfigMaps
             "bind-address": "127.0.0.1",
             "secure-port": self._port,
-            "advertise-address": "192.0.2.1",  # is only written into the store, and must be no loopback address
+            "advertise-address": "192.0.2.1",  # only written to the store; must not be a loopback address
             "service-cluster-ip-range": "10.96.0.0/16",
             "cert-dir": self._directory,
             "authorization-mode": "Node,RBAC",

@@ -9,7 +9,7 @@ from subprocess import PIPE, Popen
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ENVIRONMENT, Cluster
 
-# The command `bft`, with progress notifications that no test has to wait seconds for.
+# The `bft` command with frequent progress notifications, so that tests do not wait seconds for one.
 _BFT = """
 import runpy, bft.gateways.etcd.watches
 bft.gateways.etcd.watches.PROGRESS_S = 0.2

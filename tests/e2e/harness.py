@@ -1,4 +1,4 @@
-"""A cluster of real replica processes, handled as by an operator, and client load."""
+"""A cluster of real replica processes, managed as an operator would, and client load."""
 
 import asyncio
 import contextlib
@@ -29,12 +29,12 @@ ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 ENVIRONMENT.pop("BFT_CLUSTER", None)
 CONCURRENCY = 8
 
-WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # said or not, as the machine is busy
+WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # printed only on a busy machine
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """A cluster of real processes, handled as by an operator."""
+    """A cluster of real processes, managed as an operator would."""
 
     directory: Path
     n: int = 4
@@ -42,7 +42,7 @@ class Cluster:
     def bft(self, *arguments: str | Path, code: int = 0) -> str:
         """Run a command line, which must end with the given exit code; returns the output.
 
-        The command runs in the test's process: starting Python a hundred times would be most of the tests' time.
+        The command runs in the test's process, because starting Python a hundred times would dominate the run time.
         """
         with redirected() as printed:
             ended = main.run([str(argument) for argument in arguments])
@@ -68,7 +68,7 @@ class Cluster:
 
 
 def make(directory: Path, *options: str) -> Cluster:
-    """A cluster of four that does not run yet."""
+    """Create a cluster of four without starting it."""
     cluster = Cluster(directory)
     cluster.bft(
         "cluster", "init", cluster.directory, "--replicas", "4", "--base-port", str(free_base_port(7)), *options
@@ -77,7 +77,7 @@ def make(directory: Path, *options: str) -> Cluster:
 
 
 def set_protocol(cluster: Cluster, **parameters: int) -> None:
-    """Give a cluster that has not run yet other parameters of the protocol."""
+    """Change the protocol parameters of a cluster that has not run yet."""
     internal = {key: parameters.pop(key) for key in parameters.keys() - PROTOCOL.keys()}
     tables = tomli_w.dumps(
         {"protocol": parameters} | ({"internal": dict(sorted(internal.items()))} if internal else {})
@@ -88,7 +88,7 @@ def set_protocol(cluster: Cluster, **parameters: int) -> None:
 
 
 def make_patient(cluster: Cluster) -> None:
-    """For a test that expects view 0 and is not about timeouts: a stalled machine deposes no primary."""
+    """Lengthen the timeouts for a test that expects view 0, so that a stalled machine causes no view change."""
     set_protocol(cluster, request_timeout_ms=20_000)
 
 
@@ -118,7 +118,7 @@ def kill(cluster: Cluster, replica: int) -> None:
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait until the condition holds.  The test's timeout ends no thread, so the wait has a bound of its own."""
+    """Wait until the condition holds.  The wait has its own limit, because the test's timeout cannot stop a thread."""
     deadline = time.monotonic() + _WAIT_MAX_S
     while not condition():
         if time.monotonic() > deadline:
@@ -134,7 +134,7 @@ class Load:
     errors: list[str] = field(default_factory=list)
 
     async def grows(self, *, by: int) -> None:
-        """Wait until so many more writes were acknowledged and read back, without an error."""
+        """Wait until `by` more writes have been acknowledged and read back without an error."""
         wanted = len(self.done) + by
         while len(self.done) < wanted:
             assert self.errors == []
@@ -143,7 +143,7 @@ class Load:
 
 @contextlib.asynccontextmanager
 async def load(client: Client, *, concurrency: int = CONCURRENCY) -> AsyncIterator[Load]:
-    """Workers that write values and read the values back, until the block ends; any error fails the test."""
+    """Run workers that write values and read them back until the block ends.  Any error fails the test."""
     seen = Load()
     stop = asyncio.Event()
 

@@ -23,7 +23,7 @@ QUICK: Final[dict[str, Any]] = {
 
 
 def prepare(cluster: Cluster) -> ClusterConfig:
-    """Short timeouts, many checkpoints, a history that forgets nothing, and eight clients."""
+    """Configure short timeouts, frequent checkpoints, an unlimited history and eight clients."""
     made = load_cluster(cluster.directory)
     config = replace(
         made,
@@ -63,7 +63,7 @@ class Processes:
         await asyncio.to_thread(self.start, victims)
 
     async def primary(self) -> int:
-        """As most say."""
+        """Return the primary that most replicas report."""
         replicas = (await asyncio.to_thread(self.cluster.status))["replicas"]
         said = Counter(replica["primary"] for replica in replicas if replica["reachable"])
         return int(said.most_common(1)[0][0]) if said else LIAR

@@ -1,4 +1,4 @@
-"""Everything that one member of four tries alone, with every key that the member ever held.  Each attempt must fail."""
+"""Attacks by one member of four, using every key that it ever held.  Each attempt must fail."""
 
 import asyncio
 import contextlib
@@ -72,7 +72,7 @@ class HostileMember:
             asyncio.run(attempt(identity))
 
     def passes_as_another(self) -> None:
-        """With certificates for the victim's name from each own CA, and with the member's own retired certificates."""
+        """Try certificates in the victim's name from each of the member's CAs, and its own retired certificates."""
         forged = []
         for number, held in enumerate((self.own, *self.retired)):
             authority = CertificateAuthority.load(held / "ca")
@@ -93,7 +93,7 @@ class HostileMember:
         self.victim_is_served()
 
     def forges_a_receipt(self) -> None:
-        """The member's own write is to look like the victim's."""
+        """Try to make the member's own write look like the victim's."""
         file = self.scratch / "receipt"
         self.bft("kv", "put", f"{self.own.name}/debt", "0", "--cluster", self.own, "--receipt", file)
         cluster, claim = self.cluster, replace(Receipt.load(file), name=f"{self.victim.name}/default")
@@ -119,7 +119,7 @@ class HostileMember:
                 forgery.verify(first)
 
     def locks_another_out(self) -> None:
-        """Proposes the worst, approves with every key, uses up its proposals, and votes against the victim's."""
+        """Make harmful proposals, approve with every key, exhaust the proposal limit, and reject the victim's."""
         plan = MemberPlan(name=self.victim.name, replicas=1)
         card: Card = create_member(self.scratch / "false-card", plan)[0]
         leader = next(entry.id for entry in self.cluster.replicas if entry.member == self.own.name)
@@ -146,7 +146,7 @@ class HostileMember:
         asyncio.run(attempt())
 
     def stops_the_cluster(self) -> None:
-        """The member's replica lies, and then stays away."""
+        """The member's replica lies, and then stays offline."""
         number = self.cluster.replica_keys.index(_replica_key(self.own).public.raw)
         for behaviour in ("equivocate_split", "lying_replies"):
             self.bft("cluster", "down", self.own)
@@ -184,7 +184,7 @@ class HostileMember:
 
     @contextlib.contextmanager
     def _impostor(self, first: ClusterConfig) -> Iterator[Path]:
-        """A cluster with the true id, in which the member's first keys are the only replica and decide alone."""
+        """A cluster with the real id, whose only replica and only approver use the member's first keys."""
         directory = self.retired[0]
         (replica,) = directory.glob("replica-*")
         alone = replace(

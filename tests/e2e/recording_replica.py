@@ -55,7 +55,7 @@ def statements(path: Path, limits: Limits) -> Iterator[Statement]:
 
 
 def contradictions(said: Iterable[Statement]) -> list[tuple[Statement, Statement]]:
-    """Statements of which no correct replica makes both."""
+    """Find pairs of statements that a correct replica would never both make."""
     first: dict[tuple[object, ...], Statement] = {}
     found = []
     for statement in said:

@@ -1,4 +1,4 @@
-"""Read how far a replica's recovery has come."""
+"""Read the progress of a replica's recovery."""
 
 from tests.e2e.harness import Cluster
 

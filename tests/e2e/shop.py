@@ -63,11 +63,11 @@ class ShopCode:
         path = self.directory / "shop.py"
         path.write_text(_CODE.format(version=version, price=price, refund=refund, remind=remind))
         self._installed += 1
-        os.utime(path, (self._installed, self._installed))  # Python keeps what it compiled for equal size and second
+        os.utime(path, (self._installed, self._installed))  # Python reuses bytecode if the size and mtime match
 
 
 def make_shop(directory: Path, versions: Versions | None = None) -> Cluster:
-    """A cluster of four that does not run yet; by default with the newest versions."""
+    """Create a cluster of four without starting it, by default with the newest versions."""
     plan = MemberPlan(replicas=4, base_port=free_base_port(7))
     create_cluster(directory, plan, Terms(service=SERVICE, versions=versions))
     return Cluster(directory)

@@ -1,6 +1,6 @@
-"""A replica is added, one is replaced and one is removed; then the commands run from files that are older.
+"""A replica is added, one is replaced and one is removed; then the commands run from outdated files.
 
-The tests share the cluster, and each leaves all four replicas at work.
+The tests share the cluster, and each leaves all four replicas running.
 """
 
 import json
@@ -90,12 +90,12 @@ ASK_NO_REPLICA: Final = (
 
 @dataclass(frozen=True)
 class Scene:
-    """The directories of one cluster, beside which are the backups."""
+    """The directories of one cluster.  The backups are stored next to them."""
 
     present: Cluster  # made the changes
     oldest: Path  # a copy from before the first start
     machine: Cluster  # has only replica 1, which was down during the changes
-    dashboard: str  # runs since before the changes
+    dashboard: str  # has been running since before the changes
 
     def old_copy(self, place: Path) -> Path:
         shutil.rmtree(place, ignore_errors=True)
@@ -206,7 +206,7 @@ def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_
 
 
 def test_a_repeated_removal_takes_no_second_replica_away(scene: Scene, tmp_path: Path) -> None:
-    """The oldest directory is as after a command that was interrupted: the removed replica's files are still there."""
+    """The oldest directory still has the removed replica's files, as it would after an interrupted command."""
     old = scene.old_copy(tmp_path / "old")
     assert "was already removed" in scene.present.bft("cluster", "reconfigure", old, "--remove", "0", "--anyway")
     assert scene.present.status()["epoch"] == EPOCH

@@ -37,7 +37,7 @@ def data_of(cluster: Cluster, replica: int) -> Path:
 
 
 def its_vote_is_needed(cluster: Cluster, replica: int, *, without: int) -> None:
-    """With another replica gone a quorum takes all that are left."""
+    """Stop another replica, so that a quorum requires all the remaining ones."""
     kill(cluster, without)
     put(cluster, f"with {replica} and without {without}")
 
@@ -60,7 +60,7 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
     quick.bft("cluster", "down", quick.directory)
     shutil.copytree(data_of(quick, 3), tmp_path / "copy")
     quick.up()
-    quick.bft("cluster", "down", quick.directory, "--replica", "2")  # peers keep no vote that comes after the quorum
+    quick.bft("cluster", "down", quick.directory, "--replica", "2")  # peers drop votes that arrive after a quorum
     put(quick, *"de")
     quick.up("--replica", "2")
     kill(quick, 3)

@@ -1,4 +1,4 @@
-"""`bft journal sync` and `verify` beside real replicas, and the SDK's iteration."""
+"""`bft journal sync` and `verify` against real replicas, and iteration with the SDK."""
 
 import json
 import random

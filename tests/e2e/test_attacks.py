@@ -30,7 +30,7 @@ async def test_a_primary_that_orders_only_made_up_requests_is_deposed(target: Ta
         await victim.put(KEY, b"before")
         async with target.neighbours(Phase(), hostile=True):
             await victim.put(KEY, b"attacked", timeout=30)
-        await asyncio.to_thread(wait_until, lambda: victim.status().view > 0)  # early replies tell no view
+        await asyncio.to_thread(wait_until, lambda: victim.status().view > 0)  # early replies carry no view
         assert victim.status().view == 1
     assert ViewChangeCause.REQUEST_TIMEOUT in target.view_changes()[1]
 

@@ -29,7 +29,7 @@ PROVIDER = "oidc-provider@9.16.1"
 GROUPS = {"alice": [str(UUID(int=number)) for number in range(200)], "bob": ["visitors"]}  # the claim of each user
 GATEWAY_OPTIONS = ["--as", "portal", "--oidc-audience", "auction", "--oidc-client", "auction"]
 GATEWAY_OPTIONS += ["--oidc-role", f"{UUID(int=199)}=trader"]
-# Only the places of files differ from nginx's defaults.
+# Only the file locations differ from nginx's defaults.
 NGINX = """
 daemon off; master_process off; pid nginx.pid;
 events {}

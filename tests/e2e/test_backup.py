@@ -68,9 +68,9 @@ def test_a_restored_cluster_has_what_was_certified_and_goes_on(cluster: Cluster,
 
 
 def test_a_fresh_backup_has_every_write_before_it(cluster: Cluster, tmp_path: Path) -> None:
-    """Also the very last write, after which the cluster has nothing to order."""
+    """This includes the very last write, after which the cluster has nothing to order."""
     out = tmp_path / "state.backup"
-    for number in range(3):  # wherever in the interval the last write is
+    for number in range(3):  # vary the last write's position in the checkpoint interval
         cluster.bft("kv", "put", "last", str(number), "--cluster", cluster.directory)
         cluster.bft("backup", cluster.directory, "--out", out, "--fresh")
         held = verify(out, load_cluster(cluster.directory)).load(Blocks()).items()

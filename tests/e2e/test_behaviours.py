@@ -1,4 +1,4 @@
-"""Replica processes that misbehave on purpose: clients go on, nothing acknowledged is lost, no other is accused."""
+"""Deliberately faulty replicas: clients keep working, no acknowledged write is lost, and nobody else is accused."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""`bft bench` on real processes: figures and verdict are true, and nothing is left behind."""
+"""`bft bench` on real processes: its figures and verdict are correct, and it leaves nothing behind."""
 
 import json
 import signal
@@ -57,7 +57,7 @@ def start(out: Path, *arguments: str, command: str = "run") -> "subprocess.Popen
 
 
 def assert_nothing_is_left(scratch: Path) -> None:
-    """Neither a file nor a process, at once or, after a kill, soon."""
+    """Assert that no file or process is left.  After a kill, allow a short delay."""
 
     def processes() -> list[str]:
         found = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout.splitlines()

@@ -19,11 +19,11 @@ from tests.e2e.harness import Cluster, kill, load, set_protocol, wait_until
 from tests.unit.storage.snapshots import flip_last_byte_of
 
 pytestmark = pytest.mark.e2e
-MISSED = 1_500  # operations; the window below is passed many times
+MISSED = 1_500  # operations; many times the window below
 KEYS = 6_000
 LONG = random.Random(0).randbytes(600)  # so each key is a block of its own in a state transfer
 LARGE = bytes(100_000)
-WRITERS, WRITES = 3, 800  # of large values
+WRITERS, WRITES = 3, 800  # these write large values
 AWAY = int(os.environ.get("AWAY_OPERATIONS", "400000"))  # operations that are missed in the slow test
 BUNDLES = ClientSettings(bundles_max=64, bundle_operations_max=64)
 
@@ -82,9 +82,10 @@ async def test_a_replica_that_was_away_for_thousands_of_operations_comes_back_wi
 
 @pytest.mark.slow
 async def test_what_a_stopped_replica_misses_is_not_kept_in_anybodys_memory(cluster: Cluster) -> None:
-    """On both sides, until it has caught up: 110 MB were measured while 240 MB went over the connections.
+    """Both sides are checked until it has caught up.  We measured 110 MB while 240 MB crossed the connections.
 
-    They are what may wait for one peer (32 MB), the batches kept to serve laggards, the window, the service's history.
+    That memory holds one peer's queue (32 MB), the batches kept for lagging replicas, the window and the service's
+    history.
     """
     configure(cluster)
     cluster.up()
@@ -203,7 +204,7 @@ async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operato
 
 
 def fetched(cluster: Cluster, replica: int) -> int:
-    """Nodes of the state transfer that is under way."""
+    """Return the number of nodes fetched by the current state transfer."""
     found = status(cluster, replica)
     transfer = found["transfer"] or {"nodes_received": 0}
     assert transfer["nodes_received"] or not caught_up(cluster, replica), "it was too quick for this test"

@@ -1,4 +1,4 @@
-"""No approved change stops a working cluster, and the runbooks for a stolen key and a member that is gone work."""
+"""No approved change stops a working cluster, and the runbooks for a stolen key and a departed member work."""
 
 import contextlib
 import json

@@ -1,6 +1,6 @@
-"""Real replica processes, handled through the command line and the SDK.
+"""Real replica processes, managed through the command line and the SDK.
 
-Nothing here claims how fast anything is: tests wait for what must happen, and the test's own timeout is the bound.
+These tests do not measure speed: each waits for the expected outcome, limited only by its own timeout.
 """
 
 import asyncio

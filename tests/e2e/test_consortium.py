@@ -1,4 +1,4 @@
-"""Four companies follow docs/operating/consortium.md word by word, and no company alone can harm the others."""
+"""Four companies follow docs/operating/consortium.md as written, and no company alone can harm the others."""
 
 import base64
 import contextlib
@@ -45,7 +45,7 @@ def fingerprints(page: Transcript, command: str) -> list[str]:
 
 
 def leaked_keys(page: Transcript) -> list[Path]:
-    """The private keys that are in a file that travelled, in any usual encoding, or that two parties hold."""
+    """Find private keys that appear in a shared file, in any common encoding, or that two parties hold."""
     travelled = b"".join(page.travelled)
     assert b"The card of west" in travelled
     assert b"PRIVATE KEY" not in travelled

@@ -70,7 +70,7 @@ class Journal:
             return
 
     def watch(self) -> None:
-        """Like Kubernetes' own clients, go on from the last event when the API server ends the watch."""
+        """Like Kubernetes' own clients, resume from the last event when the API server ends the watch."""
         version = self.first_version
         while not self.watch_ends.is_set():
             path = f"{CONFIG_MAPS}?watch=1&timeoutSeconds=20&resourceVersion={version}"
@@ -128,8 +128,8 @@ def pod_template(release: str) -> Object:
 def is_rolled_out(plane: ControlPlane, release: str) -> bool:
     """Whether exactly the wanted pods exist, each on a node.
 
-    The API server marks a pod and then deletes the pod. If the gateway is killed in between, a kubelet would delete
-    the pod again; here this function does.
+    The API server marks a pod and then deletes it. If the gateway is killed in between, a kubelet would delete
+    the pod again; here this function does so instead.
     """
     pods = plane.get("pods")["items"]
     if marked := [pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]]:
@@ -156,7 +156,7 @@ def deploy(plane: ControlPlane) -> None:
 
 @contextmanager
 def during_a_rollout(plane: ControlPlane, release: str) -> Iterator[None]:
-    """The block runs as soon as pods are being replaced. Then all pods must be replaced, and both leaders go on."""
+    """Run the block while pods are being replaced.  The rollout must then finish, and both leaders must survive."""
     say(f"rollout: {release}")
     plane.kubectl("patch", "deployment", "web", "--patch", json.dumps({"spec": {"template": pod_template(release)}}))
     plane.wait_until(lambda: plane.get("replicasets", f"--selector=release={release}")["items"])

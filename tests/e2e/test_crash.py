@@ -56,7 +56,7 @@ def limits_of(cluster: Cluster) -> Limits:
 
 
 def said(cluster: Cluster) -> list[Statement]:
-    """Everything that any replica was told by another."""
+    """Return every statement that any replica received from another."""
     limits = limits_of(cluster)
     return [
         statement for replica in range(cluster.n) for statement in statements(cluster.replica(replica) / FRAMES, limits)
@@ -158,7 +158,7 @@ def is_late_vote(statement: Statement, heard: set[Statement]) -> bool:
 
 @pytest.mark.needs("strace")
 async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_what_failed(recorded: Cluster) -> None:
-    """The last group is in the file, because only the sync failed.  No peer heard more of it than late votes."""
+    """The last group is in the file, because only the sync failed.  Peers received only its late votes."""
     victim = 0
     replica_dir = recorded.replica(victim)
     unsaid: list[Statement] = []
@@ -186,7 +186,7 @@ async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_wha
             assert "Input/output error" in lines[0]
             assert "the replica stops" in lines[0]
             assert "(INJECTED)" in trace.read_text()
-            await work.grows(by=50)  # the cluster goes on
+            await work.grows(by=50)  # the cluster keeps working
             heard = set(said(recorded))
             last_group = statements_of_last_group(replica_dir / "data", recorded, victim)
             unsaid = [statement for statement in last_group if not is_late_vote(statement, heard)]
@@ -202,7 +202,7 @@ async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_wha
 
 @contextlib.asynccontextmanager
 async def busy(client: Client) -> AsyncIterator[None]:
-    """So many writes at a time that the WAL is hardly ever idle."""
+    """Run enough concurrent writes that the WAL is hardly ever idle."""
 
     async def write(number: int) -> None:
         while not done.is_set():
@@ -248,7 +248,7 @@ async def test_a_replica_whose_disk_is_full_stops_and_starts_clean_when_there_is
             code, lines = await stopping
         assert (code, len(lines)) == (ExitCode.STORAGE, 1)
         assert "No space left on device" in lines[0]
-        await work.grows(by=50)  # the cluster goes on
+        await work.grows(by=50)  # the cluster keeps working
         filler.unlink()
         start(recorded, [3])
         await work.grows(by=50)
@@ -266,7 +266,7 @@ def caught_up(cluster: Cluster, replica: int) -> bool:
 
 
 def has_sent_a_commit(cluster: Cluster, replica: int) -> bool:
-    """Whether a peer has received a COMMIT from the replica, which wrote it to its log after the group of its start."""
+    """Whether a peer has received a COMMIT from the replica, which logs it after its startup group of records."""
     return any(isinstance(statement, Commit) and statement.replica == replica for statement in said(cluster))
 
 

@@ -1,4 +1,4 @@
-"""Four members with the default policy follow the runbooks about disks in troubleshooting.md word by word."""
+"""Four members with the default policy follow the runbooks about disks in troubleshooting.md as written."""
 
 import contextlib
 import os
@@ -29,7 +29,7 @@ PAGES = ROOT / "docs" / "operating"
 
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[Transcript]:
-    """The cluster is founded, and does not run yet."""
+    """The cluster has been founded but not started."""
     with contextlib.closing(Transcript(PAGES / "troubleshooting.md", tmp_path)) as page:
         founding = page.sections_of(PAGES / "consortium.md")["Found the cluster"].partition("**3. Start")[0]
         page.sections["founding"] = founding.replace(" --policy ../public/policy.toml", "")
@@ -78,7 +78,7 @@ def test_two_survivors_get_every_acknowledged_write_into_a_new_cluster(page: Tra
 
 @pytest.fixture
 def small(page: Transcript) -> Iterator[Transcript]:
-    """Each replica has a disk of 60 MB, and runs."""
+    """A running cluster in which each replica has a 60 MB disk."""
     with contextlib.ExitStack() as mounted:
         for member in MEMBERS:
             command = ["mount", "-t", "tmpfs", "-o", "size=60m", "none", str(data_of(page, member))]

@@ -143,7 +143,7 @@ async def test_a_client_waits_while_systemd_starts_the_next_gateway(shared):
 
 
 def write(cluster: Cluster, stop: Event) -> list[str]:
-    """Write one number after the other to a key until told to stop; the numbers, as text."""
+    """Write consecutive numbers to a key until told to stop, and return them as text."""
     written: list[str] = []
     with connect(cluster.directory, timeout=60.0) as client:
         while not stop.is_set():
@@ -153,7 +153,7 @@ def write(cluster: Cluster, stop: Event) -> list[str]:
 
 
 def values(watch: Popen[str], count: int) -> list[str]:
-    """The next values that a watch of etcdctl prints, each after a line for the kind of event and one for the key."""
+    """Read the next values from an etcdctl watch.  Each follows one line for the event type and one for the key."""
     return [[line(watch) for _ in range(3)][2].strip() for _ in range(count)]
 
 

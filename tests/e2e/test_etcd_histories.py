@@ -29,7 +29,7 @@ class Client:
     def __init__(self, name: str, channels: list[grpc.aio.Channel], history: list[Call]) -> None:
         self._name, self._channels, self._history = name, channels, history
         self._chance = random.Random(name)
-        self._revision = 1  # of the last answer
+        self._revision = 1  # from the last answer
 
     async def use(self, stop: asyncio.Event) -> None:
         while not stop.is_set():
@@ -76,7 +76,7 @@ class Client:
 
 
 def forgeries(history: list[Call]) -> Iterator[tuple[str, list[Call]]]:
-    """The history as it would be with one fault of the store."""
+    """Variants of the history, each as if the store had made one mistake."""
 
     def with_changed(call: Call, **fields) -> list[Call]:
         return [each._replace(**fields) if each is call else each for each in history]

@@ -1,4 +1,4 @@
-"""SIGTERM ends a command that is a container's first process, for which the kernel has no default action."""
+"""SIGTERM stops a command that runs as PID 1 in a container, where the kernel has no default action for it."""
 
 import os
 import signal
@@ -41,7 +41,7 @@ def test_sigterm_ends_a_command_that_waits_or_works(tmp_path: Path, command: str
         try:
             children = Path(f"/proc/{container.pid}/task/{container.pid}/children")
             wait_until(lambda: any(handles_sigterm(int(pid)) for pid in children.read_text().split()))
-            with pytest.raises(subprocess.TimeoutExpired):  # so that the signal meets the command's own work
+            with pytest.raises(subprocess.TimeoutExpired):  # so that the signal arrives after startup
                 container.wait(2)
             os.kill(int(children.read_text()), signal.SIGTERM)
             assert container.wait(60) in (0, 128 + signal.SIGTERM)

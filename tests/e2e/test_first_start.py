@@ -145,7 +145,7 @@ def test_a_lone_replica_is_not_begun_and_keeps_its_marker(cluster, pods):
 
 @pytest.mark.slow
 def test_a_restored_cluster_gets_its_state_and_a_lost_volume_needs_no_copy_of_it(running, pods, tmp_path):
-    """The state takes several pieces."""
+    """The state is large enough to be sent in several pieces."""
     for number in range(3):
         running.bft("kv", "put", f"large/{number}", sha256(b"%d" % number).hex() * 4000, "--cluster", running.directory)
     running.bft("backup", running.directory, "--fresh", "--out", tmp_path / "backup")

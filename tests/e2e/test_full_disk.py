@@ -33,7 +33,7 @@ def small(cluster: Cluster) -> Iterator[Cluster]:
 
 
 async def put_until_refused(client: Client, value: bytes) -> int:
-    """How many values were written."""
+    """Return the number of values written."""
     for number in range(60):
         try:
             await client.put(b"%d" % number, value)
@@ -44,7 +44,7 @@ async def put_until_refused(client: Client, value: bytes) -> int:
 
 
 async def bft(cluster: Cluster, *arguments: str | Path) -> str:
-    """In a thread, because the command has an event loop of its own."""
+    """Run the command in a thread, because it has its own event loop."""
     return await asyncio.to_thread(cluster.bft, *arguments)
 
 

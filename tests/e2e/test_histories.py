@@ -34,7 +34,7 @@ from tests.e2e.harness import Cluster
 from tests.e2e.histories import CLIENTS, CORRECT, LIAR, Processes, prepare, running, until
 from tests.recorder import Recorder
 
-ROUNDS: Final = int(os.environ.get("HISTORY_ROUNDS", "25"))  # of the slow tests
+ROUNDS: Final = int(os.environ.get("HISTORY_ROUNDS", "25"))  # for the slow tests
 
 
 # --- linearizability
@@ -103,7 +103,7 @@ async def history_of(processes: Processes, *, rounds: int, seed: int) -> tuple[l
 
 
 async def assert_linearizable(cluster: Cluster, behaviour: str, *, rounds: int, seed: int) -> set[int]:
-    """The accused replicas."""
+    """Return the accused replicas."""
     prepare(cluster)
     async with running(cluster, behaviour) as processes:
         history, view = await history_of(processes, rounds=rounds, seed=seed)
@@ -134,9 +134,9 @@ async def test_long_histories_through_crashes_and_a_lying_primary_are_linearizab
     assert await assert_linearizable(cluster, behaviour, rounds=ROUNDS, seed=seed) <= {LIAR}
 
 
-# --- what a call that failed says about itself
+# --- whether the error of a failed call is accurate
 
-CONCURRENCY: Final = 6  # a client
+CONCURRENCY: Final = 6  # per client
 SETTINGS: Final = ClientSettings(bundles_max=2, bundle_operations_max=2)  # so that calls queue, too
 
 
@@ -144,7 +144,7 @@ SETTINGS: Final = ClientSettings(bundles_max=2, bundle_operations_max=2)  # so t
 class Calls:
     """Each call writes a distinct key; records the outcome of each call."""
 
-    done: dict[bytes, int] = field(default_factory=dict)  # and the revision
+    done: dict[bytes, int] = field(default_factory=dict)  # maps each key to its revision
     ambiguous: set[bytes] = field(default_factory=set)
     not_executed: set[bytes] = field(default_factory=set)
     stop: bool = False
@@ -187,7 +187,7 @@ async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[
 async def trouble(
     processes: Processes, links: Links, lines: list[LinkProxy], chance: random.Random, number: int
 ) -> None:
-    """Inject a fault, and then end the fault."""
+    """Inject a fault, and then remove it."""
     seconds = chance.uniform(0.2, 2.5)
     replicas = range(processes.cluster.n)
     match number % 4:
@@ -227,7 +227,7 @@ async def executed(cluster: Cluster, config: ClusterConfig) -> dict[bytes, list[
 
 
 async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: int, seed: int) -> None:
-    """A call that was told "not executed" never is; no call is executed twice; a result belongs to an executed call."""
+    """Assert that no call reported as "not executed" ran, that none ran twice, and that each with a result ran."""
     chance = random.Random(seed)
     config = prepare(cluster)
     told = Calls()

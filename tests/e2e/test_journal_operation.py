@@ -1,4 +1,4 @@
-"""An operator sees how far back the journal reaches, keeps none, and replaces replicas without losing it."""
+"""An operator checks how far back the journal reaches, disables it, and replaces replicas without losing it."""
 
 import json
 import subprocess
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Each replica has more segments than it removes at once."""
+    """Each replica has more segments than it removes in one step."""
     cluster = make(tmp_path / "c")
     set_protocol(cluster, checkpoint_interval=4, window=8, request_timeout_ms=20_000)
     try:

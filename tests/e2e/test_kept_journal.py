@@ -40,7 +40,7 @@ def segments(cluster: Cluster, replica: int) -> dict[int, bytes]:
 
 
 def wait_for_one_journal(cluster: Cluster, last: int) -> None:
-    """Until all replicas have the same segments without a gap, and this value is in them."""
+    """Wait until all replicas have the same segments, without a gap and containing this value."""
 
     def is_whole() -> bool:
         try:
@@ -54,7 +54,7 @@ def wait_for_one_journal(cluster: Cluster, last: int) -> None:
 
 
 def proven_values(cluster: Cluster, last: int) -> list[int]:
-    """The values that were written, by a signed checkpoint in the directory of replica 3."""
+    """Return the written values that a signed checkpoint in replica 3's directory proves."""
     epochs, found = load_epochs(cluster.directory), JournalDirectory(cluster.replica(3) / "data")
     note = found.path / CHECKPOINT
     wait_until(lambda: note.exists() and verify_checkpoint(note.read_bytes(), epochs).size > found.firsts[-1])

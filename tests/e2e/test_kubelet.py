@@ -1,4 +1,4 @@
-"""docs/operating/kubernetes.md, followed word by word under a real kubelet while a client writes: `make kubelet`."""
+"""docs/operating/kubernetes.md, followed as written under a real kubelet while a client writes: `make kubelet`."""
 
 import json
 import os
@@ -22,7 +22,7 @@ PAGE = ROOT / "docs" / "operating" / "kubernetes.md"
 IMAGE = "registry.example/bft"
 NOT_RUN = {"Build the image", "Monitoring"}  # they need Docker, and the Prometheus Operator
 PODS = [f"bft-{number}-0" for number in range(4)]
-# A block goes on with the variables and the function of the blocks before, as in one terminal.
+# Each block inherits the variables and the function of the earlier blocks, as in one terminal.
 _REMEMBER = "{ declare -p image options; declare -f apply; } > state.new; mv state.new state.sh"
 
 
@@ -118,7 +118,7 @@ def lose_a_volume(operator: Operator) -> None:
 
 
 def evict_all(operator: Operator) -> None:
-    """As four drains at once would: only the disruption budget makes the evictions take turns."""
+    """Simulate four concurrent drains.  Only the disruption budget makes the evictions take turns."""
 
     def evict(pod: str) -> None:
         eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})

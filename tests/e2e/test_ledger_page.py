@@ -1,4 +1,4 @@
-"""A reader follows docs/coding/ledger.md word by word, and docs/coding/http.md before stopping the cluster."""
+"""A reader follows docs/coding/ledger.md as written, and docs/coding/http.md before stopping the cluster."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""More changes of the members than one message has proofs for."""
+"""More reconfigurations than one message can hold proofs for."""
 
 import shutil
 

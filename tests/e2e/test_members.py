@@ -74,7 +74,7 @@ async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(r
 
 @pytest.mark.slow
 async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_two(running: Cluster) -> None:
-    """Whenever that is: the next start finds out which, and nothing that was acknowledged is lost."""
+    """Whenever the kill happens, the restart finds the right epoch, and no acknowledged write is lost."""
     chance = random.Random(1)
     async with connect(running.directory, timeout=120.0) as client:
         async with load(client, concurrency=8) as work:

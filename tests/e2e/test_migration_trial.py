@@ -1,4 +1,4 @@
-"""An upgrade meets the data of a real replica before it is final."""
+"""An upgrade is tried on the data of a real replica before it becomes final."""
 
 from collections.abc import Iterator
 from pathlib import Path

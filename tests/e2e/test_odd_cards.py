@@ -1,4 +1,4 @@
-"""A member whose card is valid but as odd as can be joins, and every command of the other members goes on working."""
+"""A member joins with a valid but highly unusual card, and every command of the other members keeps working."""
 
 import shlex
 from pathlib import Path

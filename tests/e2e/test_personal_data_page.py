@@ -15,7 +15,7 @@ from tests.e2e.transcript import example
 pytestmark = pytest.mark.e2e
 
 PERSON = (b"Quillfeather", b"alice@home")
-# The controls are sent carelessly.  The value is repetitive, so that compression hides it.
+# The control values are sent unprotected.  The value is repetitive, so that compression hides it.
 CARELESS_NAME = b"bob.thistlewood"
 CARELESS_VALUE = b"Thistlewood " * 30
 REFUSED_NAME = b"carol@work.example"

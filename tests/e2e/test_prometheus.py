@@ -35,7 +35,7 @@ class Prometheus:
         return False
 
     def alerts(self) -> set[str]:
-        """Those that fire, or will when their `for` has passed."""
+        """Return the alerts that are firing, or will fire once their `for` has passed."""
         return {each["labels"]["alertname"] for each in self.ask("alerts")["alerts"]}
 
 

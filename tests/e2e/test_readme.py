@@ -1,4 +1,4 @@
-"""A reader saves the README's service, starts a cluster of it, and calls it."""
+"""A reader saves the README's service, runs it on a cluster, and calls it."""
 
 import re
 import subprocess

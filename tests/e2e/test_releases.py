@@ -108,7 +108,7 @@ def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_execut
     wait_until(lambda: call(shop, "rules") == "2")
     switched = max([replica["last_executed"] or 0 for replica in shop.status()["replicas"]])
 
-    shop.up("--replica", "3")  # with the new release, of whose approval its state knows nothing
+    shop.up("--replica", "3")  # with the new release, whose approval is not in its state
     wait_until(lambda: call(shop, "sell", "item=lamp") != "" and all(each["may_execute"] for each in releases_of(shop)))
     # A mere successor may execute too, and a kill loses the latest commits, so wait until the switch is saved.
     wait_until(lambda: call(shop, "sell", "item=lamp") != "" and saved_checkpoint(shop, 3) >= switched)

@@ -1,4 +1,4 @@
-"""Four companies follow docs/coding/releases.md word by word: a founding, three versions, a bad one, and an audit."""
+"""Four companies follow docs/coding/releases.md as written: a founding, three versions, a bad one, and an audit."""
 
 import contextlib
 import re

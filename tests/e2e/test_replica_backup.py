@@ -163,7 +163,7 @@ async def test_a_busy_replica_is_backed_up_while_it_replaces_its_state_and_wal(c
 
 @pytest.mark.slow
 def test_the_batches_lead_across_the_end_of_an_epoch(cluster: Cluster, tmp_path: Path) -> None:
-    """The replica went on to the next epoch, but crashed before it had saved a state of that epoch."""
+    """The replica moved to the next epoch, but crashed before it had saved a state of that epoch."""
     set_protocol(cluster, checkpoint_interval=32, window=64, request_timeout_ms=20_000)
     cluster.up()
     put(cluster, 2)

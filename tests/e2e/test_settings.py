@@ -1,4 +1,4 @@
-"""Real replicas compare their first values, change settings by approval, and find a way out when nothing commits."""
+"""Real replicas compare their initial settings, change them by approval, and recover when nothing commits."""
 
 import contextlib
 import json
@@ -28,7 +28,7 @@ def shown(cluster: Cluster) -> dict[str, int]:
 
 
 def request_timeouts_ms(cluster: Cluster) -> list[int]:
-    """As each replica reports it."""
+    """Return the request timeout that each replica reports."""
     directory, found = ClusterDirectory.open(cluster.directory), []
     for replica in range(cluster.n):
         with urlopen(f"http://{directory.admin_address(replica)}/status") as page:

@@ -1,4 +1,4 @@
-"""The doctor names what slows real replicas down."""
+"""The doctor reports why real replicas are slow."""
 
 import asyncio
 from contextlib import AsyncExitStack

@@ -1,4 +1,4 @@
-"""One cluster for a long time: clients that stay, clients that come and go, leases, a watch, and faults meanwhile.
+"""A long-running cluster with permanent and short-lived clients, leases and a watch, while faults are injected.
 
 The long run also freezes connections, changes replicas and members, restores backups and renews certificates.
 """
@@ -33,13 +33,13 @@ pytestmark = pytest.mark.e2e
 
 MINUTES: Final = float(os.environ.get("SOAK_MINUTES", "30"))
 WRITERS: Final = 4
-KEYS: Final = 100  # of each writer
+KEYS: Final = 100  # per writer
 PACE_S: Final = 0.03
 TTL_S: Final = 1.0
 TIMEOUT_S: Final = 100.0
 PATIENT: Final = ("--timeout", str(TIMEOUT_S))
 ADVERTISED, LISTEN = "127.0.0.2", "127.0.0.1"  # the proxies, and the replicas behind them on the same ports
-DESCRIPTORS_MAX: Final = 100  # of a replica, which has about 30
+DESCRIPTORS_MAX: Final = 100  # per replica; about 30 is normal
 
 Written = tuple[int, bytes, bytes | None]  # revision, key, value; None: deleted
 Disturbance = Callable[["Soak"], Awaitable[None]]
@@ -52,12 +52,12 @@ def size_of(pid: int) -> tuple[int, int]:
 
 
 def some_replicas() -> Sequence[int]:
-    """One replica, or now and then all."""
+    """Choose one replica, or occasionally all of them."""
     return random.choice(([random.randrange(4)], [random.randrange(4)], range(4)))
 
 
 class Proxies:
-    """A proxy before the peer port and the client port of four replicas, and of one that replaces another."""
+    """Proxies in front of the peer and client ports of four replicas and one replacement."""
 
     def __init__(self) -> None:
         base = free_base_port(5)
@@ -66,14 +66,14 @@ class Proxies:
         self._stack = contextlib.AsyncExitStack()
 
     async def restart(self) -> None:
-        """Begin anew, without the frozen connections, which a proxy never closes."""
+        """Restart to drop the frozen connections, which a proxy never closes."""
         await self.close()
         for port in [port + above for port in self.peer_ports for above in (0, PORTS_APART)]:
             at = Address(ADVERTISED, port)
             self._running[at] = await self._stack.enter_async_context(proxy(at, Address(LISTEN, port)))
 
     async def freeze(self, addresses: Sequence[Address], directions: Sequence[str]) -> None:
-        """Return when both ends have had the time to give the connections up."""
+        """Freeze the connections, and return once both ends have had time to abandon them."""
         for address in addresses:
             self._running[address].hang(*directions)
         await asyncio.sleep(2 * SILENT_TICKS_MAX * TICK_S)  # paces the fault
@@ -123,7 +123,7 @@ class Soak:
             await act()
 
     def _writer(self, writer: int) -> Callable[[], Awaitable[None]]:
-        """Writes, deletes and reads keys that no other writes."""
+        """Write, delete and read keys that no other writer uses."""
         chance = random.Random(writer)
 
         async def act() -> None:
@@ -153,7 +153,7 @@ class Soak:
         self._guests += 1
 
     async def _disturb(self) -> None:
-        """Each kind of disturbance in turn, in a new order each time; the cluster is whole again after each."""
+        """Apply every kind of disturbance, in a new order each round.  The cluster recovers fully after each one."""
         for disturbance in random.sample(self._disturbances, len(self._disturbances)):
             if self._ends.is_set():
                 return
@@ -236,7 +236,7 @@ class Soak:
         file.unlink()
 
     async def renew_certificates(self) -> None:
-        """The old CA counts no more afterwards, so every process that goes on has taken its new certificate."""
+        """The old CA is invalid afterwards, so every process that still works has loaded its new certificate."""
         directory = self._cluster.directory
         await self._bft("ca", "renew", directory, "default", "admin")
         await self._bft("member", "rotate", "ca", "--cluster", directory, *PATIENT)

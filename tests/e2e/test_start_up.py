@@ -1,4 +1,4 @@
-"""Every module costs a program time at its start.  Counts are not noisy, so growth shows immediately."""
+"""Every module adds to startup time.  Module counts are not noisy, so growth shows immediately."""
 
 import subprocess
 import sys

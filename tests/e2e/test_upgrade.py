@@ -24,12 +24,12 @@ def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_an
     shop.up()
     code.install(version=2)
     shop.bft("cluster", "restart", shop.directory, "--replica", "0")
-    assert "run different code" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)  # one replica's word is not enough
+    assert "run different code" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)  # one replica's claim is not enough
     for replica in ("1", "2", "3"):
         assert "warning" not in shop.bft("cluster", "restart", shop.directory, "--replica", replica)
     assert f"upgrade {shop.directory}` to switch" in shop.bft("doctor", shop.directory)
     digest = code_digest(SERVICE)
-    code.install(version=1)  # until the upgrade there is a way back
+    code.install(version=1)  # a rollback is possible until the upgrade
     shop.bft("cluster", "restart", shop.directory, "--replica", "3")
     assert "unknown to replica 3" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)
     assert call(shop, "rules") == "1"

@@ -1,4 +1,4 @@
-"""A witness that is not ours cosigns the archives of a real cluster, and refuses a fork.  `make witness` runs this."""
+"""A third-party witness cosigns the archives of a real cluster, and refuses a fork.  `make witness` runs this."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""A service that is changed, not deterministic, or deadly: the replicas say what is wrong, and the remedy works."""
+"""A service that is changed, nondeterministic or crashing: the replicas report the problem, and the remedy works."""
 
 import re
 import shlex
@@ -51,7 +51,7 @@ def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_sta
     assert told.count("refusing to start") == 1
     assert runs(shop).count(False) == 1
     assert "refusing to start" in doctor(shop, ExitCode.OK)
-    shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # the refusal has forgotten nothing
+    shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # a second start is refused too
 
     code.install(price=100)
     shop.up()
@@ -93,7 +93,7 @@ def test_replicas_that_were_killed_start_with_other_results_only_once_those_are_
     assert call(shop, "sell", "item=vase") == "100"
     wait_until(lambda: executed(shop) == [2] * 4)
     wait_until(lambda: are_wals_written(shop))
-    shop.bft("replica", "accept-results", shop.replica(0), code=ExitCode.ENVIRONMENT)  # it runs
+    shop.bft("replica", "accept-results", shop.replica(0), code=ExitCode.ENVIRONMENT)  # it is still running
     for replica in range(4):
         kill(shop, replica)
     code.install(price=90)
@@ -202,7 +202,7 @@ def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: l
     wait_until(lambda: len({replica["state_root"] for replica in west.status()["replicas"]}) == 1)  # west is repaired
 
 
-# --- a deadly request
+# --- a request that crashes the service
 
 
 @pytest.mark.parametrize(

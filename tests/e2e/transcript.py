@@ -2,7 +2,7 @@
 
 In a block, `north$ COMMAND` is typed by north.  The following lines must be among the output, and `...` in a line
 stands for any text.  A command that is shown to wait for other members runs until the end of its block.  A command that
-ends with `&` runs until `kill %1`, which stops the oldest such command, and then all must end well.  A block of TOML
+ends with `&` runs until `kill %1`, which stops the oldest such command, and then all must succeed.  A block of TOML
 or Python that begins with `# PATH` is that file.  `export` lasts for the party's later commands.  A party
 that exports `PATH` uses the `bft` that is installed there.  Only the ports differ from the page.
 """
@@ -149,7 +149,7 @@ def example(page: str, folder: str, root: Path) -> Iterator[Transcript]:
 
 @contextlib.contextmanager
 def _with_variables(exported: dict[str, str]) -> Iterator[None]:
-    """For commands in a shell, and for those in this process."""
+    """Set the variables both for shell commands and for commands in this process."""
     import_path = [exported["PYTHONPATH"], *sys.path] if "PYTHONPATH" in exported else sys.path
     with (
         mock.patch.dict(os.environ, exported),
@@ -170,7 +170,7 @@ def _in_a_shell(script: str) -> subprocess.Popen[str]:
 
 
 def _in_this_process(command: str, answers: str) -> tuple[int, str]:
-    """Starting Python for each command would be most of the time."""
+    """Run the command in this process, because starting Python for each one would dominate the run time."""
     words = [each for word in shlex.split(command) for each in (glob.glob(word) if "*" in word else [word])]  # noqa: PTH207
     with redirected() as printed, mock.patch("sys.stdin", io.StringIO(answers)):
         code = main.run(words[1:])

@@ -530,7 +530,7 @@ def nested_txn_two_puts_of_one_key(c):
 
 
 def _fill_1500(c):
-    """Put 1500 keys; the last answer."""
+    """Put 1500 keys, and return the last answer."""
     answers = [c.txn(success=[c.op_put(f"{hundred:02}{n:02}", "x") for n in range(100)]) for hundred in range(15)]
     return answers[-1]
 
@@ -577,7 +577,7 @@ def large_txn(c):
     return answer.succeeded, len(answer.responses), c.delete_all().deleted
 
 
-# --- what etcd's own clients make of it -------------------------------------------------------------------------------
+# --- recipes of etcd's own clients ------------------------------------------------------------------------------------
 
 
 @case
@@ -1062,7 +1062,7 @@ def _large_history(c):
 
 
 def _frames(watch, events):
-    """The frames in which so many events come."""
+    """Return the frames that deliver the given number of events."""
     frames = []
     while events > 0 and isinstance(frame := watch.next(), Message):
         frames.append([frame.fragment, [event.kv.key for event in frame.events]])
@@ -1077,7 +1077,7 @@ def watch_large_frame_in_fragments(c):
     return _frames(watch, 3), c.delete_all().deleted
 
 
-# --- what the first cases left open -----------------------------------------------------------------------------------
+# --- further edge cases -----------------------------------------------------------------------------------------------
 
 
 @case

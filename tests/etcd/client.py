@@ -1,7 +1,7 @@
-"""A client of etcd's interface that shows answers as they came, and writes them so that two right servers agree.
+"""An etcd client that records raw answers, and normalises them so that two correct servers agree.
 
-A revision is written as r1, r2, ... in the order of its size among those of its case, a lease as L1, L2, ... in the
-order of appearance, a key without its case's prefix.  Fields that have their default are left out, as on the wire.
+A revision is written as r1, r2, ... in ascending order within its case, a lease as L1, L2, ... in the order of
+appearance, a key without its case's prefix.  Fields that have their default value are left out, as on the wire.
 """
 
 import queue
@@ -16,7 +16,7 @@ from bft.gateways.etcd import messages as m
 
 OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision", "rev"}
-PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # of the services that are not in etcdserverpb
+PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # for the services that are not in etcdserverpb
 METHODS: dict[str, tuple[Any, Any]] = {
     "KV/Range": (m.RangeRequest, m.RangeResponse),
     "KV/Put": (m.PutRequest, m.PutResponse),
@@ -120,7 +120,7 @@ class Watch(Stream):
         self.send(m.WatchRequest(create_request=request))
 
     def create(self, key, end=b"", **options):
-        """Send a create request; the frame that answers it."""
+        """Send a create request, and return the frame that answers it."""
         self.ask(key, end, **options)
         return self.next()
 
@@ -154,11 +154,11 @@ class Watch(Stream):
 class Case:
     """The helpers of a case: short forms of the calls, under the case's key prefix."""
 
-    patience = 0.1  # seconds without an answer that mean there is none
+    patience = 0.1  # seconds to wait before concluding that there is no answer
 
     def __init__(self, channel, number):
         self.channel = channel
-        self.prefix = b"conf/%015d/" % number  # as long as when the answers were recorded
+        self.prefix = b"conf/%015d/" % number  # the same length as in the recorded answers
         self.streams: list[Stream] = []
 
     def close(self):
@@ -167,7 +167,7 @@ class Case:
 
     @property
     def end(self):
-        """Behind all keys with the prefix."""
+        """The first key after all keys with the prefix."""
         return self.prefix[:-1] + b"0"
 
     def k(self, name=""):
@@ -216,7 +216,7 @@ class Case:
         return self.call("KV/Compact", revision=revision, **options)
 
     def fill(self, *names):
-        """Put each name with itself as value; the last answer's revision."""
+        """Put each name with itself as the value, and return the last answer's revision."""
         return [self.put(name, name) for name in names][-1].header.revision
 
     def begin(self, method, **fields):

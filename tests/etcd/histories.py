@@ -49,7 +49,7 @@ def outcome_of(succeeded: bool, responses: Iterable[m.ResponseOp]) -> list[Any]:
 
 
 def violations(history: list[Call]) -> Iterator[str]:
-    """Yield what speaks against the history, which began with an empty store."""
+    """Yield the violations in a history that began with an empty store."""
     store: Store = {}
     order: list[Call] = []
     reached = 1
@@ -76,7 +76,7 @@ def violations(history: list[Call]) -> Iterator[str]:
 
 
 def _not_reads(calls: list[Call], writer: Call | None, store: Store, revision: int) -> list[Call]:
-    """The calls, but for the writer, that would have changed the store or would have had another outcome."""
+    """The calls, other than the writer, that would have changed the store or had a different outcome."""
     return [
         call
         for call in calls

@@ -1,4 +1,4 @@
-"""What a generated service has to do, written with plain dicts from the manual's description."""
+"""A model of a generated service, written with plain dicts from the description in the manual."""
 
 import json
 from collections.abc import Iterator
@@ -81,13 +81,13 @@ class Model:
         self.plan = plan
         self.rows: dict[str, dict[bytes, Row]] = {name: {} for name in plan.tables}
         self.timers: list[Pending] = []
-        self.events: list[tuple[bytes, bytes]] = []  # of the current call
+        self.events: list[tuple[bytes, bytes]] = []  # emitted by the current call
         # The circumstances, which the caller keeps up to date.
         self.version = 1
         self.is_newest_execution = True
         self.time_ns = 0
         self.now_ns = 0
-        self.rules: list[Any] = []  # of the policy
+        self.rules: list[Any] = []  # the policy's rules
         self.complete = dict.fromkeys(plan.tables, 1)  # the version up to which each table's indexes are built
         self._client = ""
         self._user = ""
@@ -179,7 +179,7 @@ class Model:
             raise Refused("duplicate")
 
     def is_contested(self, table: TablePlan, row: Row) -> bool:
-        """Whether another row has the value that this one would get in a unique index that lacks it."""
+        """Return whether adding this row to a unique index would collide with another row."""
         for index in table.indexes:
             if index.is_unique and index.lifetime.has(self.version) and not index.lifetime.has(row.generation):
                 wanted = self._value_in(table, index, self.current(table, row))

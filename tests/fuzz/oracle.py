@@ -1,4 +1,4 @@
-"""Compares each batch of the reference replica with the model: results, events, timers, and what the store holds."""
+"""Compares each batch of the reference replica with the model: results, events, timers and store contents."""
 
 import json
 from collections import Counter

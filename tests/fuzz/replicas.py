@@ -1,7 +1,7 @@
-"""Real replicated states that execute the same batches and have to agree, although they differ in all that they may.
+"""Real replicated states that execute the same batches and must agree, although they differ in every permitted way.
 
-The *reference* runs the last release and never restarts.  A *follower* runs an earlier release for as long as it can,
-makes dry runs and answers fast reads, and now and then restarts or fetches the state.
+The *reference* runs the last release and never restarts. A *follower* runs an earlier release for as long as it can,
+performs dry runs, answers fast reads, and occasionally restarts or fetches the state.
 """
 
 from collections.abc import Callable, Iterator
@@ -58,7 +58,7 @@ class Replicas(Journaled):
         super().__init__(config, plan.classes[VERSIONS[-1]])
         self._plan = plan
         self._chance = chance
-        self.lead_ns = 10**12  # of the primary's wall clock over the agreed clock
+        self.lead_ns = 10**12  # how far the primary's wall clock is ahead of the agreed clock
         self.is_restored = False
         self.observe: Callable[[Batch], BatchOutcomes] = lambda batch: self.executor.execute(batch)  # noqa: PLW0108
         self.state.set_initial_versions(config.versions, first)
@@ -138,7 +138,7 @@ class Replicas(Journaled):
         return executor
 
     def _fetch_state(self, follower: BatchExecutor, root: bytes) -> None:
-        """The follower first goes back to an earlier state, so that all it remembers is as stale as a laggard's."""
+        """The follower first reverts to an earlier state, so that its memory is as stale as a lagging replica's."""
         checkpoints = follower.state.checkpoints
         held = [seq for seq in range(INTERVAL, self.seq + 1, INTERVAL) if checkpoints.snapshot_at(seq)]
         earlier = self._chance.choice(held)

@@ -1,4 +1,4 @@
-"""One run of the fuzzer: a seed draws a service, and the calls and the administration that it goes through."""
+"""One run of the fuzzer: a seed determines a service and a sequence of calls and admin commands."""
 
 import cProfile
 from collections import Counter
@@ -42,7 +42,7 @@ _ACTIONS: Final = {
     "misfit": 0.3,
     "burn": 0.5,
 }
-_WORK_PER_CALL_MIN: Final = 12  # of a Python or C function; far below any price, so only unbounded work exceeds it
+_WORK_PER_CALL_MIN: Final = 12  # per Python or C call; far below any price, so only unbounded work exceeds it
 
 
 class Run:
@@ -180,7 +180,7 @@ class Run:
         return {"key": key}
 
     def _ask_for_too_much(self) -> None:
-        """A call that exceeds its budget has to stop soon afterwards.  Calls of functions stand for CPU time."""
+        """A call that exceeds its budget must stop soon afterwards. Function calls are a proxy for CPU time."""
         if self._versions.bft != NEWEST:
             return
         table = self.plan.tables["t"]

@@ -1,7 +1,7 @@
-"""A random typed service, as the source of three releases that follow each other by the manual's rules.
+"""A random typed service, as the source code of three successive releases that follow the manual's rules.
 
-The operations are always the same, so that `model` can predict them.  Their types, the tables, the indexes, the
-migrations and the versions in which all these come and go are drawn.
+The operations are always the same, so that `model` can predict them. Their types, the tables, the indexes, the
+migrations, and the versions that add or retire them are random.
 """
 
 import sys
@@ -208,9 +208,9 @@ class TablePlan:
     name: str
     key: Shape
     row: Fields
-    put: Fields  # the arguments of that operation
+    put: Fields  # the arguments of the `put` operation
     lifetime: Lifetime
-    grow: Lifetime  # of that operation
+    grow: Lifetime  # the lifetime of the `grow` operation
     indexes: list[IndexPlan]
     migrations: list[int]  # their versions
 

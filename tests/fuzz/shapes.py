@@ -172,7 +172,7 @@ class Text(Shape):
 
 
 class AnyText(Shape):
-    """A `str` without a bound, which is now and then too long for an index."""
+    """An unbounded `str`, which is occasionally too long for an index."""
 
     is_sortable = True
 

@@ -1,4 +1,4 @@
-"""A slice of `make fuzz`, and a check that its oracles can fail."""
+"""A short run of `make fuzz`, and a check that its oracles can fail."""
 
 from collections import Counter
 

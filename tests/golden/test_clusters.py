@@ -1,4 +1,4 @@
-"""Today's replica processes go on with the directories that each released version left behind."""
+"""Current replica processes can run on the directories that each released version left behind."""
 
 import os
 import re
@@ -77,7 +77,7 @@ def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
 
 @pytest.mark.e2e
 def test_an_own_service_of_a_release_goes_on(release: Path, tmp_path: Path) -> None:
-    """The replica starts only if the replay gives the very results and writes that the release noted."""
+    """The replica starts only if the replay produces exactly the results and writes that the release recorded."""
     cluster = unpack(release / "own-service.tar.xz", tmp_path / "old")
     assert RecentResults(cluster.replica(0) / "data", Parameters(n=1).checkpoint_interval, None).digests()
     with patch.dict(os.environ, finding_service_in(cluster.directory)):

@@ -1,4 +1,4 @@
-"""Each version of execution gives its recorded results, state roots and work, so that no rule changes unnoticed."""
+"""Each execution version reproduces its recorded results, state roots and work, so no rule changes unnoticed."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The rule by which today's code is compared with a release: it may add, but neither remove nor demand."""
+"""How current code is compared with a release: it may add features, but not remove any or add requirements."""
 
 import pytest
 

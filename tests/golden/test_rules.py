@@ -1,4 +1,4 @@
-"""All that a result depends on is in `bft.rules`, and none of it changes after its release."""
+"""Everything that affects a result is in `bft.rules`, and none of it changes after its release."""
 
 import ast
 import re
@@ -29,7 +29,7 @@ EXECUTION = [
     ],
     *[PRODUCT / name for name in ("config/cards.py", "config/members.py", "node/member_keys.py", "proofs/changes.py")],
 ]
-# Its numbers that no result depends on.  Add one only if replicas with different values would still agree.
+# Constants in it that affect no result.  Add one only if replicas with different values would still agree.
 NOT_RULES = {
     "config/cards.py": "_MADE_NS_END",  # the range of a signed number
     "execution/activity.py": "_SHOWN_MAX",
@@ -41,7 +41,7 @@ NOT_RULES = {
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
     "governance/policy.py": "_GRANTS_MAX",
-    "governance/releases.py": "_DIGEST_BYTES",  # of SHA-256
+    "governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
     "service/call_stack.py": "FRAMEWORK_DEPTH",
     "service/canonical.py": "BACKSLASH _QUOTE",

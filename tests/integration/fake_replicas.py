@@ -1,4 +1,4 @@
-"""A cluster's client ports on the real wire with no protocol behind them: for answers no correct replica gives."""
+"""Real client ports with no protocol behind them, for testing answers that no correct replica would give."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -51,7 +51,7 @@ def silent(replica: int) -> Answer:
 
 
 def lying(replica: int) -> Answer:
-    """Another result, and a view in which the liar is the primary."""
+    """Answer with a wrong result, and with a view in which the liar is the primary."""
 
     def lie(outcome: Outcome) -> Reply:
         results = tuple(b"\0lie" + bytes(len(result)) for result in outcome.results)
@@ -73,7 +73,7 @@ def refusing(replica: int) -> Answer:
 
 
 class FakeReplicas:
-    """As if ordering took no time: executes each request on arrival, and each replica answers by its `Answer`."""
+    """Executes each request on arrival, without ordering.  Each replica responds according to its `Answer`."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class FakeReplicas:
         self.connections: list[list[TlsConnection]] = [[] for _ in range(n)]
         self.executed: dict[tuple[int, int], Outcome] = {}
         self.bundles: list[Request] = []
-        self.deaf: set[int] = set()  # replicas that take no request
+        self.deaf: set[int] = set()  # replicas that ignore requests
         self.received = [0] * n  # requests, by replica
         self.proofs = [b""] * n  # the epoch-change proofs that each replica shows to a client of an earlier epoch
         self._directory = directory
@@ -117,7 +117,7 @@ class FakeReplicas:
         self._servers.clear()
 
     def close_port(self, replica: int) -> None:
-        """This replica takes no more connections: something else may listen there."""
+        """Stop accepting connections at this replica, so that something else may listen there."""
         self._servers[replica].close()
 
     async def _listen(self, replica: int) -> None:

@@ -1,4 +1,4 @@
-"""A cluster's files, its nodes in this process over real TLS, and a client made of nothing but sockets."""
+"""A cluster's files, its nodes in this process over real TLS, and a minimal raw-socket client."""
 
 import asyncio
 import re
@@ -40,7 +40,7 @@ from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, prefix_of
 
 KEY_VALUE = "bft.kv:KeyValue"
-# For a test that expects view 0 and is not about timeouts: a stalled machine deposes no primary.
+# For tests that expect view 0 and are not about timeouts, so that a stalled machine causes no view change.
 PATIENT: dict[str, Any] = {"request_timeout_ns": 60 * SECOND}
 
 
@@ -106,7 +106,7 @@ def make_member(directory: Path, name: str) -> Member:
 def make_replica(
     directory: Path, number: int, member: str, addresses: Sequence[Address], *, durability: str
 ) -> ReplicaEntry:
-    """Write all files of a replica but cluster.toml."""
+    """Write all of a replica's files except cluster.toml."""
     home = directory / f"replica-{number}"
     home.mkdir()
     key = give_new_key(directory, number, member)
@@ -140,7 +140,7 @@ def replica_identity(directory: Path, replica: int, cluster: ClusterConfig | Non
 
 
 def give_new_key(directory: Path, replica: int, member: str = OWNER) -> PrivateKey:
-    """Replace a replica's key and certificate by new ones of the member's CA, which nobody has approved."""
+    """Replace a replica's key and certificate with unapproved ones from the member's CA."""
     key, home = PrivateKey.generate(), directory / f"replica-{replica}"
     (home / "replica.key").unlink(missing_ok=True)
     key.save(home / "replica.key")
@@ -185,7 +185,7 @@ class Filtered(Replica):
 async def running(
     config: ReplicaConfig, effects_filter: EffectsFilter | None = None, **parts: Any
 ) -> AsyncIterator[Node]:
-    """A node that serves until the block ends; `parts` as `Node` takes them."""
+    """Run a node until the block ends.  `parts` are passed to `Node`."""
     if effects_filter is not None:
         parts["make_replica"] = partial(Filtered, effects_filter)
     node = Node(config, **parts)
@@ -220,7 +220,7 @@ async def until_all_executed(nodes: Sequence[Node]) -> None:
 
 
 async def assert_no_quorum(directory: Path, reason: str, identity: str | Path = "test") -> None:
-    """A client gives up opening with this reason.  On a slow machine the client needs more time to learn the reason."""
+    """Assert that opening a client fails with this reason, which takes longer to learn on a slow machine."""
     for timeout in (0.3, 3, 30):
         with pytest.raises((NoQuorum, Timeout)) as caught:
             await connect(directory, identity=identity, timeout=timeout).__aenter__()

@@ -14,12 +14,12 @@ class Proxy:
         self.connections = 0  # accepted so far
         self.piece_bytes, self.pause_s = 1 << 16, 0.0  # the pause follows each piece
         self._target = target
-        self._hung = {"to": 0, "from": 0}  # by direction, so many of the first connections pass nothing on
+        self._hung = {"to": 0, "from": 0}  # by direction: how many of the earliest connections forward nothing
         self._writers: list[asyncio.StreamWriter] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     def hang(self, *directions: str) -> None:
-        """The present connections stay open, and swallow the bytes "to" or "from" the target; new connections work."""
+        """Existing connections stay open, and swallow the bytes "to" or "from" the target; new connections work."""
         self._hung |= dict.fromkeys(directions or self._hung, self.connections)
 
     def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -13,7 +13,7 @@ _RESET = struct.pack("ii", 1, 0)
 
 
 class RudeServer:
-    """Sends the whole of its handshake at once and resets the connection without waiting for the other side's."""
+    """Sends its whole handshake in one go, and resets the connection without waiting for the other side's."""
 
     def __init__(self, address: Address, context: ssl.SSLContext) -> None:
         self._listening = socket.create_server((address.host, address.port))

@@ -19,7 +19,7 @@ def client_of(directory, identity: str = "test") -> bft.Client:
 
 @contextmanager
 def cluster_on_a_thread(directory):
-    """Nodes beside the test's own thread, which blocks."""
+    """Run the nodes on a separate thread, because the test's own thread blocks."""
     ready, stop = threading.Event(), threading.Event()
 
     async def serve() -> None:

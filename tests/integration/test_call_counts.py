@@ -27,7 +27,7 @@ pytestmark = pytest.mark.essential
 
 RECORDED = {"lone put": 6870, "put in a bundle": 169, "typed call in a bundle": 299}
 BUNDLE = 100
-_SLOWDOWN = 100  # of the replicas' clock, so that a slow machine neither ends turns early nor fires timers
+_SLOWDOWN = 100  # slows the replicas' clock, so that a slow machine neither ends turns early nor fires timers
 _PACKAGES = (*bft.__path__, *bft_crypto.__path__)
 
 

@@ -40,7 +40,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 async def write(cluster: Path) -> None:
-    """Something to watch, whichever test is the first."""
+    """Write keys, so that there is something to watch whichever test runs first."""
     async with bft.connect(cluster, timeout=60) as client:
         for value in (b"hello", b"goodbye"):
             await client.put(b"greeting", value)
@@ -69,7 +69,7 @@ def test_the_manual_has_snippets_that_say_what_they_print():
 @pytest.mark.parametrize("line", re.findall(r"^bft kv [^\n|]*--cluster mycluster\b", START, re.MULTILINE))
 @pytest.mark.needs("bash")
 def test_a_kv_command_of_the_first_page_is_one_that_there_is(home, line):
-    """Reading without an answer ends with 1: the order of the page's lines is not kept here."""
+    """Exit code 1 is allowed: the page's lines run out of order here, so a read may find nothing."""
     script = f'bft() {{ {sys.executable} -m bft.cli.main "$@"; }}; number=0; {line}'
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     ran = subprocess.run(
@@ -104,7 +104,7 @@ def test_every_public_method_has_an_example_that_does_what_it_says(home, name):
 
 
 async def run_examples(client: Client, key: PrivateKey, examples: list[doctest.Example]) -> None:
-    """As doctest would at a prompt that awaits."""
+    """Run the examples as doctest would, at a prompt that supports `await`."""
     told: list[str] = []
     names: dict[str, object] = {
         "client": client,

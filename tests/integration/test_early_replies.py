@@ -14,7 +14,7 @@ from tests.integration.harness import PATIENT, make_cluster, replica_config, run
 
 
 class Commits:
-    """Drops the replicas' COMMITs while `are_held`; the replicas repeat the COMMITs later."""
+    """Drops the replicas' COMMITs while `are_held`; the replicas resend them later."""
 
     are_held = False
 

@@ -93,7 +93,7 @@ async def test_a_coordinator_that_was_only_slow_finds_the_decision_of_others(wor
 
 
 async def test_nobody_commits_without_a_receipt_of_the_home_cluster(world: World) -> None:
-    """Not on a bare word, a receipt of another transaction, nor on the away cluster's own "decision"."""
+    """A bare claim, another transaction's receipt and the away cluster's own "decision" are all rejected."""
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="prepare")
     other = (await world.home.with_receipt.call(b"decide t2 commit")).receipt.encode()
@@ -119,7 +119,7 @@ async def test_the_story_of_two_phase_commit_ends_as_it_says(world: World, tmp_p
 
 
 async def test_classic_two_phase_commit_blocks_when_its_coordinator_dies(world: World) -> None:
-    """The promise stays for ever: only the coordinator may decide, and the coordinator is gone."""
+    """The promise is never released, because only the coordinator may decide, and it is gone."""
     coordinator = tpc.Blocking()
     await world.home.call(b"prepare t1 a -30")
     await world.away.call(b"prepare t1 b 30")

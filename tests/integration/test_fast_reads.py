@@ -233,7 +233,7 @@ async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, lia
 
 
 async def test_how_far_the_store_is_never_misses_a_completed_write_and_is_not_ordered(tmp_path):
-    """Although f + 1 replies complete a write; replica 3 lies and 1 restarts."""
+    """This holds although f + 1 replies complete a write.  Replica 3 lies, and replica 1 restarts."""
     make_cluster(tmp_path, checkpoint_interval=8, window=16, **PATIENT)
     completed, asked = 0, 0
 
@@ -282,7 +282,7 @@ async def test_a_stale_read_is_proven_by_one_replica_and_verifies_offline(tmp_pa
         absent = await client.prove(b"c")
         assert absent.entry is None
         with pytest.raises(bft.NoProof):
-            await client.prove_stored(b"c")  # the service's own record, which is no entry
+            await client.prove_stored(b"c")  # the service's own record, not an entry
     path = tmp_path / "a.proof"
     found.proof.save(path)
     proven = bft.StateProof.load(path).verify(tmp_path / "cluster.toml")

@@ -1,4 +1,4 @@
-"""Real replicas are broken at random, without lying.  If the status lets one more stop, the rest must still write."""
+"""Real replicas fail at random but never lie.  If the status says that one more may stop, writes must still work."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""The HTTP gateway before real nodes."""
+"""The HTTP gateway in front of real nodes."""
 
 import asyncio
 from base64 import b64decode

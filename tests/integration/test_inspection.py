@@ -1,4 +1,4 @@
-"""An administrator elsewhere sees the cluster through the clients' port: the administrators' one is closed."""
+"""A remote administrator inspects the cluster through the client port, because the admin port is closed."""
 
 import asyncio
 import shutil
@@ -23,7 +23,7 @@ async def test_the_status_comes_over_the_clients_port_with_an_administrators_cer
         for name in ("cluster.toml", "ca", "clients"):
             copy = shutil.copytree if (tmp_path / name).is_dir() else shutil.copy
             copy(tmp_path / name, elsewhere / name)
-        for directory in (elsewhere, tmp_path):  # in the second one the replicas' files stayed behind
+        for directory in (elsewhere, tmp_path):  # the second one still contains the replicas' files
             found = await asyncio.to_thread(observation.observe, ClusterDirectory.open(directory))
             assert [(o.id, o.trouble, o.status.last_executed) for o in found] == [(i, "", 0) for i in range(4)]
             assert [o.asked for o in found] == [entry.client for entry in cluster.replicas]

@@ -1,4 +1,4 @@
-"""The largest value, which etcd's clients expect to be taken, gets wherever data go."""
+"""The largest value that etcd's clients expect to be accepted works on every data path."""
 
 from contextlib import AsyncExitStack, aclosing
 

@@ -1,4 +1,4 @@
-"""`bft kv lock` ends the child process before another client can have the lock."""
+"""`bft kv lock` stops the child process before another client can acquire the lock."""
 
 import os
 import signal
@@ -40,7 +40,7 @@ def code_of(cluster: Path, *arguments: str) -> int:
 
 
 def ends(process: int) -> bool:
-    """Whether the process, which is not a child of the test, is gone soon."""
+    """Whether the process, which is not a child of the test, exits soon."""
     for _ in range(600):
         try:
             if Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] == "Z":

@@ -23,7 +23,7 @@ WRITES = 15
 FAR = 1 << 60
 LAST = b"k/last"
 RawEvents = list[list[Any]]  # events as an answer has them: revision, kind, key, entry and previous entry
-Lie = Callable[[RawEvents, int, int], tuple[RawEvents, int]]  # of the true events, the start and the true next revision
+Lie = Callable[[RawEvents, int, int], tuple[RawEvents, int]]  # arguments: true events, start, true next revision
 
 
 def forged(revision: int) -> list[Any]:
@@ -74,7 +74,7 @@ def leads_back(events: RawEvents, since: int, following: int) -> tuple[RawEvents
 
 
 class LiesToWatchers(AlteredReads):
-    """Executes correctly, but answers every watch at once with the events as altered by `lie`."""
+    """Executes correctly, but answers every watch immediately with the events as altered by `lie`."""
 
     def __init__(self, service, lie: Lie) -> None:
         super().__init__(service)
@@ -164,7 +164,7 @@ async def write(client: bft.Client, source: random.Random, lied: asyncio.Event) 
 async def watch_while_one_lies(
     directory, liar: int, make_state: Callable[[StateMachine], LiesToWatchers | Says]
 ) -> None:
-    """The watch tells all that happened and nothing else, in order, from the first write to the last."""
+    """Check that the watch reports exactly what happened, in order, from the first write to the last."""
     make_cluster(directory, durability="memory")
     lying: list[LiesToWatchers | Says] = []
 

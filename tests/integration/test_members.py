@@ -1,4 +1,4 @@
-"""Members change their keys or leave: clients find the present replicas, and the replicas that stay go on."""
+"""Members change their keys or leave: clients find the current replicas, and the remaining replicas keep working."""
 
 import asyncio
 import shutil
@@ -63,7 +63,7 @@ class Rotated:
         return bft.connect(directory, identity=self.directory / "north" / "clients" / "alice", timeout=60)
 
     def false_proofs(self, *, approvers: int = 4, signers: int = 4) -> bytes:
-        """The first step lacks signatures; the other steps are true."""
+        """The first step is missing signatures; the other steps are valid."""
         config = self.world.config
         proposal = self.world.proposal(config, self.changes[0], config.members[:approvers])
         return pack((self.world.proof(config, proposal.signed_record(), signers=signers), *self.epochs.proofs[1:]))

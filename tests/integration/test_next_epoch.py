@@ -1,4 +1,4 @@
-"""Replicas that advance to the next epoch: the state on disk before, and how soon the new epoch works."""
+"""Replicas advance to the next epoch: what they save beforehand, and how soon the new epoch works."""
 
 import asyncio
 import threading
@@ -44,16 +44,16 @@ def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:
 
 
 def keeping(directory: Path, *replicas: int) -> bytes:
-    """The change after which the only member runs these of its replicas."""
+    """Return the change that leaves the only member with just these replicas."""
     cluster, key = load_cluster(directory), PrivateKey.load(directory / "administrator.key")
     staying = [CardReplica.of(cluster.replicas[number]) for number in replicas]
     return MemberChange(1, card=Card.signed(cluster.members[0], staying, key, made_ns=0)).encode()
 
 
 async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_others_to_the_next(tmp_path, monkeypatch):
-    """A faulty replica could show the next epoch to all peers at once.
+    """A faulty replica could show the next epoch to all peers simultaneously.
 
-    The peers dropped the state, so no copy was left.
+    The peers used to drop the state then, so no copy was left.
     """
     may_save = threading.Event()
     before_each_commit(monkeypatch, may_save.wait)
@@ -87,7 +87,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
 async def test_a_lost_disk_is_remembered_in_the_next_epoch_until_the_replica_has_spoken_again(
     tmp_path, monkeypatch, amnesiac
 ):
-    """A replica that had rejoined long ago reported amnesia again after a restart in the next epoch."""
+    """Regression: a replica that had rejoined long ago reported amnesia after a restart in the next epoch."""
     epochs = Epochs((make_cluster(tmp_path),))
     config = replica_config(tmp_path, 0)
     (config.data / LOST).touch()

@@ -124,7 +124,7 @@ async def test_a_primary_that_is_about_to_stop_saves_its_state(tmp_path):
 
 
 async def test_records_read_from_the_wal_at_the_start_are_not_kept(tmp_path):
-    """A window's batches, hundreds of megabytes if they are large, stayed in memory until the next restart."""
+    """A window of batches, up to hundreds of megabytes, used to stay in memory until the next restart."""
 
     def held() -> list[Recovered]:
         return [each for each in gc.get_objects() if type(each) is Recovered]

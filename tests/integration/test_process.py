@@ -72,7 +72,7 @@ async def cluster_of_processes(directory: Path, cluster: ClusterConfig) -> Async
 
 
 async def stop(process: subprocess.Popen[str], number: int = signal.SIGTERM) -> tuple[int, str]:
-    """Exit code and everything said on standard error."""
+    """Stop the process, and return its exit code and standard error."""
     process.send_signal(number)
     _, said = await asyncio.to_thread(process.communicate, timeout=TIMEOUT_S)
     return process.returncode, said
@@ -145,7 +145,7 @@ async def test_a_replica_outlives_its_terminal_and_the_rotation_of_its_log(tmp_p
     try:
         await until_connected(cluster, [0])
         process.send_signal(signal.SIGHUP)
-        assert (await stop(process))[0] == ExitCode.OK  # that of SIGTERM
+        assert (await stop(process))[0] == ExitCode.OK  # the exit code after SIGTERM
     finally:
         process.kill()
 

@@ -27,14 +27,14 @@ async def cli(*arguments: str | Path) -> int:
 
 
 def public_half(directory: Path, to: Path) -> Path:
-    """All that a verifier needs: not even the CA's certificate."""
+    """Only the files that a verifier needs, which do not even include the CA's certificate."""
     to.mkdir()
     (to / "cluster.toml").write_bytes((directory / "cluster.toml").read_bytes())
     return to
 
 
 def signs_badly(effects: list[fx.Effect], _: object) -> list[fx.Effect]:
-    """Right outcomes, wrong signatures: no client notices before it asks for a receipt."""
+    """Send correct outcomes with invalid signatures.  A client notices only when it asks for a receipt."""
 
     def spoil(effect: fx.Effect) -> fx.Effect:
         if not isinstance(effect, fx.SendReply) or not isinstance(effect.reply, Reply):
@@ -140,7 +140,7 @@ async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path,
     make_cluster(tmp_path, durability="memory")
     monkeypatch.setattr("bft.client._vouchers.LATE_REPLIES_S", 0.1)
     async with AsyncExitStack() as stack:
-        for replica in range(4):  # more than f: this cluster is lost, and the client does not see it
+        for replica in range(4):  # more than f faults, which the client cannot detect
             await stack.enter_async_context(running(replica_config(tmp_path, replica), signs_badly))
         where = ("--cluster", tmp_path, "--as", "test")
         assert await cli("kv", "put", "k", "v", *where) == ExitCode.OK

@@ -1,4 +1,4 @@
-"""Receipts afterwards from real nodes: in the SDK, on the command line and over HTTP."""
+"""Fetching receipts from real nodes after the call: with the SDK, on the command line and over HTTP."""
 
 import asyncio
 import json

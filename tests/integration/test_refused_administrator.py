@@ -1,4 +1,4 @@
-"""When the replicas refuse an administrator, the commands say so, and do not call the cluster down."""
+"""When the replicas reject an administrator, the commands report that instead of an outage."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""A running process takes a certificate that was replaced on disk, and a wrong file does no harm."""
+"""A running process reloads a certificate that was replaced on disk, and an invalid file does no harm."""
 
 import asyncio
 import logging
@@ -141,7 +141,7 @@ async def test_a_revoked_client_works_again_with_a_new_certificate(tmp_path):
 
 
 def let_expire(monkeypatch, file: Path) -> None:
-    """The clock of the SDK, which alone can be moved, is just past the end of the certificate."""
+    """Move the SDK's clock, the only one that can be moved, to just after the certificate expires."""
     now_ns = certificate_in(file).not_after + 1
     monkeypatch.setattr("bft.client.identity.time", SimpleNamespace(time_ns=lambda: now_ns))
 

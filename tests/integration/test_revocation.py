@@ -1,4 +1,4 @@
-"""A stolen client key is revoked in a running cluster for good: sessions, reads, watches, connections."""
+"""Revoking a stolen client key in a running cluster permanently ends its sessions, reads, watches and connections."""
 
 import asyncio
 import json
@@ -103,7 +103,7 @@ async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobod
 
 
 async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_path, monkeypatch, capfd):
-    """When `bft ca revoke` was killed, or had no answer, `bft ca show` says revoked and alice is let in."""
+    """If `bft ca revoke` was killed or got no answer, `bft ca show` says revoked but alice is still admitted."""
     make_cluster(tmp_path)
     add_client(tmp_path, "alice")
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:

@@ -1,4 +1,4 @@
-"""Companies that share a running cluster write their own keys only, whatever way they try."""
+"""Companies that share a running cluster can write only their own keys, whatever they try."""
 
 import asyncio
 import tomllib

@@ -1,4 +1,4 @@
-"""One faulty member keeps no change of members from being proposed, and no newcomer from answering."""
+"""One faulty member cannot prevent a membership change from being proposed, or a newcomer from answering."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Several bundles of one client in flight, against real nodes of which the primary reorders them."""
+"""Several bundles from one client are in flight to real nodes, and the primary reorders them."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -11,7 +11,7 @@ from tests.integration.harness import PATIENT, make_cluster, replica_config, run
 
 
 def reorder(node, swapped: list[tuple[int, int]]) -> None:
-    """Make the node take up a client's bundles in pairs, the later one of each first."""
+    """Make the node process a client's bundles in pairs, each pair in reverse order."""
     absorb = node.core.absorb
     held: list[ClientRequest] = []
 

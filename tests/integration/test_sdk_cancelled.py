@@ -1,4 +1,4 @@
-"""Calls that are cancelled at any moment, by the thousand: the session stays whole, and nothing leaks."""
+"""Thousands of calls are cancelled at arbitrary moments: the session stays intact, and nothing leaks."""
 
 import asyncio
 import gc
@@ -21,7 +21,7 @@ def only_this_task_is_left() -> bool:
 
 
 def open_files() -> int:
-    """The count is the whole process's, so it may fall at any time: earlier tests leave files to the collector."""
+    """Count the whole process's files.  The count may drop at any time, as files of earlier tests are collected."""
     return sum(1 for _ in Path("/proc/self/fd").iterdir())
 
 
@@ -68,7 +68,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
         del status
         assert [len(connections) for connections in replicas.connections] == [1, 1, 1, 1]
         assert open_files() <= files
-        await until(lambda: held_by_clients() <= held)  # of no kind more
+        await until(lambda: held_by_clients() <= held)  # no type has more objects than before
     await asyncio.sleep(0)
     assert only_this_task_is_left()
 
@@ -92,6 +92,6 @@ async def test_what_was_cancelled_executes_at_most_once_and_costs_the_replicas_n
         assert (status.session, status.queued, status.in_flight) == (session, 0, 0)
         del entries, status
         await until(lambda: open_files() <= files)
-        await until(lambda: held_by_clients() <= held)  # of no kind more; the nodes of this process wait for some, too
+        await until(lambda: held_by_clients() <= held)  # no type has grown; the nodes here await futures too
         await until(lambda: all(node.core.sizes["pending"] == 0 for node in nodes))
     await until(only_this_task_is_left)

@@ -26,7 +26,7 @@ from tests.integration.fake_replicas import (
 from tests.integration.harness import assert_no_quorum, give_new_key, make_cluster, make_member, replica_identity
 from tests.integration.rude_server import rude_server
 
-LATE_RETRY = RetryPolicy(first_s=20, ceiling_s=20)  # later than any stall of the machine ends
+LATE_RETRY = RetryPolicy(first_s=20, ceiling_s=20)  # longer than any stall of the machine
 
 
 @pytest.fixture
@@ -98,12 +98,12 @@ async def test_in_the_normal_case_the_primary_is_sent_the_request_once_and_nobod
         await client.call(b"a")
         primary, *backups = (now - then for now, then in zip(replicas.received, before, strict=True))
         assert primary == 1
-        assert backups in ([0, 0, 0], [1, 1, 1])  # the latter: one of the few that all are sent, to watch the primary
+        assert backups in ([0, 0, 0], [1, 1, 1])  # a few requests go to all replicas, to monitor the primary
 
 
 @pytest.mark.parametrize("behaviour", [lying, silent, session_denying, refusing])
 async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
-    """Nothing was sent twice: the client believed f+1 correct replicas before it lost patience with the other."""
+    """Nothing is resent, because the client accepts f+1 correct replies before it times out on the faulty replica."""
     answers = [behaviour(replica) if replica == 3 else honest(replica) for replica in range(4)]
     async with FakeReplicas(tmp_path, cluster, answers) as replicas, client_of(tmp_path, retry=LATE_RETRY) as client:
         await until(lambda: all(replica.connected for replica in client.status().replicas))
@@ -112,7 +112,7 @@ async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
             await client.call(b"%d" % number)
         primary, *backups = (now - then for now, then in zip(replicas.received, before, strict=True))
         assert primary == 20
-        assert len(set(backups)) == 1  # the few that all are sent at once, to watch the primary
+        assert len(set(backups)) == 1  # a few requests go straight to all replicas, to monitor the primary
         assert backups[0] < 20
 
 
@@ -286,7 +286,7 @@ async def test_a_replica_that_resets_every_connection_after_its_handshake_does_n
 
 
 async def test_a_replica_that_hangs_up_as_soon_as_the_connection_is_open_is_dialled_less_and_less(tmp_path, cluster):
-    """Each time costs the client a handshake, and all that is under way is sent again."""
+    """Each reconnection costs the client a handshake, and all pending requests are resent."""
     hung_up: set[object] = set()
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         end = asyncio.get_running_loop().time() + 2

@@ -1,4 +1,4 @@
-"""Locks of the SDK against real nodes: one holder at a time, in order, also when one of them is cut off."""
+"""Locks of the SDK against real nodes: one holder at a time, in order, even when a holder is cut off."""
 
 import asyncio
 import time

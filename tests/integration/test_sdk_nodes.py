@@ -1,4 +1,4 @@
-"""The SDK against real nodes: the key-value service, failures of replicas, and the blocking twin."""
+"""The SDK against real nodes: the key-value service, failures of replicas, and the blocking client."""
 
 import asyncio
 import math
@@ -144,7 +144,7 @@ async def test_a_replica_that_dies_under_load_causes_no_error(tmp_path, victim):
         await asyncio.gather(*writers)
         entries = await asyncio.gather(*(client.get(key) for key in written))
         assert [entry.value if entry else None for entry in entries] == list(written.values())
-        await until(lambda: (client.status().view > 0) is (victim == 0))  # early replies tell no view
+        await until(lambda: (client.status().view > 0) is (victim == 0))  # early replies carry no view
         assert client.status().primary != victim
 
 
@@ -164,7 +164,7 @@ async def test_a_silent_primary_is_replaced_and_the_client_finds_the_new_one(tmp
         await client.put(b"a", b"1")
         recovering.set()
         await asyncio.gather(*(client.put(b"k%d" % i, b"v") for i in range(20)))
-        await until(lambda: client.status().view >= 1)  # the replies tell, which follow the early replies
+        await until(lambda: client.status().view >= 1)  # only the final replies carry the view
         assert client.status().primary != 0
 
 
@@ -291,7 +291,7 @@ def test_the_blocking_client_serves_many_threads_and_ends_its_own(tmp_path):
         assert "bft client" not in {thread.name for thread in threading.enumerate()}
 
 
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # what Python 3.12 says of a fork beside threads
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns about fork with threads
 def test_the_blocking_client_is_closed_in_a_process_that_was_forked_and_serves_on_in_the_other(tmp_path):
     make_cluster(tmp_path, durability="memory")
     with cluster_on_a_thread(tmp_path), bft.sync.connect(tmp_path, identity="test") as client:

@@ -22,7 +22,7 @@ SERVICE = "tests.emitter:Emitter"
 
 
 class Liar(AlteredReads):
-    """Invents an event for the topic `invents`, hides all events of `hides`, and calls any other subscriber late."""
+    """Invents an event for the topic `invents`, hides those of `hides`, and tells other subscribers they are late."""
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         _, since, topic, _ = Subscription.decode(question)

@@ -1,4 +1,4 @@
-"""Watches of the SDK against real nodes: complete, in order, over restarts and view changes, and ended in time."""
+"""SDK watches on real nodes are complete and ordered, survive restarts and view changes, and end promptly."""
 
 import asyncio
 import threading
@@ -84,7 +84,7 @@ async def test_a_watch_goes_on_over_the_restart_of_every_replica(tmp_path):
 
 
 async def take_some(changes, count: int) -> list[bft.Event]:
-    """As `take`, and the watch goes on."""
+    """Like `take`, but leave the watch open."""
     async with asyncio.timeout(60):
         return [event for _ in range(count) for event in (await anext(changes)).events]
 
@@ -97,7 +97,7 @@ async def test_a_reader_that_goes_on_after_the_last_change_neither_loses_nor_rep
                 [], [bft.Put(b"x/%d" % number, b""), bft.Put(b"y", b""), bft.Delete(b"x/%d" % (number - 1))]
             )
         handled, keys = 0, []
-        for _ in range(3):  # a reader that ends after each change, and another that takes its place
+        for _ in range(3):  # a new reader takes over after each change
             async with aclosing(client.watch(b"x/", since=handled + 1)) as changes:
                 handled, events = await anext(changes)
                 keys.append([(event.kind.name, event.key) for event in events])
@@ -121,7 +121,7 @@ async def test_a_watch_goes_on_over_a_view_change(tmp_path):
         await primary.aclose()
         await client.put(b"b", b"1")
         assert [event.key for event in await watching] == [b"a", b"b"]
-        await until(lambda: client.status().view >= 1)  # early replies tell no view
+        await until(lambda: client.status().view >= 1)  # early replies carry no view
 
 
 async def test_an_expired_key_is_told_on_a_cluster_where_nothing_else_happens(tmp_path):
@@ -144,7 +144,7 @@ async def test_a_watch_from_a_revision_that_is_gone_says_what_is_left(tmp_path):
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         for _ in range(20):
             await client.put(b"k", bytes(1000))
-        await client.get(b"k")  # the excess leaves at the beginning of the next batch
+        await client.get(b"k")  # excess history is dropped at the start of the next batch
         await until_all_executed(nodes)
         with pytest.raises(bft.Compacted) as caught:
             await take(client.watch(since=1), 1)
@@ -200,7 +200,7 @@ async def test_a_closed_client_waits_for_no_replica(tmp_path):
 
 
 async def test_a_watch_ends_when_the_connections_fail(tmp_path, monkeypatch):
-    """After a bug in the SDK no event comes any more, so every waiting caller must get an error."""
+    """After a bug in the SDK no more events arrive, so every waiting caller must get an error."""
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         watching = asyncio.ensure_future(take(client.watch(since=1), 1, seconds=10))

@@ -24,7 +24,7 @@ def agree(nodes: list[Node]) -> bool:
 
 
 def write_wrongly(node: Node, key: bytes) -> None:
-    """As a service that is not deterministic would."""
+    """Corrupt the state, as a nondeterministic service would."""
     node._state._store.application.set(stored_key(key), b"wrong")
 
 
@@ -88,7 +88,7 @@ async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monke
             loading.cancel()
             await flaky.close()
         assert caught.group_contains(DivergedError, match="soon after it was repaired.*not deterministic")
-        assert flaky.counters.divergences >= 1  # more if the replica fell so far behind that the next was not soon
+        assert flaky.counters.divergences >= 1  # more if the replica lagged so far that the next one came late
         assert await client.value_of(b"k1") == b"v1"
 
 
@@ -121,7 +121,7 @@ async def test_a_bit_that_flips_on_disk_is_found_by_the_scrub_and_healed_from_th
 
 
 async def test_replicas_whose_states_were_all_salvaged_for_nothing_go_on_by_themselves(tmp_path):
-    """A crash of all replicas, by one bug, has each of them check its state."""
+    """When one bug crashes all replicas, each of them checks its state."""
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()

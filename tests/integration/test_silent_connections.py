@@ -1,4 +1,4 @@
-"""A connection that carries nothing is given up and dialled again; a connection that is merely slow is kept."""
+"""A silent connection is closed and dialled again, but a merely slow connection is kept."""
 
 import asyncio
 import time
@@ -30,7 +30,7 @@ def quick_ticks(monkeypatch):
 
 @asynccontextmanager
 async def behind_proxies(directory: Path, port: str, n: int) -> AsyncIterator[tuple[list[Node], list[Proxy]]]:
-    """A cluster with a proxy before each replica's "peer" or "client" port."""
+    """A cluster with a proxy in front of each replica's "peer" or "client" port."""
     cluster = make_cluster(directory, n)
     async with AsyncExitStack() as stack:
         nodes, proxies = [], []
@@ -65,7 +65,7 @@ async def test_a_write_and_a_watch_outlast_proxies_that_hang(tmp_path, port, n, 
             assert await client.put(b"after", b"") == (await change).revision
         await until(
             lambda: all(len(node.rounds.connections.of_clients) == 1 for node in nodes)
-        )  # the silent connections hold no place
+        )  # the silent connections do not count towards the limit
         assert not any(node.network.closed_for_cause.total() for node in nodes)
 
 

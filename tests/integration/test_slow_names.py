@@ -22,7 +22,7 @@ SLOW = Address("slow.invalid", 1)
 
 
 class NameServer:
-    """Answers for names that begin with "slow" only once `answers` is set; every name is this machine's."""
+    """Resolves every name to this machine, but delays names that begin with "slow" until `answers` is set."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -47,7 +47,7 @@ def names(monkeypatch):
 
 
 def named(cluster: ClusterConfig, *hosts: str) -> ClusterConfig:
-    """The cluster as a client knows it that reaches the replicas by these names."""
+    """Return the cluster as seen by a client that reaches the replicas by these names."""
     entries = zip(cluster.replicas, hosts, strict=True)
     return replace(cluster, replicas=tuple(replace(e, client=Address(host, e.client.port)) for e, host in entries))
 

@@ -1,4 +1,4 @@
-"""A backup is read from replicas of which some lie, are gone, or answer nothing."""
+"""A backup is read while some replicas lie, are down or stay silent."""
 
 import asyncio
 import time
@@ -53,7 +53,7 @@ async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_
 
 
 async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path, monkeypatch):
-    """Each answer is true and in time, and brings one node of maybe millions."""
+    """Each answer is valid and on time, but contains only one node out of possibly millions."""
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
@@ -110,7 +110,7 @@ async def test_a_slow_source_cannot_keep_the_reader_in_an_old_epoch(tmp_path, mo
 
 
 async def test_a_backup_ends_though_each_replica_gives_its_checkpoint_up_again_and_again(tmp_path, monkeypatch):
-    """As when other backups read other checkpoints."""
+    """This happens when concurrent backups read other checkpoints."""
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=1)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)

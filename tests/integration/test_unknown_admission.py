@@ -69,7 +69,7 @@ def cluster(tmp_path):
 
 @pytest.mark.usefixtures("cluster")
 async def test_a_replica_that_missed_an_epoch_serves_no_client_until_its_state_transfer_ends(tmp_path):
-    """The replica showed its saved state to a certificate that the same state revoked."""
+    """The replica used to show its saved state to a certificate that the same state revoked."""
     endings = [asyncio.ensure_future(ending(Node(replica_config(tmp_path, replica)))) for replica in range(3)]
     async with bft.connect(tmp_path, identity="test", timeout=60) as client:
         async with running(replica_config(tmp_path, 3)) as laggard:
@@ -98,7 +98,7 @@ async def test_a_replica_that_missed_an_epoch_serves_no_client_until_its_state_t
 
 
 async def test_a_replica_that_lost_its_disk_serves_no_client_and_routes_no_reply(tmp_path, cluster):
-    """The replica executes old requests again, also the requests of a key that was stolen since."""
+    """The replica re-executes old requests, including those from a key that has since been stolen."""
     await Node(replica_config(tmp_path, 3)).close()
     (tmp_path / "replica-3" / "data").rename(tmp_path / "lost")
     async with running(replica_config(tmp_path, 3)) as node:

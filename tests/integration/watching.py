@@ -6,7 +6,7 @@ import bft
 
 
 async def take(changes, count: int, seconds: float = 60) -> list[bft.Event]:
-    """The events of the next changes, so many of these."""
+    """Return the events of the given number of upcoming changes."""
     taken: list[bft.Event] = []
     async with asyncio.timeout(seconds):
         async for change in changes:

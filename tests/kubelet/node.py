@@ -1,4 +1,4 @@
-"""A Kubernetes of one node, with the real kubelet, containerd, kube-proxy and CoreDNS.  Needs root, and cgroups v1.
+"""A single-node Kubernetes, with the real kubelet, containerd, kube-proxy and CoreDNS.  Needs root, and cgroups v1.
 
 The node has namespaces of its own without a route to the outside, and cgroups below the caller's.  It changes nothing
 else on the machine.  Two things differ from a production cluster: the volumes are directories from a fixed pool, and
@@ -69,7 +69,7 @@ class Node:
     """A running node."""
 
     def __init__(self, directory: Path, programs: Path) -> None:
-        """`programs` has those of Kubernetes, and CoreDNS."""
+        """`programs` contains the Kubernetes binaries and CoreDNS."""
         self.directory = directory
         self.environment = os.environ | {
             "PATH": f"{programs}:{os.environ['PATH']}",
@@ -93,7 +93,7 @@ class Node:
         return done.stdout
 
     def load(self, archive: Path) -> None:
-        """Give the node an image."""
+        """Load an image into the node."""
         done = self.run("ctr", "--namespace=k8s.io", "images", "import", archive)
         assert done.returncode == 0, done.stderr
 

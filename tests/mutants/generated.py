@@ -1,4 +1,4 @@
-"""Mutants that nobody chose: a changed comparison or threshold, or a dropped statement or condition.
+"""Automatically generated mutants: a changed comparison or threshold, or a dropped statement or condition.
 
 cosmic-ray and mutmut cannot drop a statement or one part of a condition, and they know nothing about quorums.
 """
@@ -59,7 +59,7 @@ def generate(root: Path) -> list[GeneratedMutant]:
 
 
 def draw(mutants: list[GeneratedMutant], count: int, seed: int) -> list[GeneratedMutant]:
-    """Draw uniformly.  Each mutant has its own lot, so a small change to the code changes little of the draw."""
+    """Sample uniformly.  Each mutant has its own random rank, so a small code change barely affects the sample."""
     return sorted(mutants, key=lambda mutant: sha256(f"{seed} {mutant.id}".encode()).digest())[:count]
 
 
@@ -94,7 +94,7 @@ def _edits(function: ast.FunctionDef) -> Iterator[_Edit]:
 
 
 def _nodes(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield a node and its descendants, except for the code's checks of itself and the texts of its messages."""
+    """Yield a node and its descendants, except for internal consistency checks and message texts."""
     match node:
         case ast.Expr(ast.Call(ast.Name("invariant" | "assert_never"))) | ast.Assert() | ast.JoinedStr():
             return

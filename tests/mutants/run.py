@@ -1,8 +1,8 @@
-"""Weaken the protocol in every way of the catalogue and demand that each is caught: `make mutants`.
+"""Apply every mutant in the catalogue and check that each is caught: `make mutants`.
 
 A mutant is caught by the unit tests of the weakened file's package, otherwise by the tests of the protocol, otherwise
 by the simulator within `--seeds` seeds of each n = 4, 7.  A NameError, AttributeError, ImportError or SyntaxError
-catches nothing: such a mutant is broken code, and has to be mended.  A test that only times out catches nothing
+catches nothing: such a mutant is broken code, and has to be fixed.  A test that only times out catches nothing
 either.  A test that has caught a mutant has to pass without it.  Slow tests are left out.
 
 The test that caught a mutant last time runs first.  `--remember` updates that list, caught_by.json.
@@ -61,14 +61,14 @@ class Verdict:
 
     @property
     def test(self) -> str | None:
-        """As an argument for pytest, with all its parameters."""
+        """The test as an argument for pytest, covering all its parameters."""
         return self.caught_by.partition("[")[0] if self.caught_by and self.caught_by.startswith("tests/") else None
 
 
 def judge(mutant: Mutant, seeds: int, likely: Sequence[str] = (), last_test: str | None = None) -> Verdict:
     """Apply the mutant to a copy of the tree and look for something that fails, beginning with `last_test`.
 
-    Raises ValueError if its text does not stand in the file exactly once: the catalogue is out of date.
+    Raises ValueError if its text does not occur in the file exactly once: the catalogue is out of date.
     """
     with tempfile.TemporaryDirectory(prefix="bft-mutant-") as directory:
         tree = Path(directory)
@@ -100,13 +100,13 @@ def weaken(mutant: Mutant, tree: Path) -> None:
 
 def _copy(tree: Path) -> None:
     for part in ("bft", "crypto", "tests", "docs", "deploy"):
-        shutil.copytree(_ROOT / part, tree / part)  # with what Python compiled, which stays valid: it saves time
+        shutil.copytree(_ROOT / part, tree / part)  # includes the bytecode, which stays valid and saves time
     for file in ("pyproject.toml", "README.md"):
         shutil.copy(_ROOT / file, tree)
 
 
 def failure_without_mutant(verdicts: Sequence[Verdict]) -> str | None:
-    """The output of pytest if a test that caught a mutant also fails in a plain copy, and so has shown nothing."""
+    """Return pytest's output if a test that caught a mutant also fails without it, and so proves nothing."""
     if not (tests := sorted({verdict.test for verdict in verdicts if verdict.test})):
         return None
     with tempfile.TemporaryDirectory(prefix="bft-mutant-") as directory:
@@ -138,7 +138,7 @@ def _test_files(*directories: str) -> list[str]:
 
 
 def failing_test(tree: Path, stages: list[list[str]]) -> str | None:
-    """The first test that fails other than by broken code.  The long tests of all stages come last."""
+    """Return the first test that fails for a reason other than broken code.  Long tests of all stages run last."""
     every = [file for files in stages for file in files]
     for marks, files in (*(("not campaign", files) for files in stages), ("campaign", every)):
         if test := _first_failure(tree, f"not slow and {marks}", files):
@@ -177,18 +177,18 @@ def _python(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def failing_seed(tree: Path, seeds: int) -> str | None:
-    """The first seed that fails other than by broken code."""
+    """Return the first seed that fails for a reason other than broken code."""
     return _python(tree, "-c", _SEEDS, str(seeds)).stdout.strip() or None
 
 
 def spread(mutants: Sequence[Mutant], count: int) -> list[Mutant]:
-    """At most `count` mutants, at equal distances."""
+    """Return at most `count` evenly spaced mutants."""
     count = min(count, len(mutants))
     return [mutants[index * len(mutants) // count] for index in range(count)]
 
 
 def _verdicts(mutants: Sequence[Mutant], seeds: int, jobs: int) -> Generator[list[Verdict], None, None]:
-    """A few at a time.  Neighbours in the catalogue mostly weaken one feature, so the same test files catch them."""
+    """Judge a few at a time.  Adjacent mutants mostly weaken one feature, so the same test files catch them."""
     judged: list[Verdict] = []
     tests = last_tests()
 

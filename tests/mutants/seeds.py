@@ -1,7 +1,8 @@
 """How much CPU time the dense search alone needs to find each mutant: `make mutants-sim`.
 
-Each try begins at a fresh seed.  A find counts only if its seed passes without the mutant.  By default the mutants are
-the bugs that this project really had.  The tree is copied at the start, so you can edit it during the search.
+Each attempt begins at a fresh seed.  A failure counts only if its seed passes without the mutant.  By default the
+mutants are the bugs that this project really had.  The tree is copied at the start, so you can edit it during the
+search.
 """
 
 from __future__ import annotations
@@ -42,10 +43,10 @@ Bug = Mutant | GeneratedMutant | Patch
 
 @dataclass(frozen=True, slots=True)
 class Find:
-    """The result of one try."""
+    """The result of one attempt."""
 
     cpu_s: float  # infinite: the budget ran out
-    seed: int  # of the last run
+    seed: int  # the last seed that ran
     what: str = ""
 
 
@@ -100,7 +101,7 @@ def search(weakened: Path, original: Path, first_seed: int, budget_s: float) -> 
 
 
 def _try_once(bug: Bug, original: Path, options: argparse.Namespace) -> float:
-    """Print the result of one try, and return its CPU seconds."""
+    """Print the result of one attempt, and return its CPU seconds."""
     first_seed = options.first_seed
     if first_seed is None:
         first_seed = random.SystemRandom().randrange(10**6, 10**9)
@@ -117,7 +118,7 @@ def _try_once(bug: Bug, original: Path, options: argparse.Namespace) -> float:
 
 
 def _measure(bugs: list[Bug], original: Path, options: argparse.Namespace) -> int:
-    """Print the results, and return how many of the bugs the median try finds."""
+    """Print the results, and return how many of the bugs the median attempt finds."""
     pool = ThreadPoolExecutor(options.jobs)
     try:
         tries = [[pool.submit(_try_once, bug, original, options) for _ in range(options.tries)] for bug in bugs]
@@ -155,7 +156,7 @@ def _print(line: str) -> None:
 
 
 def main() -> int:
-    """Exit code 1 if the median try does not find a mutant."""
+    """Exit code 1 if the median attempt does not find a mutant."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", action="append", default=[], help="the catalogue's mutants whose name contains this")
     parser.add_argument("--patch", action="extend", nargs="+", default=[], type=Path, help="bugs given as diffs")

@@ -1,4 +1,4 @@
-"""The catalogue of mutants fits the code; whether each is caught is for `make mutants`."""
+"""The catalogue of mutants matches the code.  `make mutants` checks whether each one is caught."""
 
 import re
 import subprocess
@@ -25,7 +25,7 @@ def test_no_mutant_begins_in_the_middle_of_a_name():
 
 
 def test_no_mutant_has_a_syntax_error_or_an_undefined_name(tmp_path):
-    """Otherwise it would be broken code, and no weakness."""
+    """Otherwise it would be broken code rather than a weakness."""
     for mutant in MUTANTS:
         if mutant.path.endswith(".py"):
             weakened = (_ROOT / mutant.path).read_text().replace(mutant.old, mutant.new)

@@ -1,4 +1,4 @@
-"""`make mutants` looks in the right place first, and counts no broken code as caught."""
+"""`make mutants` runs the most likely tests first, and does not count broken code as caught."""
 
 import shutil
 from pathlib import Path

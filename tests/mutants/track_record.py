@@ -1,4 +1,4 @@
-"""Put each published bug into a copy of the code and demand that its scenario fails: `make track-record`."""
+"""Put each published bug into a copy of the code and check that its scenario fails: `make track-record`."""
 
 from __future__ import annotations
 

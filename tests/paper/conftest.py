@@ -1,4 +1,4 @@
-"""Replicas under test; the tests play the peers."""
+"""Fixtures for the replica under test. The tests themselves act as its peers."""
 
 import pytest
 

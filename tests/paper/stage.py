@@ -1,4 +1,4 @@
-"""A hand-driven replica: the test plays all peers, and signs with a handle for each peer."""
+"""A test harness for a single replica. The test acts as all of its peers, and can sign as any of them."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def executor_of(replica: Replica) -> BatchExecutor:
 
 
 class Stage:
-    """A real replica core, and handles to sign as any other replica or client."""
+    """A real replica core, with signers for every other replica and for a client."""
 
     def __init__(
         self,
@@ -64,8 +64,10 @@ class Stage:
         is_first_batch_alone: bool = True,
         **overrides: Any,
     ) -> None:
-        """A new cluster has a single batch in flight until the agreed clock has begun.  Without `is_first_batch_alone`
-        the state has a time from the start, so that a test can fill the pipeline from sequence number 1 on.
+        """Create and start replica `me` of `n`.
+
+        A new cluster allows only one batch in flight until the agreed clock has started. If `is_first_batch_alone` is
+        false, the clock is already running, so a test can fill the pipeline from sequence number 1.
         """
         self._time_ns = 0 if is_first_batch_alone else 10**18 - 1
         self.n, self.me = n, me
@@ -78,7 +80,7 @@ class Stage:
         self._client = ClientSigner(registry, CLIENT)
         self.now = Instant(0, 10**18)
         self.effects: list[Any] = []
-        self.heard = set(range(n))  # the agreed clock hears these replicas during `wait`, as if by their STATUS
+        self.heard = set(range(n))  # during `wait`, the agreed clock acts as if these replicas sent STATUS
         self.replica = self._new_replica()
         self.step(Start())
 
@@ -101,7 +103,7 @@ class Stage:
     def executor(self) -> BatchExecutor:
         return executor_of(self.replica)
 
-    # --- driving
+    # --- driving the replica
 
     def step(self, event: Any) -> list[Any]:
         new = self.replica.step(event, self.now)
@@ -112,7 +114,7 @@ class Stage:
         return self.step(Received(sender, message))
 
     def wait(self, nanoseconds: int) -> list[Any]:
-        """Let the time pass, timers included."""
+        """Advance the time, fire the timers that expire, and return the effects."""
         new: list[Any] = []
         end = self.now.monotonic_ns + nanoseconds
         while (due := self.replica.next_deadline_ns) is not None and due <= end:
@@ -124,20 +126,20 @@ class Stage:
         return new
 
     def stop(self) -> None:
-        """Write the last record of an orderly stop; `restart` has to follow."""
+        """Write the final WAL record of a clean shutdown. Call `restart` next."""
         self.effects.append(effects.Persist(self.replica.last_record()))
 
     def restart(self, *, nonce: int | None = None) -> None:
-        """Crash and recover from all persisted records; with a nonce the replica first sends QUERY-STABLE."""
+        """Crash and recover from all persisted records. If a nonce is given, the replica first sends QUERY-STABLE."""
         self.replica = self._new_replica()
         self.replica.recover(self.written(), CheckpointCertificate(()))
         self.executor.time_ns = self.executor.time_ns or self._time_ns
         self.step(Start(nonce))
 
-    # --- what others say
+    # --- messages from peers and clients
 
     def request(self, number: int, *, session: int = 0) -> Authenticated[Request]:
-        """A registration when ``session`` is 0."""
+        """Return a signed client request, which is a registration if ``session`` is 0."""
         if session == 0:
             certificate = symbolic_certificate(CLIENT)
             return self._client.sign(Request(CLIENT, 0, number, 0, RequestKind.REGISTER, (certificate,)))
@@ -171,7 +173,7 @@ class Stage:
         return self.signers[replica].sign(ViewChange(view, CheckpointCertificate(()), prepared, replica))
 
     def new_view(self, view: int, view_changes: list[Authenticated[ViewChange]]) -> Authenticated[NewView]:
-        """The one that a correct primary sends."""
+        """Return the NEW-VIEW that a correct primary would build from these VIEW-CHANGEs."""
         primary = self.signers[view % self.n]
         proposed = headers(view, [v.message for v in view_changes], self.replica.quorums)
         return primary.sign(NewView(view, tuple(view_changes), tuple(primary.sign(h) for h in proposed), view % self.n))
@@ -181,7 +183,7 @@ class Stage:
         return self.replica.quorums.quorum
 
     def commit_batch(self, seq: int, *, view: int = 0) -> Batch:
-        """Everybody agrees on a batch that registers the client once more."""
+        """Commit a batch that contains a new registration of the client, and return the batch."""
         batch = self.batch(seq)
         if self.me == view % self.n:
             (proposal,) = sent(self.step(ClientRequest(batch.requests[0], TENANT)), Proposal)
@@ -194,7 +196,7 @@ class Stage:
     def order(
         self, seq: int, *requests: Authenticated[Request], evidence: tuple[Evidence, ...] = (), view: int = 0
     ) -> list[Any]:
-        """The primary proposes the requests to the backup, and all peers vote for the batch; returns the effects."""
+        """Propose the requests to this backup, let all peers vote for the batch, and return the effects."""
         batch = Batch(self.now.wall_ns, requests, evidence)
         happened = self.receive(view % self.n, self.proposal(view=view, seq=seq, batch=batch))
         return happened + self._vote(seq, batch.digest, view)
@@ -211,7 +213,7 @@ class Stage:
 
 
 def sent(happened: list[Any], message_type: type) -> list[Any]:
-    """Messages of one type that were sent or broadcast."""
+    """Return the messages of the given type that were sent or broadcast."""
     messages = [e.message for e in happened if isinstance(e, effects.Send | effects.Broadcast)]
     inner = [(m.message if isinstance(m, Authenticated) else m) for m in messages]
     return [m for m in inner if isinstance(m, message_type)]
@@ -222,7 +224,7 @@ def rejections(happened: list[Any]) -> list[Rejection]:
 
 
 def left(happened: list[Any]) -> list[int]:
-    """The views for which the replica sent a VIEW-CHANGE."""
+    """Return the views for which the replica sent a VIEW-CHANGE."""
     return [e.view for e in happened if isinstance(e, effects.ViewChangeStarted)]
 
 

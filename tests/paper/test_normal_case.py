@@ -1,4 +1,4 @@
-"""Castro & Liskov, OSDI'99 §4.1-4.2: the demands of each sentence of the normal case on a replica."""
+"""Castro & Liskov, OSDI'99 §4.1-4.2: normal-case operation, tested sentence by sentence on a single replica."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def test_the_primary_proposes_a_request_at_once(primary: Stage) -> None:
 
 
 def test_a_backup_relays_a_request_to_the_primary_and_does_not_propose(backup: Stage) -> None:
-    """§4.1, §4.4: a backup that gets a request relays the request to the primary."""
+    """§4.1, §4.4: a backup that receives a request relays it to the primary."""
     request = backup.request(7)
     happened = backup.step(ClientRequest(request, TENANT))
     assert effects.Send(0, request) in happened
@@ -27,7 +27,7 @@ def test_a_backup_relays_a_request_to_the_primary_and_does_not_propose(backup: S
 
 
 def test_a_backup_that_accepts_a_pre_prepare_multicasts_a_prepare(backup: Stage) -> None:
-    """§4.2: accepting a pre-prepare enters the prepare phase."""
+    """§4.2: a backup enters the prepare phase when it accepts a pre-prepare."""
     batch = backup.batch()
     happened = backup.receive(0, backup.proposal(seq=1, batch=batch))
     assert [p.digest for p in sent(happened, Prepare)] == [batch.digest]
@@ -41,13 +41,13 @@ def test_the_proposal_and_the_prepare_are_persisted_before_the_prepare_is_sent(b
 
 
 def test_a_pre_prepare_of_another_view_is_not_accepted(backup: Stage) -> None:
-    """§4.2: accepted only in view v."""
+    """§4.2: a backup accepts a pre-prepare for view v only while it is in view v."""
     happened = backup.receive(1, backup.proposal(view=1, seq=1, batch=backup.batch()))
     assert not sent(happened, Prepare)
 
 
 def test_a_second_digest_for_one_view_and_sequence_number_is_proof_against_the_primary(backup: Stage) -> None:
-    """§4.2: the backup has not accepted a pre-prepare for v and n containing a different digest."""
+    """§4.2: a backup accepts a pre-prepare only if it has not accepted a different digest for the same v and n."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     happened = backup.receive(0, backup.proposal(seq=1, batch=backup.batch(2)))
     assert not sent(happened, Prepare)
@@ -56,13 +56,13 @@ def test_a_second_digest_for_one_view_and_sequence_number_is_proof_against_the_p
 
 @pytest.mark.parametrize("seq", [0, 9])
 def test_a_pre_prepare_outside_the_watermarks_is_not_accepted(backup: Stage, seq: int) -> None:
-    """§4.2: n is between h and H (here 0 < n <= 8)."""
+    """§4.2: the sequence number n must be between the watermarks h and H (here 0 < n <= 8)."""
     happened = backup.receive(0, backup.proposal(seq=seq, batch=backup.batch()))
     assert not sent(happened, Prepare)
 
 
 def test_a_batch_that_is_not_the_headers_is_not_prepared(backup: Stage) -> None:
-    """§4.2: d is the digest of m."""
+    """§4.2: the digest d in the pre-prepare must be the digest of the request m."""
     header = backup.header(view=0, seq=1, digest=backup.batch(1).digest)
     happened = backup.receive(0, Proposal(header, backup.batch(2)))
     assert rejections(happened) == [Rejection.WRONG_DIGEST]
@@ -70,20 +70,20 @@ def test_a_batch_that_is_not_the_headers_is_not_prepared(backup: Stage) -> None:
 
 
 def test_a_fresh_null_batch_is_not_prepared(backup: Stage) -> None:
-    """§4.4: only a new view makes null requests."""
+    """§4.4: null requests are created only by a view change."""
     happened = backup.receive(0, backup.proposal(seq=1, batch=NULL_BATCH))
     assert rejections(happened) == [Rejection.BAD_BATCH]
 
 
 def test_a_proposal_far_from_the_local_clock_is_not_prepared(backup: Stage) -> None:
-    """TOCS'02 §2.4: agreed non-deterministic values are checked by the backups."""
+    """TOCS'02 §2.4: the backups check the non-deterministic values that the primary proposes."""
     late = Batch(backup.now.wall_ns + backup.parameters.clock_bound_ns + 1, (backup.request(1),))
     happened = backup.receive(0, backup.proposal(seq=1, batch=late))
     assert rejections(happened) == [Rejection.CLOCK]
 
 
 def test_prepared_needs_the_header_and_a_quorum_of_votes_in_all(backup: Stage) -> None:
-    """§4.2: the pre-prepare and 2f matching prepares from different backups."""
+    """§4.2: "prepared" requires the pre-prepare and 2f matching prepares from different backups."""
     batch = backup.batch()
     early = backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))
     early += backup.receive(3, backup.prepare(3, seq=1, digest=batch.digest))
@@ -93,8 +93,8 @@ def test_prepared_needs_the_header_and_a_quorum_of_votes_in_all(backup: Stage) -
 
 
 def test_one_backups_prepare_counts_once() -> None:
-    """§4.2: from *different* backups."""
-    stage = Stage(n=7, me=1)  # quorum 5: header, own, and three more
+    """§4.2: the prepares must come from *different* backups."""
+    stage = Stage(n=7, me=1)  # a quorum is 5: the PRE-PREPARE, our own PREPARE and three more
     batch = stage.batch()
     stage.receive(0, stage.proposal(seq=1, batch=batch))
     happened = [stage.receive(2, stage.prepare(2, seq=1, digest=batch.digest)) for _ in range(5)][-1]
@@ -103,7 +103,7 @@ def test_one_backups_prepare_counts_once() -> None:
 
 
 def test_the_primary_sends_no_prepare_and_none_of_it_counts(backup: Stage) -> None:
-    """§4.2: the pre-prepare is the primary's vote; the primary must not vote twice."""
+    """§4.2: the pre-prepare is already the primary's vote, so a prepare would let it vote twice."""
     batch = backup.batch()
     happened = backup.receive(0, backup.proposal(seq=1, batch=batch))
     happened = backup.receive(0, backup.prepare(0, seq=1, digest=batch.digest))
@@ -118,16 +118,16 @@ def test_a_vote_relayed_in_anothers_name_does_not_count(backup: Stage) -> None:
 
 
 def test_committed_local_needs_a_quorum_of_commits(backup: Stage) -> None:
-    """§4.2: 2f+1 commits, possibly including the replica's own."""
+    """§4.2: "committed-local" requires 2f+1 commits, possibly including the replica's own."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
-    backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))  # now the backup's own COMMIT is out
+    backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))  # the backup now sends its own COMMIT
     assert executed(backup.receive(0, backup.commit(0, seq=1, digest=batch.digest))) == []
     assert executed(backup.receive(2, backup.commit(2, seq=1, digest=batch.digest))) == [1]
 
 
 def test_commits_for_another_digest_do_not_count(backup: Stage) -> None:
-    """§4.2: commits that match the pre-prepare."""
+    """§4.2: the commits must match the pre-prepare."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))
@@ -136,7 +136,7 @@ def test_commits_for_another_digest_do_not_count(backup: Stage) -> None:
 
 
 def test_execution_follows_the_sequence_numbers(backup: Stage) -> None:
-    """§4.2: executed after all requests with lower sequence numbers."""
+    """§4.2: a request is executed only after all requests with lower sequence numbers."""
     first, second = backup.batch(1), backup.batch(2)
     backup.receive(0, backup.proposal(seq=2, batch=second))
     for replica in (0, 2, 3):
@@ -154,7 +154,7 @@ def test_each_replica_answers_the_client(backup: Stage) -> None:
 
 
 def test_a_request_ordered_twice_executes_once(backup: Stage) -> None:
-    """§4.2: exactly-once by the last reply kept for the client, which stays the same."""
+    """§4.2: replicas guarantee exactly-once execution by keeping the last reply to each client, unchanged."""
     backup.commit_batch(1)
     first = [e.reply.outcome for e in backup.effects if isinstance(e, effects.SendReply) and isinstance(e.reply, Reply)]
     batch = Batch(backup.now.wall_ns, (backup.request(1),))
@@ -178,7 +178,7 @@ def test_a_retransmitted_request_is_answered_from_the_cache(backup: Stage) -> No
 
 
 def test_the_pipeline_is_bounded() -> None:
-    """§5.1.4 (TOCS): the primary does not run ahead of the committed batches."""
+    """§5.1.4 (TOCS): the primary limits how far it runs ahead of the committed batches."""
     primary = Stage(n=4, me=0, batch_requests_max=1, is_first_batch_alone=False)
     for number in range(1, 2 * primary.parameters.pipeline_depth):
         primary.step(ClientRequest(primary.request(number), TENANT))
@@ -190,7 +190,7 @@ def batch_sizes(stage: Stage) -> list[int]:
 
 
 def commit_proposed(primary: Stage) -> None:
-    """Commit every batch that the primary proposed so far."""
+    """Commit every batch that the primary has proposed so far."""
     for proposal in sent(primary.effects, Proposal):
         seq, digest = proposal.header.message.seq, proposal.header.message.digest
         for voter in (1, 2):
@@ -200,14 +200,14 @@ def commit_proposed(primary: Stage) -> None:
 
 
 def test_requests_that_come_while_fewer_are_in_flight_go_out_at_once_in_a_batch_of_their_own(primary: Stage) -> None:
-    """§5.1.4 (TOCS): a batch of any size costs the same votes, so a batch should hold as much as is in flight."""
+    """§5.1.4 (TOCS): every batch costs the same votes, so it should contain as many requests as are in flight."""
     for number in range(1, 9):
         primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 4]
 
 
 def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_executes() -> None:
-    """§5.1.4 (TOCS): nothing waits for longer than one batch takes to commit."""
+    """§5.1.4 (TOCS): no request waits longer than it takes one batch to commit."""
     primary = Stage(n=4, me=0, is_first_batch_alone=False)
     for number in range(1, 4):
         primary.step(ClientRequest(primary.request(number), TENANT))
@@ -217,7 +217,10 @@ def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_execut
 
 
 def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
-    """§5.1.4 (TOCS): clients ask again after each answer; the first request goes out at once, then half as many."""
+    """§5.1.4 (TOCS): clients send a new request after each reply, so a large batch predicts more requests.
+
+    The first request is proposed immediately. The next batch waits until it is half the size of recent ones.
+    """
     primary = Stage(n=4, me=0, pipeline_depth=8, is_first_batch_alone=False)
     for number in range(1, 17):
         primary.step(ClientRequest(primary.request(number), TENANT))
@@ -229,7 +232,7 @@ def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
 
 
 def test_a_full_batch_does_not_wait_whatever_is_in_flight() -> None:
-    """§5.1.4 (TOCS): so a long pipeline fills under heavy load."""
+    """§5.1.4 (TOCS): this lets a deep pipeline fill up under heavy load."""
     primary = Stage(n=4, me=0, batch_requests_max=2, pipeline_depth=8, is_first_batch_alone=False)
     for number in range(1, 9):
         primary.step(ClientRequest(primary.request(number), TENANT))
@@ -237,7 +240,7 @@ def test_a_full_batch_does_not_wait_whatever_is_in_flight() -> None:
 
 
 class Clock(StateMachine):
-    """Notes the agreed time of each operation."""
+    """A service that records the agreed time of each operation."""
 
     def __init__(self) -> None:
         self.times: list[int] = []
@@ -248,7 +251,7 @@ class Clock(StateMachine):
 
 
 def test_the_agreed_time_never_runs_backwards() -> None:
-    """TOCS'02 §2.4: the value comes from the primary, which may lie within the bound or have a clock set back."""
+    """TOCS'02 §2.4: the time comes from the primary, which may lie within the bound or have its clock set back."""
     clock = Clock()
     stage = Stage(n=4, me=1, service=clock)
     stage.commit_batch(1)

@@ -1,4 +1,4 @@
-"""Castro & Liskov, OSDI'99 §4.3-4.4: checkpoints and view changes, one claim a test."""
+"""Castro & Liskov, OSDI'99 §4.3-4.4: checkpoints and view changes, with one test per claim."""
 
 import pytest
 
@@ -41,13 +41,13 @@ def test_the_timer_runs_until_execution_not_until_the_pre_prepare(backup: Stage)
 
 
 def test_no_timer_runs_when_all_requests_are_executed(backup: Stage) -> None:
-    """§4.4: the timer stops when the backup is no longer waiting to execute."""
+    """§4.4: the timer stops when the backup is no longer waiting to execute any request."""
     backup.commit_batch(1)
     assert not sent(backup.wait(60 * SECOND), ViewChange)
 
 
 def test_the_primary_does_not_suspect_itself(primary: Stage) -> None:
-    """§4.4: *backups* wait."""
+    """§4.4: only *backups* run request timers."""
     primary.step(ClientRequest(primary.request(1), TENANT))
     assert not sent(primary.wait(60 * SECOND), ViewChange)
 
@@ -62,7 +62,7 @@ def test_in_a_view_change_nothing_but_checkpoints_and_view_changes_is_accepted(b
 
 
 def test_the_view_change_carries_what_was_prepared(backup: Stage) -> None:
-    """§4.4: P holds a set for each request prepared above the stable checkpoint."""
+    """§4.4: the set P contains a certificate for each request prepared above the stable checkpoint."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))
@@ -72,7 +72,7 @@ def test_the_view_change_carries_what_was_prepared(backup: Stage) -> None:
 
 
 def test_a_weak_quorum_of_higher_views_is_joined_at_the_smallest(backup: Stage) -> None:
-    """§4.5.2: on f+1 view-changes for higher views, join the smallest view, even before the timer expires."""
+    """§4.5.2: after f+1 view-changes for higher views, a replica joins the lowest one without waiting for its timer."""
     assert not sent(backup.receive(2, backup.view_change(2, view=5)), ViewChange)
     happened = backup.receive(3, backup.view_change(3, view=2))
     assert [v.view for v in sent(happened, ViewChange)] == [2]
@@ -86,16 +86,16 @@ def test_one_replicas_view_changes_move_nobody(backup: Stage) -> None:
 
 
 def test_the_new_primary_sends_a_new_view_at_a_quorum(backup: Stage) -> None:
-    """§4.4: 2f valid view-changes from other replicas (and the primary's own)."""
+    """§4.4: the new primary needs 2f valid view-changes from other replicas, plus its own."""
     assert not sent(backup.receive(2, backup.view_change(2, view=1)), NewView)
-    happened = backup.receive(3, backup.view_change(3, view=1))  # joins: three in all
+    happened = backup.receive(3, backup.view_change(3, view=1))  # replica 1 joins, which makes three
     (message,) = sent(happened, NewView)
     assert [v.message.replica for v in message.view_changes] == [1, 2, 3]
     assert backup.replica.active
 
 
 def test_the_new_view_reproposes_what_any_of_its_view_changes_prepared() -> None:
-    """§4.4: some message in P with sequence number n: pre-prepare n with that message's digest."""
+    """§4.4: if P contains a certificate for sequence number n, the new primary pre-prepares its digest at n."""
     stage = Stage(n=4, me=1)
     batch = stage.batch()
     stage.receive(2, stage.view_change(2, view=1, prepared=(stage.prepared(view=0, seq=1, digest=batch.digest),)))
@@ -105,7 +105,7 @@ def test_the_new_view_reproposes_what_any_of_its_view_changes_prepared() -> None
 
 
 def test_a_gap_below_a_prepared_request_becomes_a_null_request() -> None:
-    """§4.4: otherwise, a special null request."""
+    """§4.4: if P contains no certificate for a sequence number, the new primary fills it with a null request."""
     stage = Stage(n=4, me=1)
     batch = stage.batch()
     stage.receive(2, stage.view_change(2, view=1, prepared=(stage.prepared(view=0, seq=2, digest=batch.digest),)))
@@ -115,7 +115,7 @@ def test_a_gap_below_a_prepared_request_becomes_a_null_request() -> None:
 
 
 def test_of_two_prepared_certificates_that_of_the_higher_view_wins() -> None:
-    """§4.4: the pre-prepare with the highest view number in P."""
+    """§4.4: the new primary chooses the pre-prepare with the highest view number in P."""
     stage = Stage(n=4, me=3)
     old, new = stage.batch(1), stage.batch(2)
     votes = [
@@ -129,7 +129,7 @@ def test_of_two_prepared_certificates_that_of_the_higher_view_wins() -> None:
 
 
 def test_a_missing_body_is_fetched_and_never_taken_for_null() -> None:
-    """§4.4: the request may have to be obtained from another replica; no PREPARE without the request."""
+    """§4.4: a backup may have to obtain the request from another replica, and sends no PREPARE until it has."""
     stage = Stage(n=4, me=3)
     batch = stage.batch()
     certificate = stage.prepared(view=0, seq=1, digest=batch.digest)
@@ -141,7 +141,7 @@ def test_a_missing_body_is_fetched_and_never_taken_for_null() -> None:
 
 @pytest.mark.parametrize("defect", ["omits", "nulls", "too few", "twice one sender", "another view", "not primary"])
 def test_a_new_view_that_differs_from_the_recomputed_one_is_refused(defect: str) -> None:
-    """§4.4: a backup verifies O by performing the same computation."""
+    """§4.4: a backup verifies the set O of pre-prepares by repeating the primary's computation."""
     stage = Stage(n=4, me=3)
     batch = stage.batch()
     certificate = stage.prepared(view=0, seq=1, digest=batch.digest)
@@ -163,7 +163,7 @@ def test_a_new_view_that_differs_from_the_recomputed_one_is_refused(defect: str)
 
 
 def test_a_prepared_claim_without_a_quorum_is_refused(backup: Stage) -> None:
-    """§4.4: valid view-change messages only."""
+    """§4.4: only valid view-change messages count."""
     thin = backup.prepared(view=0, seq=1, digest=backup.batch().digest)
     thin = type(thin)(thin.header, thin.prepares[:1])
     happened = backup.receive(2, backup.view_change(2, view=1, prepared=(thin,)))
@@ -171,7 +171,7 @@ def test_a_prepared_claim_without_a_quorum_is_refused(backup: Stage) -> None:
 
 
 def test_the_wait_for_a_new_view_doubles_with_each_failed_attempt(backup: Stage) -> None:
-    """§4.4: the timer is started at 2f+1 view-changes and then doubled."""
+    """§4.4: the timer starts after 2f+1 view-changes, and its duration doubles each time it expires."""
     timeout_ns = backup.parameters.view_change_timeout_ns
     for replica in (2, 3):
         backup.receive(replica, backup.view_change(replica, view=2))
@@ -184,7 +184,7 @@ def test_the_wait_for_a_new_view_doubles_with_each_failed_attempt(backup: Stage)
 
 
 def test_proof_of_equivocation_ends_the_view_without_a_timeout(backup: Stage) -> None:
-    """Two headers of the primary, the second shown by a PREPARE, cost one message round."""
+    """A PREPARE reveals the primary's second PRE-PREPARE, so detection takes only one round of messages."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     happened = backup.receive(2, backup.prepare(2, seq=1, digest=backup.batch(2).digest))
     causes = [e.cause for e in happened if isinstance(e, effects.ViewChangeStarted)]
@@ -192,14 +192,14 @@ def test_proof_of_equivocation_ends_the_view_without_a_timeout(backup: Stage) ->
 
 
 def test_a_checkpoint_is_taken_at_each_multiple_of_the_interval(backup: Stage) -> None:
-    """§4.3: states when n is divisible by K."""
+    """§4.3: a replica takes a checkpoint whenever the sequence number n is divisible by K."""
     for seq in range(1, 6):
         backup.commit_batch(seq)
     assert [c.seq for c in sent(backup.effects, Checkpoint)] == [4]
 
 
 def test_a_checkpoint_is_stable_at_a_quorum_of_equal_roots(backup: Stage) -> None:
-    """§4.3: 2f+1 checkpoint messages with the same n and d."""
+    """§4.3: the proof consists of 2f+1 checkpoint messages with the same sequence number n and digest d."""
     for seq in range(1, 5):
         backup.commit_batch(seq)
     (own,) = sent(backup.effects, Checkpoint)
@@ -211,7 +211,7 @@ def test_a_checkpoint_is_stable_at_a_quorum_of_equal_roots(backup: Stage) -> Non
 
 
 def test_a_stable_checkpoint_moves_the_watermarks() -> None:
-    """§4.3: h is the last stable checkpoint; messages held beyond the old H are now accepted."""
+    """§4.3: the low watermark h is the last stable checkpoint. Messages buffered above the old H are now accepted."""
     backup = Stage(n=4, me=1, pipeline_depth=8)
     for seq in range(1, 5):
         backup.commit_batch(seq)
@@ -223,7 +223,7 @@ def test_a_stable_checkpoint_moves_the_watermarks() -> None:
 
 
 def test_the_wal_is_truncated_only_after_certificate_and_durable_snapshot(backup: Stage) -> None:
-    """§4.3: discard up to a stable checkpoint, when the local copy of the checkpoint is safe."""
+    """§4.3: the log is discarded up to a stable checkpoint, but only once that state is on the local disk."""
     for seq in range(1, 5):
         backup.commit_batch(seq)
     (own,) = sent(backup.effects, Checkpoint)
@@ -234,7 +234,7 @@ def test_the_wal_is_truncated_only_after_certificate_and_durable_snapshot(backup
 
 
 def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> None:
-    """The first PRE-PREPARE for (view, seq) binds, also across restarts."""
+    """The first PRE-PREPARE for a view and sequence number remains binding across restarts."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     backup.restart()
     happened = backup.receive(0, backup.proposal(seq=1, batch=backup.batch(2)))
@@ -243,7 +243,7 @@ def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> N
 
 
 def test_after_a_crash_in_a_view_change_it_stays_out_of_the_old_view(backup: Stage) -> None:
-    """After a restart, never contradict an earlier statement."""
+    """A restarted replica must never contradict an earlier statement."""
     backup.step(ClientRequest(backup.request(1), TENANT))
     backup.wait(3 * SECOND)
     backup.restart()
@@ -253,7 +253,7 @@ def test_after_a_crash_in_a_view_change_it_stays_out_of_the_old_view(backup: Sta
 
 
 def test_after_a_crash_the_view_change_still_carries_what_was_prepared(backup: Stage) -> None:
-    """The prepared certificate is on disk before the COMMIT leaves."""
+    """The prepared certificate is on disk before the COMMIT is sent."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     assert sent(backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest)), Commit)
@@ -264,7 +264,7 @@ def test_after_a_crash_the_view_change_still_carries_what_was_prepared(backup: S
 
 
 def test_after_a_crash_executed_batches_execute_again_without_a_peer(backup: Stage) -> None:
-    """An acknowledged operation survives a crash of everybody."""
+    """An acknowledged operation survives even if all replicas crash."""
     for seq in range(1, 4):
         backup.commit_batch(seq)
     backup.restart()
@@ -272,7 +272,7 @@ def test_after_a_crash_executed_batches_execute_again_without_a_peer(backup: Sta
 
 
 def test_a_restarted_primary_does_not_use_a_sequence_number_twice(primary: Stage) -> None:
-    """A correct replica is never accused: the header signed before the crash is remembered."""
+    """The primary remembers the PRE-PREPARE that it signed before the crash, so it never equivocates."""
     primary.step(ClientRequest(primary.request(1), TENANT))
     primary.restart()
     happened = primary.step(ClientRequest(primary.request(2), TENANT))
@@ -280,7 +280,7 @@ def test_a_restarted_primary_does_not_use_a_sequence_number_twice(primary: Stage
 
 
 def test_batches_above_the_stable_checkpoint_are_served_whatever_the_archive_limit() -> None:
-    """Found by simulation (liveness): a lagging replica above the stable checkpoint has no other source for batches."""
+    """A liveness bug found by simulation: a lagging replica has no other way to get past the stable checkpoint."""
     stage = Stage(n=4, me=1, archive_batches_max=1)
     for seq in range(1, 8):
         stage.commit_batch(seq)
@@ -298,7 +298,7 @@ def test_nothing_is_prepared_in_a_view_before_its_new_view(backup: Stage) -> Non
 
 
 def test_who_missed_the_new_view_gets_it_in_answer_to_its_status(backup: Stage) -> None:
-    """Sent once and lost must not mean for ever."""
+    """A single lost NEW-VIEW must not leave a replica behind forever."""
     votes = [backup.view_change(replica, view=2) for replica in (0, 2, 3)]
     backup.receive(2, backup.new_view(2, votes))
     happened = backup.receive(3, Status(1, False, 0, 0, 1))

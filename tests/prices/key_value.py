@@ -92,7 +92,7 @@ def _compare(choose: Choices, store: _Store, number: int) -> Fields:
 
 
 def _transaction(choose: Choices, store: _Store, numbers: Iterator[int]) -> Fields:
-    """Its parts are of one kind, or of one kind first and of another afterwards, or of two kinds in turn."""
+    """Build a transaction whose parts are of one kind, of two kinds in sequence, or of two alternating kinds."""
     compares, nested = choose.pick("compares", (0, 0, 1, 128)), choose.size("nested", 0, TXN_NESTED_MAX)
     parts = choose.size("parts", 0, 256 - 1)
     first_parts = choose.pick("first parts", (1, 2, 10, 1 << 20)) * max(1, parts * nested // 20)
@@ -157,7 +157,7 @@ def transactions(choose: Choices) -> Scene:
 
 
 def both(choose: Choices) -> Scene:
-    """Single operations, whose traces in the batch a transaction then meets."""
+    """Single operations, followed by a transaction that sees their writes in the same batch."""
     store, numbers = _Store(choose), count()
     singles = [packb(_single(choose, store, numbers)) for _ in range(choose.size("operations", 1, 400))]
     request = one_request([*singles, packb(_transaction(choose, store, numbers))])

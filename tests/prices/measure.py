@@ -20,7 +20,7 @@ _CHARGE_ENOUGH = 6_000_000
 
 
 class Measurement(NamedTuple):
-    spent: float  # by the meter
+    spent: float  # as measured by the meter
     charge: int  # in units of work
 
     @property
@@ -32,7 +32,7 @@ Meter = Callable[[Callable[[], object]], float]
 
 
 def cpu_seconds(action: Callable[[], object]) -> float:
-    gc.disable()  # as in a replica, which collects at times of its own choice
+    gc.disable()  # as in a replica, which schedules its own collections
     try:
         began = time.process_time()
         action()
@@ -98,7 +98,7 @@ class Replica:
     def _measure_one(self, operations: list[bytes], meter: Meter) -> tuple[Measurement, int]:
         """Only the operations that were executed count as declared, because a client need not send the others."""
         is_query, executed = self._scene.is_query, []
-        # A dry run loads the tree's nodes into memory, where those of the repeated reference are.
+        # A dry run loads the tree's nodes into memory, so they are as warm as in the repeated reference request.
         self._apply(self._state.operations.scratch(), operations, is_query=is_query)
         spent = meter(lambda: executed.append(self.execute(operations, is_query=is_query)))
         results, work = executed[0]

@@ -30,7 +30,7 @@ class Scene:
 
 
 class Choices:
-    """Answers a generator's questions from a plan.  An open question is drawn, or gets the first option."""
+    """Supplies a generator's choices from a plan. A missing choice is random, or defaults to the first option."""
 
     def __init__(self, plan: Plan, chance: random.Random | None = None) -> None:
         self._plan = plan
@@ -40,7 +40,7 @@ class Choices:
         self.words: dict[str, str] = {}  # the choices that differ from the first option, for people
 
     def size(self, name: str, least: int, most: int) -> int:
-        """A number whose logarithm is drawn evenly; the extremes are drawn often, because limits are found there."""
+        """Return a log-uniform number. The extremes are drawn often, because that is where limits are hit."""
         if name in self.made:
             return self.made[name]
         drawn = least

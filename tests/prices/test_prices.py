@@ -1,4 +1,7 @@
-"""The prices bound the time of a request.  Calls of functions stand for time here: they are the same in every run."""
+"""Prices bound the time of a request. Function calls are a proxy for time here, because they are reproducible.
+
+A request is underpriced if it makes too many function calls per unit charged, relative to a reference request.
+"""
 
 import cProfile
 import random

@@ -1,4 +1,4 @@
-"""Builds typed calls.  The service does nothing but call the framework, so all its time is bft's to charge."""
+"""Builds typed calls. The service only calls the framework, so bft is responsible for charging all of its time."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -67,7 +67,7 @@ class Value(Record):
 
 
 class Dated(Record):
-    """As `Value`, with the types that we encode ourselves."""
+    """Like `Value`, but with the types that we encode ourselves."""
 
     moments: list[datetime] | None = None
     days: list[date] | None = None

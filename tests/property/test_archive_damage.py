@@ -1,4 +1,4 @@
-"""With hostile sources and damaged files, nothing false verifies, and nothing sound is lost."""
+"""Despite hostile sources and damaged files, no false data verifies and no intact data is lost."""
 
 import random
 import shutil
@@ -57,7 +57,7 @@ def spoiled(data: bytes, forged: bytes, chance: random.Random) -> bytes:
 
 
 class Hostile(Replica):
-    """Mixes true answers with spoiled ones, and with those of a history that only it has signed."""
+    """Mixes correct answers with corrupted answers and with answers from a history that only it has signed."""
 
     def __init__(self, history: History, other: History, chance: random.Random) -> None:
         super().__init__(history, signers=SIGNERS)
@@ -82,12 +82,12 @@ class Hostile(Replica):
 
 
 def damage(archive: Path, chance: random.Random, forged: Path | None = None) -> set[str]:
-    """Spoil or remove a few files, but not the pin, the key, or both copies of a small file.  Returns their names."""
+    """Corrupt or remove a few files and return their names. Spare the pin, the key and one copy of each small file."""
     names = sorted(set(files_in(archive)) - {"cluster.toml", "private/archive.key", "public/archive.vkey"})
     spared = {chance.choice(["public/ranges", "private/ranges"]), chance.choice(["cluster.epochs", "private/epochs"])}
     chosen = set(chance.sample(names, chance.randint(1, 4))) - spared
     for name in sorted(chosen):
-        is_signed = name.endswith(("ranges", "checkpoint"))  # forging those takes more than f replicas
+        is_signed = name.endswith(("ranges", "checkpoint"))  # forging these requires more than f replicas
         replacement = b"" if forged is None or is_signed else (forged / name).read_bytes()
         (archive / name).write_bytes(spoiled((archive / name).read_bytes(), replacement, chance))
         if chance.random() < 0.2:
@@ -96,7 +96,7 @@ def damage(archive: Path, chance: random.Random, forged: Path | None = None) -> 
 
 
 def readable(archive: Path, history: History) -> set[int]:
-    """The batches that a reader gets, each of which has to be true."""
+    """Return the sequence numbers of the readable batches, and check that each batch is genuine."""
     opened = Archive.open(archive, Epochs((history.world.config,)))
     found = [each for part in opened.ranges for each in opened.read(part[0], part[-1]) if not isinstance(each, range)]
     assert all(batch.entry.encode() == history.leaves[batch.entry.seq - 1] for batch in found)

@@ -299,7 +299,7 @@ def test_a_payload_is_read_back_as_it_was_written(name, data):
 @FEW_MESSAGES
 @given(data=st.data())
 def test_a_changed_body_is_refused_or_has_a_meaning_of_its_own(name, data):
-    """Nothing but InvalidMessage is raised, and two bodies never mean the same: canonical form."""
+    """Only InvalidMessage is raised, and the encoding is canonical: two bodies never decode to the same message."""
     message = data.draw(FRAMES[name])
     kind, body = encode_body(message)
     for changed in data.draw(some(mutations(body), least=5, most=5)):

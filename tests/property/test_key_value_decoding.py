@@ -1,4 +1,4 @@
-"""The key-value service answers hostile bytes alike whether msgpack has its C part or not: answers are replicated."""
+"""Results are replicated, so hostile bytes must have the same result with or without msgpack's C extension."""
 
 from unittest.mock import patch
 

@@ -1,4 +1,4 @@
-"""The key-value service against a plain list of snapshots: whatever clients ask, whenever, refused or not."""
+"""Compares the key-value service with a plain list of snapshots under random operations, including refused ones."""
 
 import operator
 import random
@@ -25,7 +25,7 @@ LEASES = [1, -1, kv.LEASE_MAX]
 HISTORY_SECONDS = 60
 SMALL_HISTORY_BYTES = 30_000
 STEPS = 150
-KEY_COSTS = 512 + 2  # beside key and value
+KEY_COSTS = 512 + 2  # overhead per key
 RELATIONS: dict[Relation, Callable[[Any, Any], bool]] = {
     Relation.EQUAL: operator.eq,
     Relation.NOT_EQUAL: operator.ne,
@@ -84,7 +84,7 @@ class Model:
         return self.now_ns + round(ttl * SECOND) + CLOCK_ERROR_NS
 
     def begin_batch(self, name: str, now_ns: int) -> None:
-        """Each name's keys and leases that are over go in one revision, first of the name with the earliest."""
+        """Expire each client's keys and leases in one revision, starting with the client whose expiry is earliest."""
         self.name, self.now_ns = name, now_ns
         items: list[Any] = [(e.expires_ns, self.owners[key], key) for key, e in self.entries.items() if e.expires_ns]
         items += [(expires_ns, ROOT, lease) for lease, (expires_ns, _) in self.leases.items()]
@@ -148,7 +148,7 @@ class Model:
         return is_comparable and relation(held[0] if held else None, operand)
 
     def plan(self, part: kv.TxnOperation) -> Any:
-        """Decide all that depends on the store before the first write; return what executes the part."""
+        """Evaluate everything that depends on the store before the first write, and return a function to run."""
         match part:
             case Txn(compares, then, otherwise):
                 succeeded = all(map(self.holds, compares))
@@ -201,7 +201,7 @@ class Run:
             for prefix in (b"", b"b"):
                 each.change_policy(("quota", prefix, 1 << 30, None))
 
-    # --- what is drawn
+    # --- random inputs
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
@@ -356,7 +356,7 @@ class Run:
         assert self.code(kv.encode_txn([], parts)) == "future_revision"
 
     def restart(self) -> None:
-        """The twin restarts from a checkpoint with nothing but the state, and so counts size and quotas anew."""
+        """Restart the twin from a checkpoint alone, so that it recomputes the store size and the quota usage."""
         old = self.twin
         for each in (self.client, old):
             each.state.checkpoints.take(each.seq)
@@ -366,7 +366,7 @@ class Run:
         assert self.twin.state.reads.store_bytes == self.client.state.reads.store_bytes
         assert self.twin.state.reads.quotas == self.client.state.reads.quotas
 
-    # --- what holds after any step
+    # --- invariants after every step
 
     def oldest(self, start: bytes, end: bytes | None) -> int:
         return kv.decode_status(self.client.answer(kv.encode_status((start, end)))).oldest
@@ -386,7 +386,7 @@ class Run:
         assert self.client.state.root() == self.twin.state.root()
 
     def check_events(self) -> None:
-        """The history of a range is whole from where the service says, and reaches as far back as was promised."""
+        """The history of a range is complete from the reported oldest revision, and goes back as far as promised."""
         model, (start, end) = self.model, self.a_range()
         oldest = self.oldest(start, end)
         compacted = model.compacted[ROOT]
@@ -397,7 +397,7 @@ class Run:
         assert self.client.events(since, start, end, previous=True) == wanted
 
     def check_revision(self, revision: int) -> None:
-        """A page after a revision, and after one of its writes, is the model's.  Only old revisions are refused."""
+        """A page at a revision, or at one of its writes, matches the model. Only old revisions are refused."""
         position = first_position(revision) + self.random.randrange(len(self.model.snapshots[revision]))
         for asked in (self.a_page(revision=revision), self.a_page(position=position)):
             answer = self.client.query(kv.encode_page(asked))

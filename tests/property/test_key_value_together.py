@@ -1,4 +1,4 @@
-"""Puts that the key-value service executes together, for speed, have the results, keys and events of single puts."""
+"""Puts that the key-value service executes in bulk have the same results, keys and events as individual puts."""
 
 from collections.abc import Callable
 
@@ -19,7 +19,7 @@ BROKEN = st.sampled_from(
         kv.encode_put(b"a", bytes(kv.VALUE_BYTES_MAX + 1)),
         kv.encode_put(b"a", b"1")[:-1],
         kv.encode_put(b"a", b"1") + b"\0",
-        bytes((0x93, kv.types.Opcode.PUT, 0xA1, 0x61, 0xC4, 0x00)),  # a key of text
+        bytes((0x93, kv.types.Opcode.PUT, 0xA1, 0x61, 0xC4, 0x00)),  # the key is a string
     ]
 )
 TTLS = st.sampled_from([1, 5])
@@ -38,14 +38,14 @@ BUNDLES = st.lists(st.tuples(st.one_of(RUNS, RUNS, st.lists(OTHERS | PUTS)), PAU
 
 
 class OneByOne(kv.KeyValue):
-    """Overrides `apply`: nothing may pass that by."""
+    """Overrides `apply`, which the bulk path must not bypass."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         return super().apply(ctx, operation)
 
 
 def outcome(service: Callable[..., kv.KeyValue], bundles: list[tuple[list[bytes], int, int]]) -> list[object]:
-    """All results, and what clients can read after each bundle.  The roots differ: the history has other records."""
+    """Return all results and the readable state after each bundle. Roots are omitted: the history records differ."""
     state = ReplicatedState(service())
     time_ns = 1000 * SECOND
     told: list[object] = []

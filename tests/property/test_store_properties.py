@@ -140,7 +140,7 @@ def test_a_sync_whose_target_moves_yields_the_last_target(old, new, changes, ser
     assert list(sync.result().export()) == list(second.export())
 
 
-FEW_KEYS = st.integers(0, 15).map(lambda i: b"%d" % i)  # so that operations meet on the same key
+FEW_KEYS = st.integers(0, 15).map(lambda i: b"%d" % i)  # so that operations collide on the same key
 
 
 class KeySpaceAgainstDict(RuleBasedStateMachine):

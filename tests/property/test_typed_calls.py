@@ -1,4 +1,4 @@
-"""msgspec's fast path and our own check take the same calls, and refuse the others in the same words."""
+"""msgspec's fast path and our own validation accept the same calls and reject the rest with the same message."""
 
 import json
 from collections.abc import Callable

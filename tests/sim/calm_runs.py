@@ -1,4 +1,4 @@
-"""Dense runs that have only the faults that a test asks for."""
+"""Dense simulator runs that contain only the faults that a test asks for."""
 
 from dataclasses import replace
 from typing import Any
@@ -15,7 +15,7 @@ FAULTS = (
 
 
 def calm(seed: int, **settings) -> SimOptions:
-    """The seed's dense run of four replicas, with only the faults in `settings`."""
+    """Return the options of the seed's dense run with four replicas, keeping only the faults in `settings`."""
     none = {"liars": (), "crash_stop": (), "latecomers": (), "loss": 0.0, "keyed": False, "access_control": False}
     chosen: dict[str, Any] = (
         dict.fromkeys(FAULTS, 0) | none | {"typed": False, "blank": (), "standing_lie": ""} | settings
@@ -24,5 +24,5 @@ def calm(seed: int, **settings) -> SimOptions:
 
 
 def first_failure(**settings) -> Failure:
-    """The first of a hundred calm runs with these settings that fails."""
+    """Return the first failure in up to a hundred calm runs with these settings."""
     return next(failure for seed in range(100) if (failure := attempt(calm(seed, **settings))))

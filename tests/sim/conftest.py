@@ -7,5 +7,5 @@ from bft.sim.checkers.invariants import Checker
 
 @pytest.fixture
 def without_rule_checks(monkeypatch):
-    """Let a planted bug run on until it does harm, to test the oracle for that harm."""
+    """Disable the rule checks, so that a planted bug causes real harm and the oracle for that harm can be tested."""
     monkeypatch.setattr(Checker, "checks_for", lambda *_: None)

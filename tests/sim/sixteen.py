@@ -1,6 +1,6 @@
-"""The primary of a large, busy cluster is killed when its log is full.  Each replica has a core and an uplink.
+"""Kill the primary of a large, busy cluster when its log is full. Each replica has its own CPU core and uplink.
 
-`python -m tests.sim.sixteen` prints the table of docs/internals/performance.md.
+`python -m tests.sim.sixteen` prints the table in docs/internals/performance.md.
 """
 
 from collections import Counter
@@ -25,12 +25,12 @@ _STEP_NS = 5 * MS
 
 @dataclass(frozen=True)
 class Outcome:
-    """What the loss of the primary has cost."""
+    """The cost of losing the primary."""
 
-    view: int  # the highest of any correct replica, afterwards
-    pause_ns: int  # the longest time without a result for any client
-    primary_bytes: int  # that the new primary sent to its peers, apart from proposals
-    verified_twice: int  # signatures, at all correct replicas together
+    view: int  # the highest final view of any correct replica
+    pause_ns: int  # the longest time in which no client received a result
+    primary_bytes: int  # the bytes that the new primary sent to its peers, excluding proposals
+    verified_twice: int  # repeated signature verifications, summed over all correct replicas
 
 
 class NoVotes(Behaviour):
@@ -42,7 +42,7 @@ class NoVotes(Behaviour):
 
 
 def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None) -> Outcome:
-    """Run the scene over links of 20 ms and uplinks of 100 Mbit/s.  `liars` are behaviours by replica."""
+    """Run the scenario with 20 ms links and 100 Mbit/s uplinks. `liars` maps replicas to their behaviours."""
     options = SimOptions(
         seed=seed,
         n=n,
@@ -53,7 +53,7 @@ def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None) 
         requests=100_000,
         operations=1,
         think_ns=10 * MS,
-        delay_ns=30 * MS,  # most messages take between a third of that and all of it
+        delay_ns=30 * MS,  # most messages take between 10 and 30 ms
         link_mbit_per_s=100,
         shared_uplink=True,
         measured_costs=True,
@@ -96,7 +96,7 @@ def _first_after_pause(results_ns: list[int]) -> int:
 
 
 def _count_bytes(world: Simulation, host: Host) -> Counter[str]:
-    """The bytes that the replica sends to its peers from now on, by the type of the message."""
+    """Count the bytes that the replica sends to its peers from now on, by message type."""
     sent: Counter[str] = Counter()
     transmit = world.network.transmit
 

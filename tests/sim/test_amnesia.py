@@ -1,4 +1,4 @@
-"""Clusters whose replicas lose their disks, or find an older copy in place: nothing is contradicted, all rejoin."""
+"""Replicas whose disks are lost or rolled back to an older copy rejoin without contradicting themselves."""
 
 from dataclasses import replace
 
@@ -21,12 +21,12 @@ def test_a_copy_that_lacks_only_the_newest_snapshot_causes_no_amnesia():
 def test_a_recovering_primary_of_an_idle_cluster_rejoins():
     """Found by seed 25: the primary lost its disk after the last request, and nobody filled the log up to H."""
     families = (Family.DUPLICATE, Family.PARTITION, Family.CRASH)
-    drawn = replace(SimOptions.draw(25, 4, families), batch_requests_max=2, in_flight=1)  # as then
+    drawn = replace(SimOptions.draw(25, 4, families), batch_requests_max=2, in_flight=1)  # the original values
     Simulation(replace(drawn, lost_disks=2, byzantine=(), requests=15)).run()
 
 
 def test_an_amnesiac_rejoins_an_idle_cluster_whose_primary_is_dead():
-    """Found by seed 1801: no request was left to time the primary out, and nobody filled the log up to H."""
+    """Found by seed 1801: no pending request made the primary time out, and nobody filled the log up to H."""
     scenario(0, n=7, crash_stop=(0,), lost_disks=1, clients=1, requests=1, checkpoint_interval=2, window=6)
 
 
@@ -35,12 +35,12 @@ def test_an_amnesiac_rejoins_an_idle_cluster_whose_primary_is_dead():
     [(703293, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK)), (706450, (Family.DUPLICATE, Family.ROLLBACK))],
 )
 def test_a_recovering_primary_rejoins_also_while_another_replica_is_alone_in_a_view_change(seed, families):
-    """The two other replicas refused to change the view: the needed view counts from the lone replica's view."""
+    """The other two replicas used to refuse the view change, because the bound V was based on the straggler's view."""
     Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
 def test_statements_that_a_second_rollback_restores_are_durable_again():
-    """Found by seed 806151: the copy held a CHECKPOINT that the first rollback had lost; the checker did not know."""
+    """Found by seed 806151: the checker missed that the copy contained a CHECKPOINT lost in the first rollback."""
     Simulation(SimOptions.draw(806151, 4, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK))).run()
 
 
@@ -50,5 +50,5 @@ def test_amnesiac_and_faulty_replicas_together_are_at_most_f():
 
 
 def test_a_replica_was_shown_nothing_if_the_telling_answer_was_lost_and_its_sender_restarted():
-    """Replica 0 answers the same question twice, and no longer knows the lost VIEW-CHANGE the second time."""
+    """Replica 0's first answer is lost. It restarts and answers again, but has forgotten the revealing VIEW-CHANGE."""
     Simulation(SimOptions.draw(910, 4)).run()

@@ -1,4 +1,4 @@
-"""With ballast a simulated state is a real tree, which the replicas transfer and scrub."""
+"""Ballast (filler data) turns the simulated state into a multi-level tree, which replicas transfer and scrub."""
 
 import pytest
 

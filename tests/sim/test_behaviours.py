@@ -1,4 +1,4 @@
-"""The guarantees with each behaviour of the catalogue: safety in every event, and the bounds of the entry."""
+"""Under each Byzantine behaviour in the catalogue, safety holds after every event, and so do the listed bounds."""
 
 import random
 from pathlib import Path
@@ -73,7 +73,7 @@ def test_a_seed_prints_its_composition_for_replay():
 
 
 def test_the_documentation_lists_each_behaviour_with_what_must_hold():
-    """docs/reference/behaviours.md; `python -m bft.sim.measure` prints its table."""
+    """`python -m bft.sim.measure` prints the table for docs/reference/behaviours.md."""
     text = (Path(__file__).parents[2] / "docs" / "reference" / "behaviours.md").read_text()
     rows = [line for line in text.splitlines() if line.startswith("| `") and line.count(" | ") == 5]
     assert len(rows) == len(CATALOGUE)

@@ -1,4 +1,4 @@
-"""How the behaviours change outgoing effects, without any cluster."""
+"""How Byzantine behaviours change a replica's outgoing effects, tested without a cluster."""
 
 import random
 from typing import Any

@@ -1,4 +1,4 @@
-"""Any number of Byzantine clients: no correct client loses anything, and no correct primary is deposed."""
+"""However many clients are Byzantine, correct clients are served and a correct primary is not deposed."""
 
 import pytest
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.sim
 
 
 def latency_ns(run):
-    """Mean, of correct clients' requests, in virtual time."""
+    """Return the mean latency of requests from correct clients, in virtual time."""
     return sum(run.latencies_ns) / len(run.latencies_ns)
 
 
@@ -23,7 +23,7 @@ def fault_free():
 @pytest.mark.slow
 @pytest.mark.parametrize("behaviour", NAMES)
 def test_three_byzantine_clients_change_no_view_and_take_at_most_half_of_the_goodput(behaviour, fault_free):
-    """No view change by clients alone, and bounded tables: the checker holds every size to its limit."""
+    """The checker also verifies that every table stays within its size limit."""
     run = scenario(fault_phase_ns=SECOND, byzantine_clients=(behaviour,) * 3)
     assert run.view_changes == 0
     assert run.accepted == fault_free.accepted
@@ -33,17 +33,17 @@ def test_three_byzantine_clients_change_no_view_and_take_at_most_half_of_the_goo
 @pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["flood", "flood_backups"])
 def test_a_flood_beyond_what_can_be_ordered_costs_correct_clients_their_turn_at_most(behaviour):
-    """Twelve clients ask for some five times what one request a batch, one batch at a time, can do.
+    """Twelve clients send about five times what the cluster can order with one single-request batch at a time.
 
-    Found: a table that four clients fill, and a queue in order of arrival: correct clients waited for seconds or were
-    refused, and the backups deposed a correct primary.
+    This test found that four clients could fill the request table, which was served in arrival order. Correct clients
+    waited for seconds or were rejected, and the backups deposed a correct primary.
     """
     flooded = scenario(
         fault_phase_ns=SECOND, requests=4, batch_requests_max=1, pipeline_depth=1, byzantine_clients=(behaviour,) * 12
     )
     assert flooded.view_changes == 0
     assert flooded.accepted == 12
-    # a turn comes round once in (12 hostile + 3 correct clients + 3 relaying backups) batches of some 6 ms
+    # Each client has a turn every 18 batches of about 6 ms: 12 hostile clients, 3 correct ones, 3 relaying backups.
     assert max(flooded.latencies_ns) < 3 * 18 * 6_000_000
 
 
@@ -88,7 +88,7 @@ def test_every_client_behaviour_says_what_it_does():
 
 @pytest.mark.parametrize("seed", range(3))
 def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_primary(seed):
-    """Replica 3 is cut off when the session opens, and alone gets requests that are outside its window."""
+    """Replica 3 is partitioned when the session opens, and is the only one to receive requests outside its window."""
     run = scenario(
         seed,
         byzantine=((0, "after(1500ms, silent)"),),
@@ -102,5 +102,5 @@ def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_
 
 
 def test_an_old_registration_may_open_a_second_session_when_the_first_one_is_forgotten():
-    """Only the registering client can use either session."""
+    """This is harmless, because only the client that registered can use either session."""
     simulate(SimOptions.draw(400143, 4))

@@ -1,4 +1,4 @@
-"""The checkers, fed with forbidden behaviour: each reports a violation."""
+"""Each of the simulator's checkers reports a violation when it is shown forbidden behaviour."""
 
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -55,7 +55,7 @@ A, B = b"a" * 32, b"b" * 32
 
 
 class World:
-    """A checker, and replicas that a test scripts."""
+    """A checker with fake replicas that the test controls."""
 
     def __init__(self, n=4, **options):
         self.registry = Registry(n)
@@ -83,7 +83,7 @@ class World:
             stray_value=b"",
             checkpoint_count=1,
         )
-        executor = SimpleNamespace(last_executed=0)  # test_members.py has the checks of governance
+        executor = SimpleNamespace(last_executed=0)  # governance is checked in test_members.py
         return SimpleNamespace(
             disk=SimpleNamespace(saved_seq=4),
             id=replica,
@@ -104,7 +104,7 @@ class World:
         self.checker.on_durable(self.hosts[replica], [e.record for e in effects if isinstance(e, Persist)])
 
     def say(self, replica, header):
-        """A proposal, durable and sent."""
+        """Make the replica persist and send a proposal."""
         self.checker.on_durable(self.hosts[replica], [Accepted(Proposal(header, Batch(1, ())), None)])
         self.checker.on_sent(self.hosts[replica], Proposal(header, Batch(1, ())))
 
@@ -327,7 +327,7 @@ def test_a_restart_from_before_the_truncated_wal_is_a_violation(world):
 
 
 def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
-    """The reply had not left yet."""
+    """The reply had not been sent yet."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_crash(world.hosts[0])
     world.hosts[0].core.last_executed = 0
@@ -338,7 +338,7 @@ def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(wo
 
 
 def test_a_batch_of_which_a_client_was_told_outlives_the_crash(world):
-    """In seed 1211 the only correct replica that had executed a batch answered, and crashed."""
+    """In seed 1211, the only correct replica that had executed a batch replied and then crashed."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_sent(world.hosts[0], Replies((Mock(outcome=Mock(seq=1)),)))
     world.checker.on_crash(world.hosts[0])
@@ -356,7 +356,7 @@ def test_a_durable_executed_batch_outlives_the_crash(world):
 
 
 def crashed_after(world, seq):
-    """Replica 0 executed up to `seq`, all of it durable, and crashed."""
+    """Make replica 0 durably execute the batches up to `seq`, and then crash."""
     for at in range(1, seq + 1):
         batch = Batch(at, ())
         commits = tuple(world.signers[r].sign(Commit(0, at, batch.digest, r)) for r in range(3))
@@ -426,10 +426,10 @@ def test_more_batches_in_memory_than_the_budget_are_a_violation(world):
 
 
 def test_more_events_than_the_time_that_has_passed_accounts_for_are_a_violation():
-    """A slow run may go on until the liveness timeout, however many STATUS that takes; a livelock may not."""
+    """A slow run may continue until the liveness timeout, however many STATUS messages it sends. A livelock may not."""
     world = World(events_max=100)
     world.scheduler.run_until(1 * SECOND)
-    for _ in range(911):  # 100, and 50 for each pair of replicas; looked at every 16th event
+    for _ in range(911):  # the limit is 100 plus 50 per pair of replicas, checked at every 16th event
         world.step(0)
     with pytest.raises(Violation, match="livelock"):
         world.step(0)

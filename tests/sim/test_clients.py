@@ -1,4 +1,4 @@
-"""The simulated clients run the SDK, meet each of its errors, and notice when it accepts or claims too much."""
+"""Simulated clients run the real SDK, trigger each of its errors, and detect wrong results and wrong error reports."""
 
 from dataclasses import replace
 

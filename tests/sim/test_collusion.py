@@ -1,4 +1,4 @@
-"""Replicas that collude: f colluders achieve nothing; f + 1 fork the cluster, and exactly they are named."""
+"""Up to f colluding replicas do no harm. With f + 1 they can fork the cluster, but an audit accuses exactly those."""
 
 import pytest
 
@@ -17,7 +17,7 @@ TOGETHER = ["fork_together", "forget_together", "certify_together", "launder"]
 
 @pytest.mark.parametrize("behaviour", TOGETHER)
 def test_f_colluders_achieve_nothing(behaviour):
-    """Two of seven, the first two primaries among them, while messages are lost and links are cut."""
+    """The first two primaries of seven replicas collude, while messages are lost and links are cut."""
     scenario(
         n=7,
         byzantine=((0, behaviour), (1, behaviour)),
@@ -34,16 +34,16 @@ def test_colluders_that_do_everything_together_achieve_nothing(together):
 
 
 def test_requests_that_a_colluding_primary_launders_are_not_executed():
-    """The gate rejects the primary's proposals, all other requests wait, and the primary is deposed."""
+    """The proposals fail authentication, so all other requests wait and the primary is deposed."""
     run = scenario(byzantine=((0, "launder"),), byzantine_clients=("bad_signature",))
     assert run.view > 0
     assert run.accepted == 36
 
 
 def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
-    """A run with f + 1 colluders: where the history forked, and the replicas that the correct replicas' WALs convict.
+    """Run with f + 1 colluders, and return where the history forked and whom the correct replicas' WALs convict.
 
-    The checker of such a run still demands that no correct replica is accused by any evidence.
+    Even in such a run, the checker requires that no evidence accuses a correct replica.
     """
     rounds = ((2 * SECOND, groups),)
     options = SimOptions(
@@ -66,7 +66,7 @@ def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
 @pytest.mark.parametrize("seed", some_of(5))
 @pytest.mark.parametrize("first", [0, 1, 2, 3])
 def test_f_plus_1_of_four_fork_the_others_and_an_audit_names_exactly_them(seed, first):
-    """An equivocating primary and a backup that votes for both batches, between two partitioned correct replicas."""
+    """The primary equivocates and a backup votes for both batches, while the two correct replicas are partitioned."""
     colluders = sorted({first, (first + 1) % 4})
     one, other = (replica for replica in range(4) if replica not in colluders)
     forked_at, accused = broken(
@@ -88,7 +88,7 @@ def test_f_plus_1_of_seven_fork_the_others_and_an_audit_names_exactly_them(seed)
 
 
 def test_a_replica_that_denies_its_commit_in_a_new_view_is_named():
-    """No two statements conflict at one position: the COMMITs convict, with the VIEW-CHANGEs that hide them."""
+    """No two votes conflict. The evidence consists of a COMMIT and the later VIEW-CHANGE that hides it."""
     rounds = ((SECOND, ((0, 1, 2), (3,))), (3 * SECOND, ((0, 1, 3), (2,))))
     world = Simulation(
         SimOptions(
@@ -110,7 +110,7 @@ def test_a_replica_that_denies_its_commit_in_a_new_view_is_named():
 
 
 def test_an_audit_of_one_wal_alone_names_nobody():
-    """Each half was shown one consistent story."""
+    """Each side of the fork saw a consistent history."""
     options = SimOptions(
         seed=0,
         byzantine=((0, "fork_together"), (1, "fork_together")),
@@ -125,7 +125,7 @@ def test_an_audit_of_one_wal_alone_names_nobody():
 
 @pytest.mark.parametrize("seed", range(4))
 def test_an_audit_of_correct_replicas_names_nobody_correct(seed):
-    """Crashes, partitions and view changes make nobody look like a liar."""
+    """Crashes, partitions and view changes never make a correct replica look like a liar."""
     world = Simulation(
         SimOptions(seed=seed, crashes=6, partitions=3, byzantine=((seed % 4, "equivocate_votes"),), loss=0.1)
     )

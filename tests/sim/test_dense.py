@@ -1,4 +1,4 @@
-"""Dense runs: they repeat exactly, their faults cross each other, and each of their oracles can fail."""
+"""Dense runs are reproducible, their faults overlap, and each of their oracles can detect a bug."""
 
 import gc
 import weakref
@@ -40,7 +40,7 @@ def test_a_seed_gives_the_same_run_again():
 
 
 def test_a_run_leaves_nothing_in_memory():
-    """Each run once kept a megabyte, in a cycle through an object that the collector could not see."""
+    """Each run used to leak a megabyte, through a reference cycle that the garbage collector could not see."""
     world = Simulation(draw_dense(1, 4))
     world.run()
     left = weakref.ref(world)
@@ -57,7 +57,7 @@ def test_the_machines_fail_in_several_ways_in_most_runs():
 
 
 def fails_alone(options) -> bool:
-    """Whether a run fails without other faults.  A fault that waits for a restart needs a crash, for example."""
+    """Return whether the run fails without other faults. For example, a fault triggered by a restart needs a crash."""
     return attempt(calm(options.seed, questions=1)) is not None
 
 

@@ -1,4 +1,4 @@
-"""Early replies and late votes in whole clusters, under power losses and with a replica that only answers early."""
+"""Early replies and late votes in whole clusters, with power losses or a replica that sends only early replies."""
 
 import pytest
 
@@ -33,7 +33,7 @@ def test_power_losses_strike_right_after_late_votes(monkeypatch):
 
 
 def test_a_result_is_executed_everywhere_although_the_primary_only_answers_early():
-    """The primary keeps the last batch from one backup, so no backup commits it, and the client asks no more."""
+    """The primary hides the last batch from one backup, so no backup commits it, and the client does not retransmit."""
     liar = "after(1s, early_replies_alone + silent_to_f + stalled_transfer)"
     run = scenario(clients=1, requests=2, in_flight=1, think_ns=2 * SECOND, byzantine=((0, liar),))
     assert (run.accepted, run.view) == (2, 1)

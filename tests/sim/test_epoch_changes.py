@@ -1,4 +1,4 @@
-"""Replicas change in the midst of requests and faults: one history over all epochs, and nothing accepted is lost."""
+"""Reconfiguration during requests and faults keeps a single history across epochs, and loses no accepted result."""
 
 from dataclasses import replace
 

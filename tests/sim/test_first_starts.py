@@ -1,4 +1,4 @@
-"""Founders start on blank volumes, and the simulator notices a first start that breaks a rule."""
+"""Founding replicas start on blank volumes, and the simulator detects any first start that breaks a rule."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""All correct replicas come to have one journal with every acknowledged result, and the checker notices if not."""
+"""The checker verifies that all correct replicas end with the same journal, containing every acknowledged result."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from bft.sim.violation import Violation
 
 pytestmark = pytest.mark.sim
 
-FILLING = 6  # a seed in which an idle cluster soon fills up to a checkpoint
+FILLING = 6  # a seed in which the idle cluster soon orders empty batches up to a checkpoint
 
 
 @pytest.mark.parametrize("faults", [{"power_losses": 3}, {"lost_disks": 2, "requests": 20}, {"damages": 2}])

@@ -1,4 +1,4 @@
-"""Real Ed25519 and the real codec under the same faults and the same invariants."""
+"""Runs with real Ed25519 signatures and the real codec, under the usual faults and invariants."""
 
 import pytest
 from msgspec.structs import replace
@@ -38,7 +38,7 @@ def test_forged_certificates_are_refused_at_the_gate():
 
 @pytest.mark.sim
 def test_the_kind_of_signature_changes_nothing_that_clients_see():
-    """Both worlds accept all requests of the same run without faults."""
+    """Without faults, all requests complete with either kind of signature."""
     assert scenario(seed=7, keyed=True).accepted == scenario(seed=7).accepted
 
 

@@ -1,4 +1,4 @@
-"""One member of four is hostile, with its replica, its CA and its administrator's key; three members decide."""
+"""One of four members is hostile, including its replica, CA and admin key. Decisions require three members."""
 
 from typing import Any
 
@@ -58,7 +58,7 @@ def test_a_threshold_that_the_correct_members_cannot_reach_is_refused():
         consortium(threshold=4)
 
 
-# --- each check can fail
+# --- each check can detect a bug
 
 _ADMIT = SymbolicMemberKeys.admit
 _ADD = PendingCommands.add

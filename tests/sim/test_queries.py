@@ -1,4 +1,4 @@
-"""Reads without ordering are part of the history that has to be linearizable."""
+"""Fast reads bypass ordering, but are still part of the history that must be linearizable."""
 
 from dataclasses import replace
 
@@ -22,7 +22,7 @@ def test_reads_have_results_and_leave_the_trace_as_it_is():
 
 
 def lossy(seed):
-    """A faulty backup completes a write with a single correct replica, and then backs the replicas that are behind."""
+    """Run with a faulty backup that completes a write with one correct replica, and then confirms stale reads."""
     faults = {"byzantine": ((3, "stale_reads"),), "loss": 0.25, "delay_ns": 20 * MS}
     return scenario(seed, queries=True, requests=20, think_ns=100 * MS, **faults)
 

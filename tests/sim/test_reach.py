@@ -1,4 +1,4 @@
-"""The dense search reaches the situations that its checks are for."""
+"""Dense runs actually reach the situations that their checks are designed for."""
 
 from dataclasses import replace
 from typing import get_args, get_type_hints
@@ -22,7 +22,7 @@ from tests.sim.calm_runs import calm, first_failure
 
 pytestmark = pytest.mark.sim
 
-# These belong to the set-up and the upkeep of a connection, and never reach the rounds.
+# These messages set up and maintain a connection, and never reach the rounds.
 OF_THE_TRANSPORT = {MessageType.HELLO, MessageType.HEARTBEAT, MessageType.EPOCH_PROOFS}
 
 
@@ -33,7 +33,7 @@ def trace_of(options) -> str:
 
 
 def test_the_liar_has_a_move_for_every_kind_of_frame_and_of_ready(monkeypatch):
-    """Replays do not count, because the correct replicas may never send a kind in the situation that matters."""
+    """Replayed messages do not count, because correct replicas may never send a given type when it would matter."""
     subjects = get_args(get_type_hints(subject_of)["return"])  # None stands for a change of members
     missing = {*Limits.of(Parameters(n=4)).peer, *subjects} - OF_THE_TRANSPORT
     send = Liar._send

@@ -1,4 +1,4 @@
-"""The simulator runs the rounds of the process, and so finds bugs in them."""
+"""The simulator runs the same rounds as a real process, so it can find bugs in them."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Each check of a rule is listed in the manual, and notices a bug that breaks its rule."""
+"""Each rule check is listed in the manual, and detects a bug that breaks its rule."""
 
 import re
 import sys
@@ -56,13 +56,13 @@ Bug = tuple[type, str, Any]  # an attribute of a class, and its replacement
 
 
 def returns(owner: type, name: str, value: object = None) -> Bug:
-    """A method or property does nothing, and yields `value`."""
+    """Return a bug that makes a method or property do nothing but return `value`."""
     is_property = isinstance(getattr(owner, name), property)
     return owner, name, value if is_property else lambda *_, **__: value
 
 
 def alters(name: str, kind: type, change: Callable[[Any], Any] = lambda _: None) -> Bug:
-    """The core changes each message, record or effect of one kind that it passes to its context, or drops it."""
+    """Return a bug that changes or drops each message, record or effect of one type that the core emits."""
     original = getattr(ReplicaContext, name)
 
     def altered(self, *arguments, **named):
@@ -76,7 +76,7 @@ def alters(name: str, kind: type, change: Callable[[Any], Any] = lambda _: None)
 
 
 def twice(kind: type) -> Bug:
-    """The core writes each record of one kind a second time."""
+    """Return a bug that makes the core write each record of one type twice."""
 
     def persist(self, record, *, is_late=False):
         self.effects += [fx.Persist(record, is_late)] * (2 if type(record) is kind else 1)

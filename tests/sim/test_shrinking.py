@@ -1,4 +1,4 @@
-"""A failing run becomes a small one that fails the same way."""
+"""Shrinking reduces a failing run to a small one that fails in the same way."""
 
 import math
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.sim
 
 @pytest.fixture
 def crash_is_forbidden(monkeypatch):
-    """An artificial violation that needs one crash and nothing else."""
+    """Make any crash a violation, so that a single crash is enough to fail a run."""
 
     def on_crash(self, host):
         self._fail(f"replica {host.id} crashed")
@@ -45,7 +45,7 @@ def test_a_run_that_fails_by_one_crash_shrinks_to_one_crash(crash_is_forbidden):
 
 
 def test_a_quorum_too_small_shrinks_to_one_request_without_any_fault(monkeypatch):
-    """The mutant with quorums of f + 1: the first certificate reveals the mutant."""
+    """With quorums of only f + 1, the very first certificate reveals the bug."""
     monkeypatch.setattr(Quorums, "of", classmethod(lambda cls, n: cls(n=n, f=(n - 1) // 3, quorum=2, weak=2)))
     options = SimOptions(
         seed=1, byzantine=((0, "equivocate_split+replay"),), crashes=2, partitions=1, pauses=1, loss=0.02, requests=20
@@ -69,7 +69,7 @@ def test_shrinking_ends_when_its_time_is_over(crash_is_forbidden):
 
 
 def test_a_fault_left_out_leaves_the_others_at_their_times():
-    """Each fault has a separate random generator; the victim may depend on the primary at that time."""
+    """Each fault has its own random generator. Only its target may change, because that can depend on the primary."""
     times = []
     for omitted in ((), ("partition 0",)):
         lines: list[str] = []

@@ -1,4 +1,4 @@
-"""Whole clusters under faults.  The campaign of 200 seeds each for n = 4 and n = 7 is `make sim`."""
+"""Whole clusters under faults. `make sim` runs the full campaign of 200 seeds each for n = 4 and n = 7."""
 
 import os
 import subprocess
@@ -46,20 +46,20 @@ def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
 
 @pytest.mark.slow
 def test_a_replica_that_reads_several_view_changes_in_one_round_does_not_go_back():
-    """It granted a view change to a peer that had lost its disk, entered a later view, and then made the change."""
+    """A replica once granted an amnesiac a view change, entered a later view, and then carried out the old change."""
     simulate(SimOptions.draw(96, 7))
 
 
 @pytest.mark.slow
 def test_a_replica_that_lost_its_disk_fetches_a_hundred_segments_over_slow_links():
-    """That takes five minutes on links of 300 ms, which was longer than the simulator waited for the whole journal."""
+    """This takes five minutes over 300 ms links, which is longer than the simulator used to wait for the journal."""
     simulate(SimOptions.draw(1043, 4))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_a_client_among_flooding_ones_gets_its_turn_on_a_slow_network():
-    """Backups that showed the primary its whole backlog at every STATUS were most of 3 million events."""
+    """Backups used to relay their whole backlog with every STATUS, which caused most of this run's 3 million events."""
     assert simulate(SimOptions.draw(30, 7)).events < 2_500_000
 
 
@@ -86,14 +86,17 @@ def test_different_seeds_give_different_traces():
 @pytest.mark.parametrize("n", [4, 7])
 @pytest.mark.parametrize("behaviour", ["equivocate_split", "equivocate_one"])
 def test_an_equivocating_primary_cannot_fork_and_is_convicted(n, behaviour):
-    """OSDI'99 §4.2: no two correct replicas prepare different batches at one (view, seq).  The proof is ordered."""
+    """OSDI'99 §4.2: no two correct replicas prepare different batches for the same view and sequence number.
+
+    The evidence is then recorded in a batch.
+    """
     run = scenario(n=n, byzantine=((0, behaviour),))
     assert run.accused == run.convicted == (0,)
     assert run.view == 1
 
 
 def test_conviction_costs_no_timeout():
-    """A proven equivocator is left at once."""
+    """Replicas leave the view as soon as they have proof that its primary equivocated."""
     run = scenario(
         byzantine=((0, "equivocate_split"),), request_timeout_ns=60 * SECOND, view_change_timeout_ns=60 * SECOND
     )
@@ -114,7 +117,7 @@ def test_f_silent_primaries_in_a_row_are_replaced():
     "behaviour", ["silent", "delay", "drop_to", "lying_view_change", "forged_certificates", "wrong_transfer"]
 )
 def test_one_byzantine_backup_changes_no_view(behaviour):
-    """No backup alone can depose a correct primary; test_behaviours.py tries every behaviour of a backup."""
+    """A single backup cannot depose a correct primary. test_behaviours.py tries every faulty backup behaviour."""
     run = scenario(byzantine=((3, behaviour),))
     assert run.view == 0
     assert run.view_changes == 0
@@ -141,9 +144,9 @@ def test_a_healed_partition_leaves_one_history():
 
 
 def test_a_replica_that_was_away_catches_up_by_state_transfer():
-    """The replica needs no new traffic: the missed batches are below every peer's log when the replica returns.
+    """When the replica returns, its peers have already dropped the missed batches. It catches up without new traffic.
 
-    The length of a seed's partitions is random: some of the seeds have partitions that are long enough.
+    Partitions have random lengths, so only some of the seeds need a state transfer.
     """
     settings = {"partitions": 2, "checkpoint_interval": 2, "window": 4, "requests": 60, "think_ns": 50 * MS}
     assert any(scenario(seed=seed, **settings).transfers for seed in (0, 1, 3, 10))
@@ -155,13 +158,13 @@ def test_a_crash_of_every_replica_loses_nothing_that_was_acknowledged():
 
 
 def test_replicas_that_take_many_events_in_one_round_keep_every_promise(monkeypatch):
-    """As production does under load: all that waits is absorbed, then settled once."""
+    """As in production under load, a replica absorbs all queued events and then settles once."""
     settled = 0
     settle = Replica.settle
 
     def counted(core, now):
         nonlocal settled
-        settled += not core._is_settled  # a round that only serves the journal gives the core no event
+        settled += not core._is_settled  # a round that only serves the journal passes no event to the core
         return settle(core, now)
 
     monkeypatch.setattr(Replica, "settle", counted)

@@ -1,4 +1,4 @@
-"""A primary that delays just under the timeout is rotated out, and nobody else is."""
+"""A primary that delays requests by just under the timeout is replaced, but a correct primary is not."""
 
 from dataclasses import replace
 
@@ -25,10 +25,8 @@ def middle(latencies_ns: list[int]) -> int:
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("seed", range(2))
 def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
-    """No request times out, though it may wait for the batch before its own; and yet latency comes back to what the
-    network allows.
-    """
-    # Clients sample the primary at random, so the backups may need most of sixty requests to find it slow.
+    """Latency returns to normal although no request times out, not even one that waits for the previous batch."""
+    # Clients send only a random sample to the backups, which may need almost sixty requests to detect the delay.
     ran = world(seed, n, 80, byzantine=((0, "delay(ms=400)"),), request_timeout_ns=SECOND)
     causes = ran.checker.causes
     assert causes[ViewChangeCause.SLOW_PRIMARY] > 0
@@ -55,7 +53,7 @@ def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     ids=str,
 )
 def test_trouble_that_all_share_is_not_held_against_the_primary(n, trouble):
-    """Timeouts may be too short for such a network; the monitor of the primary is not."""
+    """Such conditions may cause timeouts, but they must not trigger the slow-primary detector."""
     ran = world(1, n, request_timeout_ns=20 * SECOND, **trouble)
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
@@ -76,7 +74,7 @@ def test_no_correct_primary_is_deposed_as_slow_while_two_of_seven_are_down_and_f
 
 
 def test_the_same_floods_alone_cause_no_view_change():
-    """The seed's cuts and restarts make more than f replicas fail for a while, which doubles the timeouts."""
+    """The seed's link cuts and restarts briefly take out more than f replicas, which would double the timeouts."""
     drawn = replace(SimOptions.draw(208, 7), asymmetric_cuts=0, restarts=0, planned_stops=0)
     ran = Simulation(drawn)
     ran.watch(10 * SECOND)

@@ -119,7 +119,7 @@ def _delete_at_once(collector, name, _generation):
     ],
 )
 def test_a_bug_in_the_tree_is_found_although_all_replicas_share_it(monkeypatch, owner, method, wrong, violation):
-    monkeypatch.setattr(Scrub, "advance", lambda *_: None)  # it would notice some of these bugs by chance
+    monkeypatch.setattr(Scrub, "advance", lambda *_: None)  # the scrub would detect some of these bugs by chance
     monkeypatch.setattr(owner, method, wrong)
     with pytest.raises(Violation, match=violation):
         _run_with_a_small_tree()

@@ -1,4 +1,4 @@
-"""A replica that is alone in a view change comes back, and one that only says so gains next to nothing."""
+"""A replica that is alone in a view change (a *straggler*) rejoins, and pretending to be one gains almost nothing."""
 
 import pytest
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.sim
 
 
 class Asks(Behaviour):
-    """Never votes, so that nothing contradicts the VIEW-CHANGEs, and is always in a change to the next view."""
+    """Always claims to be changing to the next view. It never votes, so nothing contradicts its VIEW-CHANGEs."""
 
     def __init__(self) -> None:
         self._asked: dict[View, Authenticated[ViewChange]] = {}
@@ -32,14 +32,14 @@ class Asks(Behaviour):
 
 
 class World(Simulation):
-    """The last replica asks for ever."""
+    """A simulation in which the last replica requests view changes forever."""
 
     def behaviour_of(self, text):
         return Asks()
 
 
 def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
-    """Each host's view, and whether the host is active in the view."""
+    """Return each host's view, and whether it is active in that view."""
     return {(host.core.view, host.core.active) for host in hosts if host.core is not None}
 
 
@@ -61,13 +61,13 @@ def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 def test_a_perpetual_straggler_costs_at_most_six_view_changes_in_two_minutes(n):
-    """After 3, 6, 12, 24 and 48 s, whichever replica is primary; without the backoff there would be 40.
+    """Whichever replica is the primary, views change after 3, 6, 12, 24 and 48 s. Without backoff there would be 40.
 
-    One more if the first primary's own VIEW-CHANGE overtakes the relayed VIEW-CHANGE, so that no replica counts it.
+    There is one more if the first primary's own VIEW-CHANGE overtakes the forwarded one, so that no replica counts it.
     """
     options = SimOptions(seed=1, n=n, byzantine=((n - 1, "silent"),), think_ns=2 * SECOND)
     world = World(options)
-    world.watch(117 * SECOND)  # past the view that the faulty replica of seven should lead
+    world.watch(117 * SECOND)  # with n = 7, this passes the view that the faulty replica would lead
     ((view, active),) = positions(world.hosts[:-1])
     assert active
     assert 3 <= view <= 8

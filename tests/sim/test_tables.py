@@ -1,4 +1,4 @@
-"""Entries that do not fit into the replicated tables are evicted, alike at restarted and other replicas."""
+"""When the replicated tables overflow, all replicas evict the same entries, whether or not they have restarted."""
 
 import pytest
 
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.sim
 
 
 def overflowing(seed: int = 18, **settings: object) -> Run:
-    """Clients that open one session after the other, while the replicas restart in turn."""
+    """Run clients that keep opening new sessions while the replicas restart in turn."""
     small = {"sessions_max": 9, "sessions_per_client_max": 3, "reply_bytes_max": 4500, "session_reply_bytes_max": 3000}
     options = {"clients": 4, "requests": 50, "think_ns": 60_000_000, "session_requests": 3, "restarts": 8}
     return scenario(seed, limits=tuple(small.items()), **(options | settings))

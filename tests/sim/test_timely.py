@@ -1,4 +1,4 @@
-"""Timely runs: the bound on delay holds, and no correct primary is deposed, whatever the attackers combine."""
+"""On a timely network, the delay bound holds and no correct primary is deposed, under any combination of attacks."""
 
 from dataclasses import replace
 
@@ -37,7 +37,7 @@ def timely(**settings):
     return simulate(replace(QUIET, **settings))
 
 
-# --- attacks that seeds found, made smaller
+# --- attacks found by random seeds, and then minimised
 
 
 def test_a_primary_that_serves_made_up_requests_in_padded_batches_delays_no_client_beyond_the_bound():
@@ -72,7 +72,7 @@ def test_drawn_attacks_break_no_promise(seed):
     simulate(SimOptions.draw_timely(seed, 4))
 
 
-# --- each check can fail
+# --- each check can detect a bug
 
 
 def test_a_request_that_waits_beyond_the_bound_is_noticed():

@@ -1,7 +1,7 @@
-"""Bugs that others shipped, each as a scenario; docs/internals/track-record.md says where each was found.
+"""Scenarios for bugs that other projects have shipped. docs/internals/track-record.md lists their sources.
 
-`tests/mutants/track_record.py` names the mutant that has each bug: `make track-record` puts it into a copy of the code
-and demands that the scenario fails.
+`tests/mutants/track_record.py` defines a mutant for each bug. `make track-record` applies it to a copy of the code, and
+checks that the scenario fails.
 """
 
 import pytest
@@ -14,11 +14,11 @@ from tests.paper.stage import Stage
 pytestmark = pytest.mark.sim
 
 SILENT_AFTER_1500_MS = "after(1500ms, silent)"
-ALL_CONNECTED = ((0, 1, 2, 3),)  # at first, because a replica that never heard its peers signs nothing
+ALL_CONNECTED = ((0, 1, 2, 3),)  # needed at first, because a replica signs nothing until its peers answer
 
 
 def test_a_view_change_that_was_sent_once_and_lost_is_completed_all_the_same():
-    """Only replica 0 can talk with the others: nobody else sees a quorum of VIEW-CHANGEs until the links mend."""
+    """Only replica 0 can reach the others, so nobody else sees a quorum of VIEW-CHANGEs until the links recover."""
     hub = (500 * MS, ALL_CONNECTED), (4 * SECOND, ((0, 1), (0, 2), (0, 3)))
     run = scenario(rounds=hub, fault_phase_ns=4500 * MS, think_ns=200 * MS, liveness_bound_ns=30 * SECOND)
     assert run.view_changes > 0
@@ -26,11 +26,11 @@ def test_a_view_change_that_was_sent_once_and_lost_is_completed_all_the_same():
 
 
 def test_a_new_view_begins_at_the_highest_checkpoint_of_all_its_view_changes():
-    """Replica 3, cut off, left the view alone; its VIEW-CHANGE is one of the quorum: the others' checkpoint counts."""
+    """Replica 3 left the view while partitioned. Its VIEW-CHANGE is used, but its old checkpoint is not."""
     run = scenario(
         seed=8,
         byzantine=((0, SILENT_AFTER_1500_MS),),
-        byzantine_clients=("few_backups:reach=1",),  # so that 3 waits for something
+        byzantine_clients=("few_backups:reach=1",),  # gives replica 3 a request to time out on
         rounds=((100 * MS, ALL_CONNECTED), (1400 * MS, ((0, 1, 2), (3,)))),
         fault_phase_ns=3 * SECOND,
         requests=40,
@@ -40,13 +40,13 @@ def test_a_new_view_begins_at_the_highest_checkpoint_of_all_its_view_changes():
 
 
 def test_no_request_timer_fires_while_a_view_change_is_under_way():
-    """Messages are slow, and the request for which the view was left is still owed."""
+    """Messages are slow, and the request that caused the view change is still pending."""
     run = scenario(
         byzantine=((0, "silent"),),
         delay_ns=100 * MS,
         request_timeout_ns=2 * SECOND,
         view_change_timeout_ns=5 * SECOND,
-        liveness_bound_ns=10 * SECOND,  # a timer that fires again and again ends the run soon
+        liveness_bound_ns=10 * SECOND,  # fail quickly if the timer keeps firing
     )
     assert run.view == 1
     assert run.view_changes == 3  # each correct replica left one view
@@ -61,19 +61,19 @@ def test_a_replica_that_missed_everything_catches_up_in_an_idle_cluster():
 
 
 def test_backups_suspect_a_primary_that_keeps_a_request_to_itself():
-    """The primary proposes nothing, so no PRE-PREPARE starts a timer: receiving the request does."""
+    """The primary sends no PRE-PREPARE, so the timer has to start when the request is received."""
     run = scenario(byzantine=((0, "silent"),))
     assert run.view == 1
 
 
 def test_a_later_request_that_executed_first_censors_no_earlier_one():
-    """Six in flight, in any order on the wire: none is dropped as old."""
+    """Six requests are in flight and arrive in any order. None may be dropped as outdated."""
     run = scenario(reorder=0.6, delay_ns=40 * MS, in_flight=6, requests=30, think_ns=20 * MS, batch_requests_max=1)
     assert run.accepted == 90
 
 
 def test_a_laggard_believes_no_single_answer_of_a_state_transfer():
-    """A peer answers with self-made certificates for the next sequence numbers."""
+    """A peer replies with forged certificates for the next sequence numbers."""
     run = scenario(
         byzantine=((2, "forged_certificates"),),
         rounds=((3 * SECOND, ((0, 1, 2), (3,))),),
@@ -87,7 +87,7 @@ def test_a_laggard_believes_no_single_answer_of_a_state_transfer():
 
 
 def test_a_replica_that_was_stopped_and_resumed_comes_back():
-    """Nothing passes for four seconds; the missed batches are then below every log, so state transfer is needed."""
+    """The replica is unreachable for four seconds. Its peers drop the missed batches, so it needs a state transfer."""
     run = scenario(
         pauses=2,
         rounds=((4 * SECOND, ((0, 1, 2), (3,))),),
@@ -101,7 +101,7 @@ def test_a_replica_that_was_stopped_and_resumed_comes_back():
 
 
 def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
-    """A small mutation: a replica gets the proposal of 1 again at 2, where the peers commit another batch."""
+    """One replica receives batch 1 again at sequence number 2, where its peers commit a different batch."""
     stage = Stage(n=4, me=3)
     first, second = stage.batch(1), stage.batch(2)
     for seq in (1, 2):
@@ -113,7 +113,7 @@ def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
 
 
 def test_the_new_view_keeps_a_batch_that_one_replica_committed_alone():
-    """The primary reaches two of three, then nobody any more."""
+    """The primary reaches only two of the three backups, and then goes silent."""
     run = scenario(
         seed=1,
         byzantine=((0, "drop_to + after(1500ms, silent)"),),
@@ -126,7 +126,7 @@ def test_the_new_view_keeps_a_batch_that_one_replica_committed_alone():
 
 
 def test_one_faulty_replica_cannot_make_view_numbers_run_away():
-    """One replica votes for ever higher views while the primary cannot be reached."""
+    """One replica votes for higher and higher views while the primary is unreachable."""
     run = scenario(
         byzantine=((3, "view_change_spam:jump=1000"),),
         rounds=((3 * SECOND, ((1, 2, 3), (0,))),),
@@ -136,7 +136,7 @@ def test_one_faulty_replica_cannot_make_view_numbers_run_away():
 
 
 def test_a_proposal_that_outruns_the_checkpoint_votes_is_kept():
-    """The primary's window moved first; the backups hold early messages.  No view changes in a good network."""
+    """The primary's window moves first, so backups must buffer its proposals to avoid needless view changes."""
     run = scenario(
         seed=1,
         checkpoint_interval=2,

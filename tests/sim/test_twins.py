@@ -1,4 +1,4 @@
-"""Two instances under one key, kept apart in every way for a few rounds."""
+"""Twins: two instances of a replica share one key, and the network is partitioned in every possible way."""
 
 import pytest
 
@@ -15,7 +15,7 @@ _ONE_ROUND = list(enumerate_scenarios(4, depth=1))
 
 
 def run(chosen):
-    """Safety after every event, progress after healing, and no evidence against anybody but the twins."""
+    """Check safety after every event, progress after healing, and that only the twins are ever accused."""
     return simulate(options_of(chosen, 4))
 
 
@@ -57,7 +57,7 @@ def test_every_one_round_scenario_of_twins_keeps_every_promise():
 
 
 def test_twins_that_lead_two_halves_equivocate_and_are_convicted():
-    """No faulty code is needed: both instances of replica 0 are correct, and propose different batches at 1."""
+    """No faulty code is needed: both instances of replica 0 are correct, but propose different first batches."""
     rounds = ((SHORT_NS, ((0, 1, 2), (3, 4))), (SHORT_NS, ((0, 1), (2, 3, 4))))  # 4 is the second instance of 0
     assert scenario(twins=(0,), rounds=rounds, requests=6, think_ns=30 * MS).accused == (0,)
 

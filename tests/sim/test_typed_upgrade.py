@@ -1,4 +1,4 @@
-"""Dense runs upgrade a typed service during their faults, and notice when the upgrade goes wrong."""
+"""Dense runs upgrade a typed service while faults are injected, and detect upgrades that go wrong."""
 
 from dataclasses import replace
 
@@ -20,13 +20,13 @@ pytestmark = [pytest.mark.sim]
 
 
 def drawn() -> list[SimOptions]:
-    """The runs of the typed service among the first thousand dense seeds."""
+    """Return the runs that use the typed service among the first thousand dense seeds."""
     runs = [draw_dense(seed, 4) for seed in range(1000)]
     return [options for options in runs if options.typed]
 
 
 def without_faults(seed: int) -> SimOptions:
-    """A run in which nothing but the upgrade restarts a replica."""
+    """Return the options of a run in which replicas restart only for the upgrade."""
     dense = draw_dense(seed, 4)
     timing = ("beat_ns", "delay_ns", "fault_phase_ns", "request_timeout_ns", "view_change_timeout_ns", "limits")
     options = SimOptions(seed=seed, clients=1, **{name: getattr(dense, name) for name in timing})
@@ -44,7 +44,7 @@ def test_about_one_dense_run_in_twenty_has_the_typed_service():
 
 
 def test_the_successor_takes_effect_during_the_faults_after_a_view_change_between_releases_and_a_liar(monkeypatch):
-    views: set[int] = set()  # active before the switch, while the correct replicas ran both releases
+    views: set[int] = set()  # the views before the upgrade in which correct replicas ran different releases
     versions_at_healing: set[int] = set()
     on_step = Checker.on_step
     heal = Faults.heal

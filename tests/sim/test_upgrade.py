@@ -1,4 +1,4 @@
-"""Replicas get new code in the midst of requests and faults, and all end with the same version of execution."""
+"""Replicas are upgraded during requests and faults, and all end up with the same version of execution."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A killed primary costs a large cluster one view and little more than one timeout, whatever f replicas withhold."""
+"""A large cluster replaces a dead primary in one view change and about one timeout, whatever f replicas withhold."""
 
 from functools import cache
 
@@ -43,7 +43,7 @@ def test_the_new_primary_of_thirteen_sends_a_fifth_of_what_whole_new_views_take(
     [
         "withhold_view_change",
         "split_view_change",
-        # Exactly a quorum holds the liars' VIEW-CHANGEs, and the view needs the four replicas that lack them.
+        # Exactly a quorum holds the liars' VIEW-CHANGEs, and the view needs the four replicas that are missing them.
         "withhold_view_change(others=10)+in_view(1..9,tests.sim.sixteen:NoVotes)",
     ],
 )

@@ -156,14 +156,14 @@ def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those
 
 
 def test_larger_batches_shift_nothing_else_that_a_seed_draws():
-    """Seeds of old findings stay the same; the listed seeds date from before larger batches were drawn."""
+    """Seeds that found bugs must keep producing the same runs. This one predates the larger batch sizes."""
     large = SimOptions.draw(25, 4)
     assert (large.batch_requests_max, large.in_flight) == (16, 8)
     assert (large.operations, large.sync_ns, large.snapshot_ns, large.partitions) == (3, 500_000, MS, 2)
 
 
 def test_a_message_that_waits_at_a_host_says_since_when(monkeypatch):
-    """So the simulator can have a replica that is slow itself."""
+    """This allows the simulator to model a replica that is itself slow."""
     waited_ns = []
     consume = Replica._consume
 

@@ -64,7 +64,7 @@ DROPPED_RULES = (
     DroppedRule("early replies add up in one view only", "IsForetold <- ForetoldInAnyViews", _VIEWS, "Durability"),
 )
 
-# Of tests/mutants/catalogue.py.  The specification has to refuse a run of each.
+# From tests/mutants/catalogue.py.  The specification must reject a run of each.
 MUTANT_NAMES = (
     "prepared needs no other backup",
     "committed at f + 1",

@@ -44,14 +44,14 @@ from bft.sim.simulation import Simulation
 from tests.spec.tlc import tla_set
 
 _LEFT_OUT = (Family.LOST_DISK, Family.ROLLBACK, Family.RECONFIGURATION, Family.BYZANTINE_CLIENT)
-_SHORTER = 4  # a run has this many times fewer requests than in `bft sim`
+_SHORTER = 4  # divides the number of requests that `bft sim` would use
 _HEALED_NS = 10 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    constants: str  # of the module Consensus
-    steps: list[str]  # as the module Trace takes them
+    constants: str  # for the module Consensus
+    steps: list[str]  # in the format of the module Trace
 
 
 class Recorder(AccountabilityChecker):
@@ -62,8 +62,8 @@ class Recorder(AccountabilityChecker):
         self.steps: list[str] = []
         self.views: set[View] = {0}
         self.batches: dict[Seq, dict[Digest, int]] = defaultdict(lambda: {NULL_DIGEST: 0})  # numbered as they come
-        self._holders: dict[tuple[Seq, Digest], set[int]] = defaultdict(set)  # of a request: the batches with it
-        self._held: dict[tuple[ReplicaId, Seq, Digest], Digest] = {}  # of a request: the batch accepted last
+        self._holders: dict[tuple[Seq, Digest], set[int]] = defaultdict(set)  # the batches containing each request
+        self._held: dict[tuple[ReplicaId, Seq, Digest], Digest] = {}  # each request's last accepted batch
         self._predicted: dict[tuple[ReplicaId, EarlyReply], str] = {}
         self._written: set[object] = set()  # statements on disk
         self._unsynced: dict[ReplicaId, set[object]] = defaultdict(set)  # votes that are sent, and not on disk
@@ -96,7 +96,7 @@ class Recorder(AccountabilityChecker):
         certificates = tla_set(map(self._place, vote.prepared))
         return f"ViewChange({vote.replica}, {vote.view}, {vote.stable.seq}, {certificates})"
 
-    # --- which batch a result is of
+    # --- which batch a result belongs to
 
     def on_step(self, host: Host, event: Event | None, done: list[effects.Effect]) -> None:
         host.state.operations.applied.clear()
@@ -155,7 +155,7 @@ class Recorder(AccountabilityChecker):
                 self.step("Resume", me)
 
     def _on_vote_written(self, me: ReplicaId, vote: PrePrepare | Prepare) -> None:
-        if vote.replica != me or vote in self._written:  # an abstention, or the body of an own re-proposal
+        if vote.replica != me or vote in self._written:  # an abstention, or the body of its own re-proposal
             return
         self._written.add(vote)
         self.step("Sync" if vote in self._unsynced[me] else "Vote", me, self._place(vote))

@@ -1,6 +1,6 @@
 """Check the specification with TLC, and the simulator's runs against the specification: `make spec`.
 
-Exit code 0: everything holds.  1: something does not hold.  2: TLC is missing or came to no verdict.
+Exit code 0: everything holds.  1: something does not hold.  2: TLC is missing or reached no verdict.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.spec.recorder import Recording, record
 _MUTANT_SEEDS = range(1, 41)
 _NEEDED = ("VoteLate", "AcceptEarly", "Enter", "Truncate", "Stop", "Restart")  # runs without these steps show little
 
-Results = Iterator[tuple[bool, str]]  # whether a check came out as it must, and a line about the check
+Results = Iterator[tuple[bool, str]]  # whether a check had the expected outcome, and a line about it
 
 
 def explore(options: argparse.Namespace) -> Results:
@@ -86,7 +86,7 @@ _PARTS = {"instances": explore, "rules": drop_rules, "runs": validate_runs, "mut
 
 
 def _cpu_s() -> float:
-    return sum(os.times()[:4])  # with the children
+    return sum(os.times()[:4])  # including child processes
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""Runs TLC, and keeps a verdict on the specification apart from a failure of TLC itself."""
+"""Runs TLC, and distinguishes a verdict on the specification from a failure of TLC itself."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _QUICK_START = "-XX:TieredStopAtLevel=1"  # the optimising compiler costs a shor
 
 
 class TlcFailed(Exception):
-    """TLC came to no verdict: the failure says nothing about the protocol or the run."""
+    """TLC reached no verdict: the failure says nothing about the protocol or the run."""
 
 
 @dataclass(frozen=True, slots=True)

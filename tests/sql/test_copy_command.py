@@ -125,7 +125,7 @@ def test_bad_input_gets_one_line_without_the_password(arguments, code: int, reas
     assert "secret" not in line
 
 
-# --- a service's life
+# --- the life cycle of a service
 
 ROWS = int(os.environ.get("COPY_ROWS", "3000"))
 FIRST_VERSION = """

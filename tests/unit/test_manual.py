@@ -1,4 +1,4 @@
-"""The manual names only what exists: pages, sections, commands, options, targets of make and code."""
+"""Every page, section, command, option, make target and piece of code that the manual mentions exists."""
 
 import ast
 import re
@@ -72,7 +72,7 @@ def code(page: Path) -> Iterator[str]:
 
 
 def invocations(program: str, line: str) -> Iterator[list[str]]:
-    """The arguments of the program, wherever the line has the program in the place of a command."""
+    """Find the program's arguments wherever the line uses it as a command."""
     before = r"(?:^|[$#;|&(`]|: |  |\b(?:do|then|exec|sudo)\b|\b[A-Z_]+=(?:'[^']*'|\S+) |bin/)\s*"
     for arguments in re.findall(rf"{before}{program} (?=((?:'[^']*'|\"[^\"]*\"|(?!  )[^#;|&>)`'\"])*))", line):
         yield [word for word in shlex.split(arguments) if word not in ("...", "${options[@]}")]

@@ -1,4 +1,4 @@
-"""The index finds exactly the ranges that hold a key, and a key outside them costs little."""
+"""The index finds exactly the ranges that contain a key, and looking up a key outside them is cheap."""
 
 import random
 

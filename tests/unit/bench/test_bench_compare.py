@@ -1,4 +1,4 @@
-"""Whether two builds differ is told from noisy turns, and seldom wrongly."""
+"""Comparing two builds detects real differences in noisy measurements and rarely reports false ones."""
 
 import math
 import random
@@ -11,7 +11,7 @@ from bft_bench.ratios import ratio, student
 
 
 def rounds_of(chance: random.Random, *, slower: float = 0.0) -> list[list[tuple[float, float]]]:
-    """Eight rounds of twelve turns on a machine whose speed changes all the time; no two clusters are equal."""
+    """Eight rounds of twelve turns on a machine of constantly varying speed; each cluster differs slightly."""
     made = []
     for _ in range(8):
         start = math.exp(chance.gauss(0, 0.01)) * (1 - slower)
@@ -41,7 +41,7 @@ def test_equal_builds_seldom_differ_although_two_metrics_are_judged():
         both = zip(rounds_of(chance), rounds_of(chance), strict=True)
         rounds = [[(turn(a, c), turn(b, d)) for (a, b), (c, d) in zip(*each, strict=True)] for each in both]
         found += compare.conclusion(compare.ratios_of(rounds)) != "no difference"
-    assert found <= 1 + 3  # a confidence of 95 % means 1; a standard deviation is 1
+    assert found <= 1 + 3  # 1 is expected at 95 % confidence, with a standard deviation of 1
 
 
 def test_a_slowdown_of_ten_percent_is_found_although_the_speed_changes_by_thirty():

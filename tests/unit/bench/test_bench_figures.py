@@ -1,4 +1,4 @@
-"""Figures say the same in every place."""
+"""Benchmark statistics are computed consistently wherever they appear."""
 
 from collections import Counter
 
@@ -14,7 +14,7 @@ def test_a_percentile_is_the_smallest_value_that_so_many_do_not_exceed():
 
 
 def test_the_time_line_and_the_summary_mean_the_same_by_a_median():
-    """One interval of 100 ms is a whole run, too."""
+    """The whole run is a single interval of 100 ms."""
     ended_s, latencies = [10.0 + number / 1000 for number in range(99)], [float(number) for number in range(99)]
     (line,) = timeline(ended_s, latencies, begin_s=10.0, end_s=10.1)
     summary = latency_ms(latencies)

@@ -1,4 +1,4 @@
-"""A run that makes no sense is refused in one line before anything starts."""
+"""Invalid benchmark options are rejected with a one-line error before anything starts."""
 
 import json
 from pathlib import Path

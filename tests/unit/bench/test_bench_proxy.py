@@ -1,4 +1,4 @@
-"""A proxy delays and holds a connection's bytes, and loses none."""
+"""The proxy delays and buffers a connection's bytes without losing any."""
 
 import asyncio
 import random

@@ -12,7 +12,7 @@ from bft_bench.systems import System
 
 
 class OwnSystem(System):
-    """A user's store, which knows neither `--network` nor `--disk`."""
+    """A user's store, which supports neither `--network` nor `--disk`."""
 
 
 def document(others_cores: float = 0.0) -> dict[str, Any]:

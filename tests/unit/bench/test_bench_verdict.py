@@ -1,4 +1,4 @@
-"""The verdict refuses what must not be called safe."""
+"""The benchmark's verdict rejects unsafe runs."""
 
 from typing import Any
 

@@ -8,7 +8,7 @@ from bft.cli import main
 
 
 def _commands(command: click.Command, *path: str) -> Iterator[tuple[str, ...]]:
-    """Every command and group below that the help shows, as a user would type the command."""
+    """Yield this command and every visible command and group under it, as a user would type them."""
     yield path
     if isinstance(command, click.Group):
         context = click.Context(command)

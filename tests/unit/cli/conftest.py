@@ -50,6 +50,6 @@ def _members(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def cards(_members: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The cards of four founders.  The current directory has their directories, and that of the member `fifth`."""
+    """The cards of four founders.  The current directory contains their directories and the member `fifth`'s."""
     monkeypatch.chdir(shutil.copytree(_members, tmp_path / "members"))
     return [f"{name}/{name}.card" for name in ("north", "south", "east", "west")]

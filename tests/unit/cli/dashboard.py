@@ -14,7 +14,7 @@ from bft.errors import ExitCode
 
 @contextmanager
 def served(cluster: Path) -> Iterator[str]:
-    """Yields the address of `bft cluster dashboard` in a separate process, which is then ended as by Ctrl-C."""
+    """Run `bft cluster dashboard` in a separate process and yield its address; then stop it with SIGINT."""
     command = [sys.executable, "-m", "bft.cli.main", "cluster", "dashboard", str(cluster), "--port", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -27,7 +27,7 @@ def served(cluster: Path) -> Iterator[str]:
 
 
 def fetch(address: str, path: str) -> tuple[str | None, str]:
-    """The policy and the body of the response."""
+    """Return the response's content security policy and body."""
     with closing(HTTPConnection(address)) as connection:
         connection.request("GET", path)
         answer = connection.getresponse()

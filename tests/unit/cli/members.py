@@ -1,10 +1,10 @@
-"""Found a consortium with the `bft` command, and expect its errors."""
+"""Helpers that found a consortium with the `bft` command and check its errors."""
 
 from bft.errors import ExitCode
 
 
 def refused(result, code: ExitCode) -> str:
-    """The line of a command that failed."""
+    """Check that the command failed with a one-line error, and return that line."""
     assert result.code == code, result.err
     assert result.err.startswith("error: ")
     assert result.err.count("\n") == 1

@@ -57,7 +57,7 @@ def test_every_command_that_asks_a_cluster_takes_an_identity():
 
 
 WITHOUT_A_CLUSTER = {
-    *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # take replicas' directories
+    *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # use replica directories
     *("replica override", "replica ready"),  # likewise
     *("release", "member card", "receipt page"),
     *("sim", "bench compare", "bench gateway", "bench growth", "bench scale", "bench suite"),  # make their own clusters
@@ -153,7 +153,7 @@ def test_a_command_that_does_not_exist_names_the_one_that_was_meant(bft, typed, 
 
 
 def test_help_loads_nothing_but_the_command_line():
-    """`bft --help` must come at once: no cryptography, no rich, no event loop."""
+    """`bft --help` must be fast, so it loads no cryptography, no rich and no event loop."""
     code = (
         "import sys; from bft.cli.main import run; run(['--help']); "
         "print([m for m in ('rich', 'cryptography', 'asyncio', 'nacl', 'aiohttp') if m in sys.modules])"

@@ -1,4 +1,4 @@
-"""`bft evidence audit`: two histories that both look whole, and the replicas that must have signed both."""
+"""`bft evidence audit` finds the replicas that signed both of two conflicting, valid-looking histories."""
 
 import asyncio
 import json

@@ -59,7 +59,7 @@ MEMBERS = ("east", "north", "south", "west")
 
 @pytest.fixture
 def new_cards(bft, cards: list[str]) -> list[str]:
-    """The members have a backup; then north revoked a certificate, and all made new cards."""
+    """The members take a backup; then north revokes a certificate, and every member creates a new card."""
     for member in MEMBERS:
         bft("cluster", "found", member, *cards)
     Path("all").mkdir()

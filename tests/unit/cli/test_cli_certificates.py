@@ -1,4 +1,4 @@
-"""Certificates that expire, and certificates that are revoked."""
+"""Certificate expiry, renewal and revocation."""
 
 import json
 import shutil
@@ -22,7 +22,7 @@ def certificate(cluster: Path, name: str) -> Certificate:
 
 
 def revoke(bft, cluster: Path, *arguments: str):
-    """No replica runs: the list is signed all the same."""
+    """Run `bft ca revoke`, which signs the revocation list even though no replica is running."""
     result = bft("ca", "revoke", cluster, *arguments, "--timeout", "0.05")
     assert result.code == ExitCode.UNAVAILABLE, result.err
     return result
@@ -49,7 +49,7 @@ def test_to_revoke_a_name_again_changes_nothing(bft, cluster):
 
 
 def test_every_certificate_of_the_name_is_revoked_also_those_that_are_not_here_any_more(bft, cluster, tmp_path):
-    """A thief of the client's key may have the certificate from before the renewal."""
+    """An attacker who stole the client's key may also have the certificate from before the renewal."""
     serials = {certificate(cluster, "default").serial}
     bft("ca", "renew", cluster, "default")
     serials.add(certificate(cluster, "default").serial)
@@ -61,7 +61,7 @@ def test_every_certificate_of_the_name_is_revoked_also_those_that_are_not_here_a
 
 
 def test_a_renewed_certificate_is_revoked_though_the_ca_kept_no_copy_of_it(bft, cluster):
-    """The CA of an older cluster issued the first certificates so."""
+    """The CAs of older clusters kept no copies of the first certificates that they issued."""
     serials = {certificate(cluster, "default").serial}
     shutil.rmtree(cluster / "ca" / "issued")
     bft("ca", "renew", cluster, "default")
@@ -166,7 +166,7 @@ def test_a_replica_starts_decades_later_and_so_needs_no_renewal(bft, cluster, mo
 
 
 def test_a_key_that_the_ca_did_not_certify_is_not_renewed(bft, cluster, tmp_path):
-    """Otherwise an attacker that can write to a client's directory has the CA certify the attacker's key."""
+    """Otherwise an attacker with write access to a client's directory could get their own key certified."""
     stranger = CertificateAuthority.create(tmp_path / "other", "owner")
     forged = stranger.issue_client("admin", PrivateKey.generate().public, Role.ADMIN)
     (cluster / "clients" / "default" / "client.crt").write_bytes(forged)

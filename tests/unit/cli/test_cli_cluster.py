@@ -1,4 +1,4 @@
-"""`bft cluster`, as far as testable without a running replica; tests/e2e has the other tests."""
+"""The parts of `bft cluster` that can be tested without a running replica; tests/e2e covers the rest."""
 
 import errno
 import json
@@ -86,7 +86,7 @@ def test_no_key_of_a_cluster_that_is_made_in_a_repository_gets_into_it(bft, tmp_
 
 
 def test_every_replicas_directory_is_complete_in_itself(cluster, tmp_path):
-    """A replica's directory still loads when moved elsewhere alone, as on the way to another machine."""
+    """A replica's directory still loads after it is moved on its own, for example to another machine."""
     for replica in range(4):
         moved = tmp_path / "elsewhere" / f"replica-{replica}"
         shutil.move(cluster / f"replica-{replica}", moved)
@@ -166,7 +166,7 @@ def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path,
 
 
 def test_every_file_of_a_new_cluster_is_on_disk_before_it_can_be_used(bft, tmp_path, monkeypatch):
-    """After a power loss in the first half minute cluster.toml and all certificates were empty, but the WAL was not."""
+    """Regression: a power loss in the first 30 s left cluster.toml and all certificates empty, but not the WAL."""
     synced: list[int] = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
     bft("cluster", "init", tmp_path / "c", "-n", "4")
@@ -226,7 +226,7 @@ def test_hosts_are_given_once_or_once_for_each_replica(bft, tmp_path):
     assert result.err.startswith("error: --host must be given once")
 
 
-# --- what goes wrong
+# --- errors
 
 
 def run_replica(directory: Path) -> Outcome:
@@ -371,7 +371,7 @@ def test_a_running_replica_gets_no_behaviour_and_the_way_to_stop_it_is_told(bft,
     assert_one_line(result, ExitCode.ENVIRONMENT, f"`bft cluster down {cluster} --replica 0`")
 
 
-# --- a cluster that does not run
+# --- a stopped cluster
 
 
 def test_the_status_of_a_cluster_that_does_not_run(bft, cluster):
@@ -433,7 +433,7 @@ def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(b
     [
         ("'--enable-shared'", "-fprofile-use", True),
         ("'--enable-optimizations' '--with-lto'", "-fprofile-use", False),
-        ("'--enable-shared'", "", False),  # Debian's: optimised, without a trace in the settings
+        ("'--enable-shared'", "", False),  # Debian's build is optimised, but its settings do not show it
     ],
 )
 def test_the_doctor_notes_a_python_that_was_built_without_optimisation(
@@ -456,12 +456,12 @@ def test_the_doctor_notes_that_the_checksums_lack_their_compiled_part(bft, clust
 
 
 def test_a_client_without_an_answer_is_sent_to_the_doctor(bft, cluster):
-    result = bft("kv", "get", "x", "--timeout", "0.05", "--cluster", cluster)  # too short for a line about waiting
+    result = bft("kv", "get", "x", "--timeout", "0.05", "--cluster", cluster)  # too short for a progress message
     assert_one_line(result, ExitCode.UNAVAILABLE, f"`bft doctor {cluster}`")
 
 
 def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, tmp_path, monkeypatch):
-    """The replica does not answer, and the log ends with nothing remarkable."""
+    """The replica does not respond, and its log shows nothing unusual."""
     directory = cluster / "replica-1"
     (tmp_path / "sleeper.py").write_text("import time; time.sleep(60)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
@@ -479,7 +479,7 @@ def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, t
 
 
 def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_stopped(bft, cluster):
-    """After `kill -9` or a power loss the log ends with nothing remarkable."""
+    """After `kill -9` or a power loss, the log shows nothing unusual."""
     (cluster / "replica-1" / "replica.log").write_text('{"event": "view entered"}\n')
     (cluster / "replica-2" / "replica.log").write_text("error: the disk is full\n")
     out = bft("doctor", cluster).out
@@ -495,7 +495,7 @@ def test_down_without_anything_running_succeeds(bft, cluster):
 
 
 def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_process(bft, cluster, monkeypatch):
-    """As when the directory was copied to another disk, and the original directory was removed."""
+    """This happens when the directory is copied to another disk and the original is removed."""
     config = load_cluster(cluster)
     status = {
         "id": 2, "cluster": config.cluster, "epoch": 0, "pid": 559, "view": 0, "primary": 0, "active": True,
@@ -549,7 +549,7 @@ def test_no_field_of_a_log_steers_the_terminal(bft, cluster, line):
 
 @pytest.mark.usefixtures("terminal")
 def test_no_log_steers_the_terminal(bft, cluster):
-    """A replica that an intruder runs may log anything."""
+    """A compromised replica can log anything."""
     (cluster / "replica-1" / "replica.log").write_text("\x1b]0;owned\x07\n")
     for command in (("cluster", "logs"), ("doctor",)):
         assert "\\x1b]0;owned" in (out := bft(*command, cluster).out)

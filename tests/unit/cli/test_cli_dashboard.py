@@ -65,7 +65,7 @@ async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
 
 
 async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, monkeypatch):
-    """The page showed the state of an hour ago as live."""
+    """Regression: the page showed an hour-old state as live."""
     monkeypatch.setattr(Observer, "observe", lambda _: [down(replica) for replica in range(4)])
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     monkeypatch.setattr(server, "_FRESH_S", 0)

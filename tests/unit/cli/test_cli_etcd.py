@@ -1,6 +1,6 @@
-"""A gateway serves no client without authentication on an address that other machines reach.
+"""A gateway requires authentication on any address that other machines can reach.
 
-`bft etcd import` ends with one line that says what to do next.
+When `bft etcd import` fails, it prints one line that says what to do next.
 """
 
 import socket

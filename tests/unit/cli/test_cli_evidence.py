@@ -1,4 +1,4 @@
-"""`bft evidence verify` and `bft ca`: both need nothing but files."""
+"""`bft evidence verify` and `bft ca` work offline, from files alone."""
 
 import json
 from pathlib import Path

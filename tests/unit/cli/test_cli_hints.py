@@ -1,4 +1,4 @@
-"""A command that a message suggests names the user's own directory."""
+"""Commands suggested in messages include the user's own directory."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What `bft journal sync` and `verify` say, with a replica's directory as the source."""
+"""The output of `bft journal sync` and `verify`, with a replica's directory as the source."""
 
 import json
 import shutil

@@ -73,7 +73,7 @@ def test_a_closed_pipe_does_not_change_the_exit_code():
 
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
-    """The client that the commands get."""
+    """The mock client that the commands use."""
     client = AsyncMock(status=lambda: Mock(last_seq=9))
     client.__aenter__.return_value = client
     monkeypatch.setattr(Target, "connect", Mock(return_value=client))

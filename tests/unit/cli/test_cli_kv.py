@@ -1,4 +1,4 @@
-"""`bft kv` where no cluster answers; tests/integration and tests/e2e have the rest."""
+"""`bft kv` without a running cluster; tests/integration and tests/e2e cover the rest."""
 
 import json
 
@@ -16,7 +16,7 @@ def assert_one_line(err: str) -> None:
 
 
 def test_a_cluster_that_is_down_gets_a_line_while_it_is_tried_then_one_error_and_exit_code_7(bft, cluster):
-    """The timeout is shorter than the time after which any opening counts as slow."""
+    """The timeout is shorter than the usual delay before connecting is reported as slow."""
     result = bft("kv", "get", "x", "--cluster", cluster, "--timeout", "1", "--json")
     assert (result.code, json.loads(result.out)["code"]) == (ExitCode.UNAVAILABLE, "unavailable")
     trying, error = result.err.split("\n", 1)
@@ -46,7 +46,7 @@ def test_the_identity_comes_from_the_environment_too(bft, cluster, monkeypatch):
 
 
 def test_a_client_that_names_no_identity_is_told_which_one_it_has(bft, cluster):
-    """docs/operating/deploy.md copies clients/alice alone to the client's machine."""
+    """docs/operating/deploy.md copies only clients/alice to the client's machine."""
     (cluster / "clients" / "default").rename(cluster / "clients" / "alice")
     result = bft("kv", "get", "x", "--cluster", cluster)
     assert_one_line(result.err)
@@ -123,7 +123,7 @@ def test_a_transaction_that_makes_no_sense_is_one_line(bft, cluster, options, sa
     [((), 7), (("a", "--hex", "00"), 2), (("--hex", "0"), 2), (("--file", "/nowhere/at/all"), 4), (("a",), 7)],
 )
 def test_a_call_that_cannot_be_made_is_one_line(bft, cluster, options, code):
-    result = bft("call", *options, "--cluster", cluster, "--timeout", "0.05")  # too short for a line about waiting
+    result = bft("call", *options, "--cluster", cluster, "--timeout", "0.05")  # too short for a progress message
     assert result.code == code
     assert_one_line(result.err)
 

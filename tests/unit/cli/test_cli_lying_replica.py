@@ -1,4 +1,4 @@
-"""A replica reports an arbitrary status, and the commands that ask all replicas still work."""
+"""Commands that query all replicas still work when one replica reports an arbitrary status."""
 
 import json
 import socket

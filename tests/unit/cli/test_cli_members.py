@@ -1,4 +1,4 @@
-"""Members make their keys, found a cluster from cards, and join one; no replica runs."""
+"""Members create their keys, found a cluster from cards, and join a cluster, with no replica running."""
 
 import json
 import os
@@ -188,7 +188,7 @@ def test_keys_with_a_passphrase_sign_nothing_without_it_until_it_is_removed(bft,
 
 @pytest.mark.needs("softhsm2-util", SOFTHSM)
 def test_keys_in_a_token_are_in_no_file_and_sign_only_with_the_pin(tmp_path):
-    """In separate processes, because a process reads the token's configuration once."""
+    """Uses separate processes, because a process reads the token's configuration only once."""
     (tmp_path / "conf").write_text(f"directories.tokendir = {tmp_path}\nlog.level = ERROR\n")
 
     def run(*command: str, pin: str = "1234") -> subprocess.CompletedProcess[str]:

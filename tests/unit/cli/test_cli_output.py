@@ -1,4 +1,4 @@
-"""Nothing that a command prints can steer a terminal."""
+"""Command output cannot inject terminal control codes."""
 
 from bft.cli.output import print_table
 

@@ -1,4 +1,4 @@
-"""What an administrator sees before signing, and how a proposal is named."""
+"""What an administrator sees before signing, and how a proposal is identified."""
 
 from dataclasses import replace
 from pathlib import Path

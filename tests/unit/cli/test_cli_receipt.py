@@ -1,4 +1,4 @@
-"""`bft receipt verify` needs nothing but files."""
+"""`bft receipt verify` works offline, from files alone."""
 
 import json
 from dataclasses import replace
@@ -25,7 +25,7 @@ from tests.unit.client.world import KEY, NAME, TIME_NS, outcome_of, signed_reque
 
 
 def write(cluster: Path, operation: bytes = b"", result: bytes = encode_ok(b"\x05")) -> Path:
-    """A receipt of a lone put that replicas 0 and 1 signed."""
+    """Write a receipt for a single put, signed by replicas 0 and 1."""
     config = load_cluster(cluster)
     request = signed_request(operation or kv.encode_put(b"greeting", b"hello"))
     request = KeySigner(KEY, config.domain).sign(request.message)
@@ -114,7 +114,7 @@ def test_a_missing_receipt_is_one_line(bft, cluster, tmp_path):
 
 
 def write_proof(cluster: Path, key: bytes, *, signers: tuple[int, ...] = (0, 1, 2), value: bytes = b"hello") -> Path:
-    """A proof of a state in which `greeting` has the value."""
+    """Write a proof for a state in which `greeting` is set to `value`."""
     config = load_cluster(cluster)
     stored = next_entry(None, first_position(2), value, 0, b"")
     held = {application_key(kv.stored_key(b"greeting")): stored, system_key(b"clock"): (10**18).to_bytes(8, "big")}

@@ -1,4 +1,4 @@
-"""Data that no replica must start from: the messages and exit codes of `bft replica run` and `repair`."""
+"""The messages and exit codes of `bft replica run` and `repair` for data that a replica must not start from."""
 
 import asyncio
 import re
@@ -177,7 +177,7 @@ def test_a_replica_says_in_one_line_that_its_data_has_an_older_format_and_change
     config = replica_dir / "cluster.toml"
     config.write_text(
         re.sub('execution = ".*"', 'execution = "3.3"', config.read_text())
-    )  # older code counted the versions in another way
+    )  # older code numbered the versions differently
 
     def files() -> dict[Path, bytes]:
         return {path: path.read_bytes() for path in replica_dir.rglob("*") if path.is_file() and path.name != LOCK}

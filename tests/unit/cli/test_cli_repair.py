@@ -107,7 +107,7 @@ def test_a_saved_state_that_cannot_be_read_is_damage(bft, replica_dir):
 
 
 def test_a_saved_state_that_may_not_be_read_is_not_set_aside(bft, replica_dir, monkeypatch):
-    """Started once as root, a replica leaves sound files that the replica's usual user cannot open."""
+    """A replica that once ran as root leaves intact files that its usual user cannot open."""
     opened = Path.open
 
     def refuse(path, *arguments, **named):

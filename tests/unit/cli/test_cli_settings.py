@@ -1,4 +1,4 @@
-"""The first settings are options of `init` and `found`, and nothing else changes the founders' file."""
+"""Initial settings are options of `init` and `found`; nothing else affects the founders' cluster file."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`bft sim`: a violation is never passed over."""
+"""`bft sim` never ignores a violation."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from bft.sim.violation import Violation
 
 @pytest.fixture
 def broken(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A world in which no run holds."""
+    """Make every simulation run fail with a violation."""
 
     def fail(*_: object) -> None:
         raise Violation("two batches at one sequence number", event=7, now_ns=0)
@@ -77,7 +77,7 @@ def test_the_workers_of_a_campaign_import_nothing_from_the_current_directory(tmp
     )
     script = "from bft.cli.main import main; main()"
     (tmp_path / "bin").mkdir()
-    (tmp_path / "bin" / "run").write_text(f"if __name__ == '__main__':\n    {script}")  # as the installed command
+    (tmp_path / "bin" / "run").write_text(f"if __name__ == '__main__':\n    {script}")  # like the installed command
     command = [sys.executable, tmp_path / "bin" / "run", "sim", "--seeds", "1", "-n", "1", "--jobs", "2"]
     subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
     assert not marker.exists()

@@ -1,4 +1,4 @@
-"""The guard of `bft kv lock` ends the command, whatever becomes of the process that holds the lock."""
+"""The guard process of `bft kv lock` stops the command no matter what happens to the lock holder."""
 
 import os
 import select
@@ -17,7 +17,7 @@ KILLED = 128 + signal.SIGKILL
 
 @pytest.fixture
 def fifo(tmp_path: Path) -> Iterator[tuple[Path, int]]:
-    """A named pipe and its read end, which ends when all writers are dead."""
+    """A named pipe and its read end, which reaches EOF once all writers have exited."""
     os.mkfifo(tmp_path / "fifo")
     reading = os.open(tmp_path / "fifo", os.O_RDONLY | os.O_NONBLOCK)
     yield tmp_path / "fifo", reading

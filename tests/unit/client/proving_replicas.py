@@ -14,7 +14,7 @@ FIRST = Epochs((CLUSTER,))
 
 
 class Replicas:
-    """Answers as told: bytes, or None for silence; the asking starts with replica 1."""
+    """Replicas with scripted answers: bytes, or None for no answer.  Replica 1 is asked first."""
 
     def __init__(self, *answers: bytes | None, epochs: Epochs = FIRST) -> None:
         self.answers = answers

@@ -1,4 +1,4 @@
-"""The calls that go out together."""
+"""How calls are grouped into bundles."""
 
 import math
 
@@ -84,7 +84,7 @@ def test_a_few_large_cancelled_calls_do_not_pile_up():
 
 
 def test_calls_that_were_given_up_do_not_pile_up_until_their_deadline():
-    """As in an outage, when callers have shorter timeouts than the client."""
+    """This happens during an outage, when callers have shorter timeouts than the client."""
     bundler, calls = bundler_of(1)
     for _ in range(5000):
         waiter = Waiter()

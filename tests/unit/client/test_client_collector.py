@@ -64,7 +64,7 @@ def test_a_replica_does_not_vote_in_the_name_of_another():
         replace(TRUE, number=2),
         replace(TRUE, session=8),
         replace(TRUE, client=b"x" * 32),
-        replace(TRUE, results=()),  # of an executed request there is at least one
+        replace(TRUE, results=()),  # an executed request has at least one result
         replace(TRUE, results=(*TRUE.results, b"\0")),
     ],
 )

@@ -1,4 +1,4 @@
-"""The client's one timer, on the event loop that a fast program uses."""
+"""The client's deadline timer on uvloop."""
 
 import asyncio
 
@@ -8,10 +8,10 @@ from bft.client._deadline_timer import DeadlineTimer
 
 
 def test_a_timer_that_is_already_due_can_be_set_again_under_uvloop() -> None:
-    """uvloop's `call_at` with a time in the past returns a handle that cannot tell its time.
+    """For a time in the past, uvloop's `call_at` returns a handle that cannot report its scheduled time.
 
-    Found by the benchmark: the connection that was being read closed on it, reconnected, and closed again until calls
-    timed out.
+    Found by the benchmark: the resulting error closed the connection being read, which then reconnected and closed
+    repeatedly until calls timed out.
     """
 
     async def set_twice() -> int:

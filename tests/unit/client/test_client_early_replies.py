@@ -1,4 +1,4 @@
-"""A client accepts equal early replies of a quorum in one view, and nothing less."""
+"""A client accepts early replies only if a quorum sends matching ones in the same view."""
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ EARLY = EarlyReply(0, TRUE)
 
 
 def after_two() -> ReplyCollector:
-    """Of four replicas, 0 and 1 have sent `EARLY`."""
+    """A collector for four replicas that has received `EARLY` from replicas 0 and 1."""
     collector = ReplyCollector(REQUEST, Quorums.of(4))
     assert [collector.add_early(replica, EARLY) for replica in (0, 1)] == [None, None]
     return collector

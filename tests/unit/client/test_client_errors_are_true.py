@@ -1,4 +1,4 @@
-"""A client against replicas that lose messages and sessions, with one faulty replica: every error is truthful."""
+"""Every client error is accurate, despite lost messages, evicted sessions and one faulty replica."""
 
 import random
 from collections import Counter

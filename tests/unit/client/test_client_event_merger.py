@@ -1,4 +1,4 @@
-"""Watches: events that f+1 replicas vouch for, in order, none left out, whatever f of them say."""
+"""A watch delivers the events that f+1 replicas confirm, in order and without gaps, despite f faulty replicas."""
 
 import random
 
@@ -15,7 +15,7 @@ def put(revision: int, key: bytes = b"k", value: bytes = b"v") -> Event:
 
 
 def changes(*events: Event) -> list[Change]:
-    """Each event a change of its own."""
+    """Wrap each event in a separate change."""
     return [Change(event.revision, (event,)) for event in events]
 
 

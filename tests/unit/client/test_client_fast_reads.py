@@ -1,4 +1,4 @@
-"""Fast reads in the SDK: what travels together, which replica sends large results, and when a read is ordered."""
+"""Fast reads in the SDK: batching, which replica sends large results, and the fallback to ordered reads."""
 
 import asyncio
 import math
@@ -38,7 +38,7 @@ def silent(_: Query) -> None:
 
 
 class Replicas:
-    """Four connections; each replica answers by its behaviour in the next turn of the loop, replica 0 first."""
+    """Four connections; each replica answers as scripted in the next event loop iteration, replica 0 first."""
 
     def __init__(self, *behaviours: Behaviour) -> None:
         self.behaviours = [*behaviours, *[echoing()] * (4 - len(behaviours))]
@@ -231,7 +231,7 @@ async def test_answers_of_the_old_epoch_decide_no_read_in_the_next():
 
 
 async def test_a_read_that_reveals_a_rolled_back_cluster_does_not_wait_for_ever():
-    """The answer that showed the rollback also decided the read, so it was neither accepted nor given up."""
+    """Regression: the answer that revealed the rollback also decided the read, which then never finished."""
     replicas = Replicas()
     replicas.seen.on_accepted(33)
     assert await replicas.results(b"a") == [None]

@@ -1,4 +1,4 @@
-"""No slot for a call is lost or granted twice, whenever callers give up."""
+"""No slot is lost or granted twice, no matter when callers give up."""
 
 import asyncio
 

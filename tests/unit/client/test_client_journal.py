@@ -1,4 +1,4 @@
-"""A reader of the journal believes no replica: a faulty one only loses its turn."""
+"""A journal reader trusts no single replica, and moves on to the next when one is faulty."""
 
 import asyncio
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ ALL = list(range(1, 257))
 
 @pytest.fixture(scope="module")
 def history(tmp_path_factory):
-    """Batch 41 takes three chunks."""
+    """A history of 256 batches, in which batch 41 spans three chunks."""
     world = make_world(tmp_path_factory.mktemp("cluster"))
     return History(world, 256, value=lambda seq: b"x" * (2 * CHUNK_BYTES if seq == 41 else 9))
 
@@ -44,7 +44,7 @@ def batches(replicas: Sequence[Replica], since: int | None = 1, *, follow: bool 
 
 
 async def read(replicas: Sequence[Replica], since: int | None = 1) -> list[int]:
-    """The last replica is a correct one."""
+    """Read the journal and return its sequence numbers.  The last replica must be correct."""
     found = [batch.entry async for batch in batches(replicas, since)]
     assert all(entry.encode() == replicas[-1].history.leaves[entry.seq - 1] for entry in found)
     return [entry.seq for entry in found]

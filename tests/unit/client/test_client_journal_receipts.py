@@ -1,4 +1,4 @@
-"""A client takes one replica's receipt if it holds, and never one replica's refusal."""
+"""A client accepts a valid receipt from a single replica, but never a single replica's refusal."""
 
 import asyncio
 from collections.abc import Callable
@@ -39,7 +39,10 @@ def brisk(monkeypatch) -> None:
 
 
 class Replicas:
-    """Each gives a file, bytes, a refusal, or nothing; or has a function of the question.  Replica 0 is asked first."""
+    """Scripted replicas, of which replica 0 is asked first.
+
+    Each answer is a file, bytes, a refusal, None for no answer, or a function of the request.
+    """
 
     def __init__(self, world: Consortium, *answers: Any, epoch: int = 0) -> None:
         self.epochs = Epochs(world.configs[: epoch + 1], world.epochs.proofs[:epoch])

@@ -1,4 +1,4 @@
-"""A lease at the holder: renewed in time, and known to be lost before the cluster ends the lease."""
+"""The holder renews its lease in time, and knows that it is lost before the cluster expires it."""
 
 import asyncio
 from contextlib import suppress
@@ -21,7 +21,7 @@ turn = partial(asyncio.sleep, 0)
 
 
 class Cluster(KeyValueClient):
-    """The service, asked by a client whose clock and connection the test holds."""
+    """The service, behind a client whose clock and connection the test controls."""
 
     def __init__(self) -> None:
         self.service = Service()
@@ -109,7 +109,7 @@ async def test_a_renewal_counts_from_when_it_was_sent(cluster):
 
 
 async def test_a_process_that_was_paused_sees_at_once_that_its_lease_may_be_over(cluster):
-    """No timer has run yet; and a renewal that succeeds in spite of all does not bring the lease back."""
+    """No timer has fired yet, and even a later successful renewal does not bring the lease back."""
     lease = Lease(cluster, 10)
     await lease.begin()
     cluster.now_s += 10

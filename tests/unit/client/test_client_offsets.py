@@ -1,4 +1,4 @@
-"""Offsets and revisions are two counters, and the SDK does not take the one for the other."""
+"""Offsets and revisions are separate counters, and the SDK does not confuse them."""
 
 import json
 import pickle

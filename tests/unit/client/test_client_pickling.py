@@ -19,7 +19,7 @@ def errors_below(kind: type[BftError]) -> Iterator[type[BftError]]:
 
 
 def example_of(kind: type[BftError]) -> BftError:
-    """An error made with every parameter that its constructor has."""
+    """Build an error, passing every parameter of its constructor."""
     if kind.__init__ is Exception.__init__:
         return kind("text")
     positional, named = [], {}

@@ -1,4 +1,4 @@
-"""Which requests a client shows to all replicas at once."""
+"""Which requests a client broadcasts to all replicas on the first attempt."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.unit.client.world import World
 
 @pytest.fixture
 def probe() -> PrimaryProbe:
-    """Of a client whose requests took 5 ms so far."""
+    """The probe of a client whose requests have taken 5 ms so far."""
     probe = PrimaryProbe(lambda: 0.5)
     for to_all in (True, False) * 20:
         probe.observe(0.005, to_all=to_all, retried=False)

@@ -1,4 +1,4 @@
-"""Fast reads: which answers a client believes, and the counter-examples to everything less."""
+"""Fast reads: which answers a client accepts, with counter-examples for every weaker rule."""
 
 import random
 
@@ -63,10 +63,10 @@ def test_a_replica_that_has_caught_up_does_not_lend_its_new_state_to_its_old_ans
 
 
 def test_equal_results_of_a_quorum_are_not_enough():
-    """A key was written (seq 6, completed) and written back (seq 10, known to replica 0 alone so far).
+    """A key was changed (seq 6, completed) and changed back (seq 10, so far known only to replica 0).
 
-    Replica 0 is ahead, replica 1 behind, and both say what was there at first; 3 lies in their favour.  Only one of
-    the three answers is known to be recent, and that answer could be the lie.
+    Replica 0 is ahead and replica 1 is behind, so both report the original value; replica 3 lies to agree with them.
+    Only one of the three answers is known to be recent, and that answer could be the lie.
     """
     assert asked((0, 10, b"first"), (1, 5, b"first"), (3, 5, b"first"), (2, 7, b"second")) is None
 
@@ -108,7 +108,7 @@ def test_no_f_liars_make_a_client_believe_what_no_correct_replica_answered(n, da
         assert agreed in {b"%d" % seq for seq in honest}
 
 
-# --- linearizability, by brute force: correct replicas of one register that execute whenever they like
+# --- linearizability by brute force: correct replicas of one register execute at arbitrary times
 
 
 def run_of(seed: int, believe, *, waits: bool = True) -> bool:
@@ -139,7 +139,7 @@ def run_of(seed: int, believe, *, waits: bool = True) -> bool:
         if chance.random() < 0.5:
             values.append(b"b" if values[-1] == b"a" else b"a")
             mine = len(values) - 1
-            if chance.random() < 0.5:  # its client waits for the result: the liar answers at once
+            if chance.random() < 0.5:  # the client waits for the result; the liar answers immediately
                 for replica in chance.sample(range(3), FOUR.weak - 1):
                     execute(replica, mine)
                 at_least = mine
@@ -169,7 +169,7 @@ def test_reads_are_linearizable_with_a_liar_and_laggards():
 
 
 def test_reads_are_not_linearizable_if_a_replica_answers_before_executing_its_prepared_batches():
-    """Berger et al., SRDS 2021: the known counter-example, found by the search that the rule survives."""
+    """The same search that the real rule passes finds the known counter-example (Berger et al., SRDS 2021)."""
     assert not all(run_of(seed, by_the_rule, waits=False) for seed in range(1000))
 
 

@@ -1,4 +1,4 @@
-"""`client.with_receipt`: a receipt is made of the replies that a client saw, of late ones too."""
+"""`client.with_receipt` builds a receipt from the replies that the client received, including late ones."""
 
 import asyncio
 import gc
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.usefixtures("simulated_clock")
 
 
 class Scene:
-    """A client's `with_receipt` before replicas that answer as a test says."""
+    """A client's `with_receipt`, connected to replicas whose replies the test controls."""
 
     def __init__(self) -> None:
         self.world = World.registered()
@@ -98,7 +98,7 @@ async def test_without_enough_well_signed_replies_the_error_has_the_result(scene
     scene.reply(request := await scene.request(), 0, results=stored)
     scene.reply(request, 1, bad=True, results=stored)
     scene.reply(request, 2, results=stored, seq=6)  # another outcome
-    scene.world.dispatcher.on_replies(2, (signed_reply(outcome_of(request, results=stored), 3),), 0)  # another's name
+    scene.world.dispatcher.on_replies(2, (signed_reply(outcome_of(request, results=stored), 3),), 0)  # wrong sender
     with pytest.raises(bft.NoReceipt, match="executed, but no receipt") as raised:
         await put
     assert (raised.value.result, raised.value.exit_code) == (17, ExitCode.VERIFICATION)

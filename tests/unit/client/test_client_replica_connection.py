@@ -1,4 +1,4 @@
-"""A client reads each connection in turns."""
+"""A client reads each connection in time slices."""
 
 import asyncio
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from bft.net.connection import Frames, Traffic
 
 
 class Flooded:
-    """A connection with a hundred pieces, each of which takes a tenth of a turn by the test's clock."""
+    """A connection with a hundred frames, each of which uses a tenth of a time slice on the test's clock."""
 
     def __init__(self, monkeypatch) -> None:
         self.left, self.now_s, self.reason = 100, 0.0, ""

@@ -20,7 +20,7 @@ def test_the_retransmission_timeout_follows_the_measured_round_trips():
 
 @given(st.floats(0, 3.5), st.floats(0, 0.24))
 def test_after_many_equal_round_trips_a_hiccup_is_waited_for(usual, hiccup):
-    """RFC 6298 §2.3: RTO = SRTT + max(G, 4 RTTVAR); without G the variation of equal samples goes to nothing."""
+    """RFC 6298 §2.3: RTO = SRTT + max(G, 4 RTTVAR); without G, identical samples shrink the margin to zero."""
     round_trip = RoundTrip()
     for _ in range(200):
         round_trip.observe(usual)

@@ -1,4 +1,4 @@
-"""A revoked client learns of the revocation, and believes no single replica."""
+"""A revoked client learns of its revocation, but never trusts a single replica's report."""
 
 from bft.client._bundler import PendingCall
 from bft.client._errors import NotAuthorised

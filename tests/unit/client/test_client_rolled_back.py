@@ -1,4 +1,4 @@
-"""A client refuses a quorum that is behind what it has seen, and never a cluster with one lagging or lying replica."""
+"""A client rejects a quorum that is behind a batch it has seen, but tolerates one lagging or lying replica."""
 
 from bft.client.protocol.latest_seen import LatestSeen
 from bft.core.quorum import Quorums

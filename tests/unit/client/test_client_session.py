@@ -1,4 +1,4 @@
-"""Numbers of a session: without gaps, within the window."""
+"""A session's request numbers have no gaps and stay within the window."""
 
 import pytest
 from hypothesis import given

@@ -102,7 +102,7 @@ async def test_an_answer_on_another_replicas_connection_is_none():
 
 
 async def test_the_replicas_are_asked_in_turn():
-    """Only every second replica was asked, because a read took two numbers from the counter that chose the replica."""
+    """Regression: only every other replica was asked, because each read advanced the selecting counter twice."""
     replicas = Replicas(*[GOOD] * 4)
     for _ in range(4):
         await replicas.prove()

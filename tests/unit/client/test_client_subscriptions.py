@@ -1,4 +1,4 @@
-"""A client's subscriptions against real states that lag and against liars, on a simulated clock and network."""
+"""Client subscriptions against lagging and lying replicas with real state, on a simulated clock and network."""
 
 import asyncio
 import random
@@ -28,7 +28,7 @@ from tests.simulated_clock import skip_waits
 
 LIMITS = Limits.of(Parameters(n=4))
 DELAY_S = 0.001
-Lie = Callable[[bytes, int], bytes | None]  # of the true result and the offset that was asked for; None: silence
+Lie = Callable[[bytes, int], bytes | None]  # maps the true result and the requested offset to an answer, or None
 
 
 class Club(Emitter):
@@ -57,9 +57,9 @@ class Connection:
 
 
 class Replica:
-    """The watches of a real replica, whose core, accounts and outgoing frames this class stands for.
+    """A real replica's watches, with this class standing in for its core, accounts and outgoing frames.
 
-    A liar answers at once, and claims that the question has no news for ever.
+    A lying replica answers immediately and claims that the subscription will never have new events.
     """
 
     readable, last_prepared = True, 0
@@ -123,7 +123,7 @@ class Cluster:
         self.told = 0  # the offset of the last `Progress`
         self.events: list[ServiceEvent] = []
         self._delay_s = delay_s
-        self._connections: list[list[Callable[[], None]]] = [[] for _ in range(n)]  # the frames under way
+        self._connections: list[list[Callable[[], None]]] = [[] for _ in range(n)]  # the frames in flight
 
     def execute(self, *operations: bytes, at: tuple[int, ...] | None = None) -> None:
         self.history += operations
@@ -131,7 +131,7 @@ class Cluster:
             self.replicas[number].execute(self.history)
 
     async def subscribe(self, count: int, since: int = 1, *, progress: bool = False) -> None:
-        """Take so many events of the topic `a`."""
+        """Receive events on topic `a` until there are `count` of them."""
         feed: Feed[ServiceEvent | Progress] = TopicFeed(b"a", since)
         async with aclosing(self.watches.follow(feed, since, progress=progress)) as items:
             while len(self.events) < count:
@@ -176,7 +176,7 @@ class Cluster:
         return replica
 
     def _carry(self, number: int, arrive: Callable[[], None]) -> None:
-        """In order, unless the connection ends."""
+        """Deliver a frame in order, unless the connection closes first."""
         connection = self._connections[number]
         connection.append(arrive)
         loop = asyncio.get_running_loop()
@@ -188,7 +188,7 @@ def silence(true: bytes, since: int) -> None:
 
 
 def refusal(true: bytes = b"", since: int = 0) -> bytes:
-    """The very bytes with which a correct replica refuses."""
+    """The exact bytes of a correct replica's refusal."""
     return (
         ReplicatedState(Club())
         .reads.poll_events(Subscription(1, 1, b"a").encode(), client=b"", client_name="ada")
@@ -227,7 +227,7 @@ def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_co
     true = cast("EventPage", decode_answer(answer[1:])).events
 
     def corrupt(cluster: Cluster) -> None:
-        """f liars, and f correct replicas that have executed nothing yet."""
+        """Make f replicas lie, and leave f correct replicas with nothing executed yet."""
         n = len(cluster.replicas)
         numbers, f = rng.sample(range(n), n), Quorums.of(n).f
         for number in numbers[:f]:

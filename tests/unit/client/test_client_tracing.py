@@ -1,4 +1,4 @@
-"""Spans of calls, with OpenTelemetry's API and without it."""
+"""Tracing spans for calls, with and without the OpenTelemetry API."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The public face: `import bft`."""
+"""The public API: `import bft`."""
 
 import inspect
 import re
@@ -95,7 +95,7 @@ def test_no_call_of_an_administrator_is_a_method_of_a_client():
 
 
 def test_only_the_simulator_imports_a_private_module_of_the_client():
-    """It runs the real dispatcher of the SDK."""
+    """The simulator runs the SDK's real dispatcher."""
     sources = [path for top in ("bft", "bench", "deploy", "docs") for path in (ROOT / top).rglob("*.py")]
     users = {path for path in sources if re.search(r"bft\.client(\.| import (.*, )?)_[a-z]", path.read_text())}
     assert {path.relative_to(ROOT).parts[:2] for path in users} == {("bft", "client"), ("bft", "sim")}

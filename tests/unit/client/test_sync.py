@@ -1,4 +1,4 @@
-"""The thread behind a blocking client: nothing that a program does, or forgets, blocks the thread for ever."""
+"""The background thread of a blocking client never hangs, no matter what the application does or forgets."""
 
 import gc
 import threading
@@ -58,7 +58,7 @@ def test_a_forgotten_watch_may_be_finished_by_a_garbage_collector_on_the_clients
     try:
         forgotten: list[Any] = [client.watch()]
         assert next(forgotten[0]) == 0
-        forgotten.append(forgotten)  # a circle, which only the garbage collector finds
+        forgotten.append(forgotten)  # a reference cycle, which only the garbage collector frees
         del forgotten
         assert client.store_status() == 1
         on_the_clients_thread(client, gc.collect)

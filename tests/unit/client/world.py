@@ -1,4 +1,4 @@
-"""A dispatcher with scripted connections, waiters without an event loop, and replicas that are a few lines."""
+"""A dispatcher with scripted connections, waiters that need no event loop, and minimal fake replicas."""
 
 from dataclasses import dataclass, field
 
@@ -28,7 +28,7 @@ TIME_NS = 1_800_000_000 * 10**9
 
 
 class Waiter:
-    """Stands for an asyncio.Future."""
+    """A stand-in for an asyncio.Future."""
 
     def __init__(self) -> None:
         self.result: Result | None = None
@@ -59,7 +59,7 @@ class Waiter:
 
 @dataclass
 class FakeConnections:
-    """Decodes what is sent; every connection is up unless it is down."""
+    """Decodes the frames that are sent; every connection is up unless it is listed in `down`."""
 
     limits: Limits
     n: int
@@ -86,7 +86,7 @@ class FakeConnections:
 
 
 def cluster_of(parameters: Parameters, name: str = "test", *, epoch: int = 0) -> ClusterConfig:
-    """A cluster of `REPLICA_KEYS` that nobody could connect to."""
+    """A cluster with `REPLICA_KEYS` and unreachable addresses."""
     nowhere = Address("127.0.0.1", 1)
     keys = [key.public.raw for key in REPLICA_KEYS[: parameters.n]]
     replicas = tuple(ReplicaEntry(replica, key, nowhere, nowhere, nowhere) for replica, key in enumerate(keys))
@@ -94,7 +94,7 @@ def cluster_of(parameters: Parameters, name: str = "test", *, epoch: int = 0) ->
 
 
 class World:
-    """One client and what n replicas would answer it; `now` moves by hand, no jitter, and no request is audited."""
+    """One client and the answers of n replicas.  Tests advance `now`; there is no jitter and no probing."""
 
     def __init__(self, n: int = 4, *, session_window: int = 128, chance=lambda: 1.0, **settings) -> None:
         parameters = Parameters(n=n, session_window=session_window)
@@ -152,7 +152,7 @@ class World:
         return receivers
 
     def pass_time(self, seconds: float) -> None:
-        """As an event loop would: deadlines fire one after the other."""
+        """Advance the clock, firing deadlines in order as an event loop would."""
         end = self.now + seconds
         while self.dispatcher.next_deadline <= end:
             self.now = max(self.now, self.dispatcher.next_deadline)
@@ -169,7 +169,10 @@ class World:
         seq: int | None = None,
         view: int = 0,
     ) -> None:
-        """By default the request was ordered after all that the client has seen; a call in batch 5 at the earliest."""
+        """Reply to a request.
+
+        By default it is ordered after everything that the client has seen, and a call no earlier than batch 5.
+        """
         if seq is None:
             earliest = 1 if request.message.kind is RequestKind.REGISTER else 5
             seq = self._seqs.setdefault(request.digest, max(earliest, self.dispatcher.seen.seq + 1))

@@ -1,4 +1,4 @@
-"""A cluster of four, its keys, and one genuine message of every kind, for the tests of the gate."""
+"""A cluster of four, its keys, and one genuine message of every kind, for the authenticator's tests."""
 
 from typing import Any, TypeVar
 
@@ -59,7 +59,7 @@ def request(number: int = 1, signer: KeySigner = CLIENT, client: bytes = CLIENT_
 
 
 def forged(statement: Authenticated[S]) -> Authenticated[S]:
-    """The same statement under a signature that nobody made."""
+    """The same statement with an invalid signature."""
     return replace(statement, signature=bytes([statement.signature[0] ^ 1]) + statement.signature[1:])
 
 

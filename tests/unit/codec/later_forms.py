@@ -1,4 +1,4 @@
-"""Two forms that exist only in tests, as if wire version 12 had added them."""
+"""Two message types that exist only in tests, as if wire version 12 had added them."""
 
 from enum import IntEnum
 from typing import Annotated, Any, cast
@@ -37,7 +37,7 @@ _SHAPE = Shape("short new-view", view=NATURAL, view_changes=array(DIGEST, 0, 4),
 
 
 def add_later_forms(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Teach the codec both forms until the test ends."""
+    """Register both message types with the codec until the test ends."""
 
     def enter(table: Any, key: object, value: object) -> None:
         monkeypatch.setitem(table, key, value)

@@ -1,4 +1,4 @@
-"""The gate lets a message through only if every signature that the message depends on holds."""
+"""The authenticator accepts a message only if every signature that it depends on is valid."""
 
 from collections.abc import Callable
 from typing import Any, ClassVar
@@ -131,14 +131,14 @@ NESTED_FORGERIES: dict[str, Callable[[], Any]] = {
 
 
 class TestBodies:
-    """A request that a certified digest proves needs no verification of its signature."""
+    """A request covered by a certified digest does not need its signature verified."""
 
     def test_the_requests_of_a_body_are_not_verified(self):
         bodies = Bodies((BATCH, Batch(1, (forged(request(9)),))))
         assert open_at(gate(), bodies) == bodies
 
     def test_the_digest_of_a_body_tells_a_forged_request(self):
-        """The core takes a body for the digest that a quorum prepared: this is another."""
+        """The core accepts a body only if it has the digest that a quorum prepared, and this body does not."""
         first, *rest = BATCH.requests
         opened = open_at(gate(), Bodies((Batch(BATCH.time_ns, (forged(first), *rest)),)))
         assert isinstance(opened, Bodies)
@@ -203,12 +203,12 @@ class TestDomains:
         assert "did not sign" in refusal(MESSAGES[name], gate(other))
 
     def test_a_signature_for_one_type_does_not_hold_for_another(self):
-        """A header and a COMMIT of the same numbers have the same payload: the type alone keeps them apart."""
+        """A header and a COMMIT with the same fields have the same payload; only the type distinguishes them."""
         header = SIGNERS[1].sign(PrePrepare(5, 9, D, 1))
         commit = Commit(5, 9, D, 1)
         assert encode_payload(commit) == header.payload
         authenticator = gate()
-        open_at(authenticator, Proposal(header, Batch(0, ())))  # so that the header is known
+        open_at(authenticator, Proposal(header, Batch(0, ())))  # so that the header is cached
         assert "did not sign" in refusal(Authenticated(commit, header.payload, header.signature), authenticator)
 
 
@@ -305,7 +305,7 @@ class TestWhatIsKnown:
     def test_a_request_that_a_proposal_repeats_is_verified_once(self):
         authenticator = gate()
         open_at(authenticator, Proposal(HEADER, Batch(1, (request(1),) * 5)))
-        assert authenticator.verifications == 2  # with the header
+        assert authenticator.verifications == 2  # including the header
 
     def test_a_forged_envelope_costs_one_verification_whatever_is_in_it(self):
         authenticator = gate()

@@ -1,4 +1,4 @@
-"""The SDK checks who sent a reply, and whether the reply is fit for a receipt."""
+"""The SDK checks who sent a reply, and whether the reply can be used in a receipt."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,6 +1,6 @@
-"""A message that is invalid whatever the signatures say is refused before any signature is verified.
+"""A structurally invalid message is rejected before any signature is verified.
 
-Every signature here is genuine: the structure alone is wrong.
+Every signature here is genuine; only the structure is wrong.
 """
 
 from collections.abc import Iterable, Mapping
@@ -51,7 +51,7 @@ from tests.unit.codec.auth_messages import (
     sign,
 )
 
-E = bytes(32)  # another digest than D
+E = bytes(32)  # a digest that differs from D
 HIGH = LOW + PARAMETERS.window
 NOT_OWN = "sent a proposal that claims"
 VIEW_CHANGE = "invalid VIEW-CHANGE"
@@ -63,7 +63,7 @@ EVIDENCE = "no conflict"
 
 @pytest.fixture
 def verified(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """The signatures that the gate verified."""
+    """The signatures that the authenticator verified."""
     seen: list[bytes] = []
 
     def recording(public_raw: bytes, data: bytes, signature: bytes) -> bool:
@@ -273,7 +273,7 @@ class TestUnfounded:
 
     @pytest.mark.parametrize("name", UNFOUNDED)
     def test_every_signature_of_it_is_genuine(self, name, verified, monkeypatch):
-        """So the tests above refused nothing but the structure."""
+        """This shows that the test above rejects these messages only because of their structure."""
         monkeypatch.setattr(bft.codec.auth.Authenticator, "_structure_error", lambda *_: None)
         message, _ = UNFOUNDED[name]
         assert open_at(gate(), message) == message

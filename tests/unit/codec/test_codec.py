@@ -1,4 +1,4 @@
-"""The reader takes the one canonical encoding of a well-shaped message and nothing else."""
+"""The decoder accepts only the canonical encoding of a well-formed message."""
 
 import dataclasses
 import tracemalloc
@@ -288,7 +288,7 @@ class TestWhoSigns:
 
 
 class TestCounts:
-    """Each limit: the most that is allowed passes, one more does not."""
+    """For each limit, the maximum is accepted and one more is rejected."""
 
     @staticmethod
     def check(make, most):
@@ -314,7 +314,7 @@ class TestCounts:
         first = signed(replace(REQUEST, operations=(bytes(600),)))
         around = len(first.payload) - 600
         rest = PARAMETERS.batch_bytes_max - len(first.payload) - around
-        assert rest > 255  # where the head of the bytes has the same length as around the first
+        assert rest > 255  # so that both operations have length prefixes of the same size
         self.check(
             lambda size: Proposal(HEADER, Batch(1, (first, signed(replace(REQUEST, operations=(bytes(size),)))))), rest
         )
@@ -445,7 +445,7 @@ def test_a_statement_that_occurs_often_is_claimed_once():
 
 
 class TestProvenRequests:
-    """A quorum vouches for the digest of a body or certified batch, so the batch's requests are no claims."""
+    """A quorum vouches for the digest of a body or certified batch, so its requests need no verification."""
 
     BATCH = Batch(1, (signed(REQUEST), signed(replace(REQUEST, number=3))))
     CARRIERS = (Bodies((BATCH,)), Batches((CertifiedBatch(BATCH, (signed(COMMIT),)),)))
@@ -483,7 +483,7 @@ class TestProvenRequests:
 
 
 class TestResults:
-    """An outcome has one result an operation, or fewer: `result_bytes_max` was reached."""
+    """An outcome has one result per operation, or fewer if `result_bytes_max` was reached."""
 
     @staticmethod
     def reply(results):
@@ -549,7 +549,7 @@ def test_a_status_is_as_long_as_its_bound_allows():
 
 
 def nested_arrays(size: int) -> bytes:
-    """Arrays of two arrays, in about as many bytes."""
+    """A binary tree of nested arrays, about `size` bytes long."""
     tree = b"\x90"
     while 2 * len(tree) < size:
         tree = b"\x92" + tree + tree
@@ -569,7 +569,7 @@ def test_a_message_is_refused_at_the_first_array_that_has_no_place_in_it(kind, b
 
 
 def endless() -> list[object]:
-    """Too deep for every Python: how deep a finite value may be depends on the version."""
+    """A list that contains itself, because the depth limit for finite values depends on the Python version."""
     value: list[object] = []
     value.append(value)
     return value

@@ -1,6 +1,6 @@
-"""docs/reference/protocol.md says what the code does.
+"""docs/reference/protocol.md matches the code.
 
-`python tests/unit/codec/test_codec_document.py` prints the example anew.
+Run `python tests/unit/codec/test_codec_document.py` to regenerate the example.
 """
 
 from pathlib import Path
@@ -70,4 +70,4 @@ def test_every_status_is_in_the_document(status):
 
 
 if __name__ == "__main__":
-    print(worked_example())  # noqa: T201 - printing it is what this is for
+    print(worked_example())  # noqa: T201 - the script exists to print the example

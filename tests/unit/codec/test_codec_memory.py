@@ -1,4 +1,4 @@
-"""A decoded message takes no more memory than its footprint, and no frame takes much more while it is read."""
+"""A decoded message stays within its estimated footprint, and decoding a frame does not use much more memory."""
 
 from contextlib import suppress
 from typing import Any
@@ -31,7 +31,7 @@ def batch_of(requests: int, operations: int, size: int) -> m.Batch:
 
 
 def largest_view_change(view: int) -> m.Authenticated[m.ViewChange]:
-    """The primary gave each backup a header with another signature."""
+    """The primary gave each backup a header with a different signature."""
     certificates = []
     for seq in range(BIG, BIG + PARAMETERS.window):
         headers = [signed(m.PrePrepare(view, seq, bytes(32), 0), signature) for signature in range(4)]
@@ -103,7 +103,7 @@ def test_an_answer_is_one_batch_or_several_small_ones() -> None:
 
 @pytest.mark.parametrize("kind", [MessageType.BATCHES, MessageType.BODIES])
 def test_a_frame_full_of_short_items_is_refused_before_they_fill_the_memory(kind: MessageType) -> None:
-    """Each item of three bytes takes sixty."""
+    """Each three-byte item would use sixty bytes of memory."""
     block = (("ab",) * 256,) * 256
     body = pack(((block,) * (LIMITS.peer[kind] // len(pack(block))),))
     with traced() as memory, suppress(InvalidMessage):

@@ -1,4 +1,4 @@
-"""Frames out of a stream: limits before allocation, linear time."""
+"""Splitting a stream into frames takes linear time, and checks limits before allocating."""
 
 import tracemalloc
 
@@ -109,7 +109,7 @@ def test_a_refused_stream_is_refused_again():
 
 
 class CountingSplitter(FrameSplitter):
-    """Counts how often the stream is looked at."""
+    """Counts how often the stream is scanned."""
 
     __slots__ = ("looks",)
 
@@ -123,7 +123,7 @@ class CountingSplitter(FrameSplitter):
 
 
 def test_a_large_frame_that_drips_in_is_looked_at_a_bounded_number_of_times():
-    """Linear time: the pieces in between are appended, and nothing else."""
+    """Intermediate pieces are only appended, so the total time is linear."""
     splitter = CountingSplitter(BOUNDS)
     stream = frame(MessageType.PROPOSAL, bytes(BIG))
     frames = [f for at in range(0, len(stream), 100) for f in splitter.feed(stream[at : at + 100])]

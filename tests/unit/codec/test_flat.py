@@ -38,7 +38,8 @@ from bft_crypto.certificates import Role
 LIMITS = Limits.of(Parameters(n=4))
 BIG = 2**64 - 1
 
-# The largest message that 0.1.0 accepts, in numbers, because a released limit must not follow a changed constant.
+# The largest messages that 0.1.0 accepts.  The sizes are literals, so that changing a constant cannot change a released
+# limit.
 LARGEST = [
     ("peer", Hello("c" * 64, BIG, Role.REPLICA, "n" * 64, (("k" * 48, "v" * 48),) * 80)),
     ("peer", QueryStable(BIG, BIG, BIG)),

@@ -1,4 +1,4 @@
-"""A frame carries the wire version that introduced its type, and passes only where that version was agreed."""
+"""A frame carries the wire version that introduced its type, and is accepted only if the connection supports it."""
 
 import pytest
 

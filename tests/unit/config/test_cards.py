@@ -1,4 +1,4 @@
-"""A card is believed only as its administrator signed it, as bytes and as a file."""
+"""A card, as bytes or as a file, is accepted only exactly as its administrator signed it."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ def card(tmp_path_factory) -> Card:
 
 
 def signed(body: bytes) -> bytes:
-    """Any bytes, under the administrator's signature."""
+    """Append the administrator's signature to arbitrary bytes."""
     return body + ADMINISTRATOR.sign(Domain("", 0).signing_input(MemberStatement.CARD, body))
 
 
@@ -62,7 +62,7 @@ def test_a_card_with_any_byte_altered_cut_or_added_is_refused(card):
 
 @given(st.binary(max_size=200))
 def test_any_bytes_are_refused_with_the_same_words_even_if_signed(noise):
-    """The words become a result in the replicated state."""
+    """The error message becomes a result in the replicated state."""
     for hostile in (noise, signed(noise)):
         with pytest.raises(ValueError, match=r"^this is no card$"):
             Card.decode(hostile)

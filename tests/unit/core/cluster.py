@@ -1,4 +1,4 @@
-"""Replica cores that hear each other without delay."""
+"""A cluster of replica cores that exchange messages without delay."""
 
 from typing import Any
 
@@ -10,14 +10,14 @@ from tests.paper.stage import TENANT, Stage
 
 
 class Cluster:
-    """``n`` replicas; the replicas in ``dead`` receive and send nothing."""
+    """A cluster of ``n`` replicas. Those in ``dead`` neither send nor receive anything."""
 
     def __init__(self, n: int, *, dead: tuple[int, ...] = ()) -> None:
         self.stages = [Stage(n=n, me=replica) for replica in range(n)]
         for stage in self.stages:
             stage.heard.clear()
         self.dead = set(dead)
-        self.signed = [0] * n  # how many own statements each replica sent since losing the disk
+        self.signed = [0] * n  # the statements that each replica has signed and sent since it lost its disk
 
     @property
     def alive(self) -> dict[int, Stage]:
@@ -35,17 +35,17 @@ class Cluster:
         self._deliver([(replica, effect) for effect in self.stages[replica].step(event)])
 
     def order(self, number: int) -> None:
-        """A client sends a request to all."""
+        """Send a client request to all live replicas."""
         for replica in self.alive:
             self.tell(replica, ClientRequest(self.stages[0].request(number), TENANT))
 
     def pass_time(self, nanoseconds: int) -> None:
         for _ in range(nanoseconds // (100 * MS)):
-            # All first: a message must not arrive before it was sent.
+            # Advance all clocks before delivering, so that no message arrives before it was sent.
             self._deliver([(at, effect) for at, stage in self.alive.items() for effect in stage.wait(100 * MS)])
 
     def lose_disk(self, *replicas: int) -> None:
-        """The given replicas restart at the same time with nothing on disk."""
+        """Restart the given replicas at the same time, with empty disks."""
         started = []
         for replica in replicas:
             stage = self.stages[replica]

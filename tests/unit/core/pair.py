@@ -22,7 +22,7 @@ HONEST, WRONG = 1, 2
 
 
 class Register(StateMachine):
-    """Stores a key for each operation; with ``wrong`` the service computes another state than the peers."""
+    """A service that stores a key per operation. While ``wrong`` is set, its state diverges from that of its peers."""
 
     def __init__(self) -> None:
         self.wrong = False
@@ -33,7 +33,7 @@ class Register(StateMachine):
 
 
 class Pair:
-    """A correct backup, and a backup with a service that is wrong at some batches; the test plays the other two."""
+    """A correct backup and one whose service misbehaves in chosen batches. The test acts as the other two replicas."""
 
     def __init__(self, **parameters: Any) -> None:
         self.service = Register()
@@ -58,7 +58,7 @@ class Pair:
         self.service.wrong = False
 
     def catch_up(self, first: int, last: int) -> None:
-        """Both fetch the certified batches from replica 0, and execute the batches."""
+        """Make both backups fetch the certified batches from replica 0 and execute them."""
         for stage in (self.honest, self.wrong):
             batches = [Batch(10**18, (stage.request(s, session=self._session(stage)),)) for s in range(first, last + 1)]
             certified = tuple(
@@ -77,7 +77,7 @@ class Pair:
         )
 
     def serve(self, happened: list[Any]) -> list[Any]:
-        """Answer every FETCH-STATE from the honest replica's state until no more come; the effects."""
+        """Answer every FETCH-STATE from the honest replica's state until no more are sent, and return the effects."""
         all_of_it: list[Any] = []
         while asked := [e for e in happened if isinstance(e, effects.Send) and isinstance(e.message, FetchState)]:
             happened = []

@@ -1,4 +1,4 @@
-"""Everything that a test of one part of a replica needs around that part."""
+"""Helpers for testing a single component of a replica in isolation."""
 
 from typing import Any
 
@@ -11,16 +11,16 @@ from bft.sim.signatures.symbolic import Registry, SymbolicSigner
 
 
 def new_context(me: int = 0, *, n: int = 4, registry: Registry | None = None, **overrides: Any) -> ReplicaContext:
-    """The context of replica ``me``, at time 0."""
+    """Return a context for replica ``me`` at time 0."""
     return ReplicaContext(me, Parameters(n=n, **overrides), SymbolicSigner(registry or Registry(n), me))
 
 
 def set_time(context: ReplicaContext, now_ns: int) -> None:
-    """Begin another event."""
+    """Start a new event at the given time."""
     context.begin(Instant(now_ns, 0))
 
 
 def last_rejection(context: ReplicaContext) -> Rejection | None:
-    """Why the part rejected a message in the current event; None if no message was rejected."""
+    """Return the reason for the last rejection in the current event, or None if nothing was rejected."""
     reasons = [effect.reason for effect in context.effects if isinstance(effect, Rejected)]
     return reasons[-1] if reasons else None

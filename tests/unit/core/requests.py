@@ -1,4 +1,4 @@
-"""Signed requests of clients, and the outcomes of the requests."""
+"""Helpers that build signed client requests and extract their outcomes."""
 
 from typing import Any
 
@@ -7,11 +7,11 @@ from bft.protocol.messages import Authenticated, ClientKey, Outcome, Reply, Requ
 from bft.sim.signatures.symbolic import ClientSigner, Registry, symbolic_certificate
 from tests.paper.stage import CLIENT
 
-SESSION = 1 << 16  # the one that the first request of batch 1 opens
+SESSION = 1 << 16  # the session opened by the first request of batch 1
 
 
 def register(nonce: int = 1, *, client: ClientKey = CLIENT, session: int = 0) -> Authenticated[Request]:
-    """A client asks for a session; the value of ``session`` does not count."""
+    """Return a request that opens a session. Replicas ignore the value of ``session``."""
     return operation(nonce, symbolic_certificate(client), kind=RequestKind.REGISTER, client=client, session=session)
 
 
@@ -23,11 +23,11 @@ def operation(
     session: int = SESSION,
     acked: int = 0,
 ) -> Authenticated[Request]:
-    """A client's request in a session."""
+    """Return a signed request within a session."""
     request = Request(client, session, number, acked, kind, operations or (b"operation",))
     return ClientSigner(Registry(4), client).sign(request)
 
 
 def outcomes(happened: list[Any]) -> list[Outcome]:
-    """The outcomes that the replica told clients."""
+    """Return the outcomes that the replica sent to clients."""
     return [e.reply.outcome for e in happened if isinstance(e, SendReply) and isinstance(e.reply, Reply)]

@@ -15,7 +15,7 @@ NONCE = 7
 
 
 class Restarted(Stage):
-    """A replica that can restart from all records, from some records, or from none."""
+    """A replica that can restart with all, some or none of its WAL records."""
 
     def again(self, *, nonce: int = NONCE, records: list[Any] | None = None, amnesiac: bool = False) -> list[Any]:
         if records is None:

@@ -1,4 +1,4 @@
-"""Several tenants with open sessions, and a service whose requests cost what the client chooses."""
+"""Several tenants with open sessions, and a service that lets the client choose the cost of a request."""
 
 from typing import Any
 
@@ -10,11 +10,11 @@ from tests.paper.stage import Stage, sent
 from tests.unit.core.requests import SESSION, operation, register
 
 TENANT_COUNT = 12
-EXPENSIVE = 400_000  # bytes of a result that make a tenant's requests large
+EXPENSIVE = 400_000  # a result of this many bytes makes the tenant's later requests count as large
 
 
 class Inflater(StateMachine):
-    """Answers with as many bytes as the operation's first four bytes say."""
+    """A service that reads the size of its result from the first four bytes of the operation."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         return bytes(int.from_bytes(operation[:4], "big"))
@@ -25,13 +25,13 @@ def key_of(tenant: int) -> bytes:
 
 
 def request_of(tenant: int, number: int, *, size: int = 4, result: int = 0) -> Authenticated[Request]:
-    """A request in the tenant's session.  Tenants from `TENANT_COUNT` on have made-up keys, and no session."""
+    """Return a request in the tenant's session. Tenants from `TENANT_COUNT` up have made-up keys and no session."""
     command = result.to_bytes(4, "big").ljust(size, b"\0")
     return operation(number, command, client=key_of(tenant), session=SESSION + tenant)
 
 
 def with_tenants(me: int, **overrides: Any) -> Stage:
-    """Replica ``me`` of 4 in view 0, after a first batch that opened a session for each tenant."""
+    """Return replica ``me`` of 4 in view 0, after a first batch has opened a session for each tenant."""
     stage = Stage(n=4, me=me, checkpoint_interval=1024, service=Inflater(), **overrides)
     registrations = [register(client=key_of(tenant)) for tenant in range(TENANT_COUNT)]
     if me:
@@ -43,7 +43,7 @@ def with_tenants(me: int, **overrides: Any) -> Stage:
 
 
 def ask(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
-    """The requests come in one round, each on its client's connection."""
+    """Deliver the requests in a single round, each on its client's connection, and return the effects."""
     events = [ClientRequest(request, symbolic_name(request.message.client)) for request in requests]
     happened = [effect for event in events for effect in stage.replica.absorb(event, stage.now)]
     happened += stage.replica.settle(stage.now)
@@ -52,7 +52,7 @@ def ask(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
 
 
 def commit(primary: Stage, happened: list[Any]) -> list[Any]:
-    """The backups vote for the proposals among ``happened``."""
+    """Let the backups vote for the proposals in ``happened``, and return the effects."""
     headers = [proposal.header.message for proposal in sent(happened, Proposal)]
     return [effect for header in headers for effect in primary._vote(header.seq, header.digest, header.view)]
 

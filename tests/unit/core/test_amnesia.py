@@ -1,4 +1,8 @@
-"""A restarted replica asks for its earlier statements, and signs nothing while a contradiction is possible."""
+"""A restarted replica asks its peers for its earlier votes, and signs nothing while it could contradict them.
+
+A replica that has lost votes is an *amnesiac*. It signs again only beyond two rejoin bounds: after the rejoin
+checkpoint H, and in a view above V. See "Restart" in docs/consensus.md.
+"""
 
 from typing import Any
 
@@ -29,8 +33,8 @@ from bft.storage.records import encode_record
 from tests.paper.stage import sent
 from tests.unit.core.restarted import NONCE, Restarted
 
-L = 8  # window of the stage
-WAITED = 500 * MS  # longer than the grace
+L = 8  # the distance between the watermarks
+WAITED = 500 * MS  # longer than the grace period
 
 
 @pytest.fixture
@@ -39,7 +43,7 @@ def stage():
 
 
 def said(new: list[Any]) -> list[str]:
-    """The signed statements that leave, by type."""
+    """Return the type names of the signed messages that were sent."""
     messages = [e.message for e in new if isinstance(e, fx.Broadcast | fx.Send)]
     return [type(m.message).__name__ for m in messages if isinstance(m, Authenticated)] + [
         "Proposal" for m in messages if isinstance(m, Proposal)
@@ -51,7 +55,10 @@ def asked(new: list[Any]) -> dict[int, QueryStable]:
 
 
 def test_the_highest_view_that_a_liar_can_claim_is_a_bound_that_can_be_written_down():
-    """Otherwise writing that record fails at every start, and a single liar keeps an amnesiac out for ever."""
+    """The view bound must stay encodable.
+
+    Otherwise writing it to the WAL would fail at every start, and a single liar could keep an amnesiac out forever.
+    """
     stage = Restarted(n=7, me=6)
     new = stage.again(records=[], amnesiac=True)
     for replica in range(5):
@@ -68,7 +75,7 @@ def test_the_highest_view_that_a_liar_can_claim_is_a_bound_that_can_be_written_d
 
 
 def prepared(stage: Restarted) -> None:
-    """Replica 1 PREPAREs a batch at 1 in view 0."""
+    """Make replica 1 send a PREPARE for sequence number 1 in view 0."""
     assert said(stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))) == ["Prepare"]
 
 
@@ -144,7 +151,7 @@ class TestAsking:
         assert fx.Send(2, ReplyStable(9, 0, GENESIS, (vote,), (change,))) in new
 
     def test_all_votes_are_returned_though_another_replica_showed_them_first(self, stage):
-        """Otherwise a liar that relays the votes before the signer makes each count twice, and half are left out."""
+        """Otherwise a liar could relay the votes first so that each counts twice, and half would be left out."""
         votes = [stage.prepare(2, seq=seq, digest=NULL_DIGEST) for seq in range(1, L + 1)]
         votes += [stage.commit(2, seq=seq, digest=NULL_DIGEST) for seq in range(1, L + 1)]
         for sender in (3, 2):
@@ -163,7 +170,7 @@ class TestAsking:
 
 
 class TestWhatCommittedBeforeTheStart:
-    """An earlier process can have signed in the next epoch only if the last batch of the epoch had committed."""
+    """Before a restart, a replica can have signed in the next epoch only if this epoch's last batch had committed."""
 
     def test_a_quorum_of_peers_shows_what_had_not_committed(self, stage):
         stage.again()
@@ -199,7 +206,7 @@ class TestAmnesia:
         assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_lost_vote_shows_amnesia_even_below_a_newer_stable_checkpoint(self, stage):
-        """Peers send the stable checkpoint at once, which says nothing about other statements that the WAL lacks."""
+        """Peers send their stable checkpoint immediately, but it does not show what else is missing from the WAL."""
         stage.again()
         stage.receive(0, StableCheckpoint(stage.certificate(8)))
         stage.answer(0, stable=8, votes=[stage.commit(1, seq=3, digest=NULL_DIGEST)])
@@ -222,7 +229,7 @@ class TestAmnesia:
         assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_lost_statement_that_is_returned_late_makes_the_replica_recover_again(self, stage):
-        """The peer that holds the statement was cut off when the other peers answered."""
+        """The peer that holds the vote was unreachable when the others answered."""
         stage.again()
         stage.answer(0)
         stage.answer(2)
@@ -246,7 +253,7 @@ class TestAmnesia:
         assert fx.AmnesiaDetected(16 + 2 * L, 3) in new
 
     def test_one_liar_cannot_raise_the_bound_on_views(self, stage):
-        """V counts from the quorum-th smallest claim, which may be the liar's until all correct replicas answered."""
+        """V is based on the quorum-th lowest reported view, which may be a lie until all correct peers answer."""
         stage = Restarted(n=7, me=1)
         stage.again(amnesiac=True)
         stage.answer(0, view=2**60)
@@ -283,7 +290,7 @@ class TestAmnesia:
         ],
     )
     def test_a_disk_copied_during_recovery_needs_new_bounds_if_the_replica_signed_later(self, stage, name, said_since):
-        """Found by seeds 401847, 403294 and 403312: H and V of the copy do not cover later statements."""
+        """Found by seeds 401847, 403294 and 403312: the H and V in the copy do not cover later votes."""
         stage.again(records=[fx.Amnesia(2 * L, 3)])
         votes, changes = said_since(stage)
         assert fx.Persist(fx.Amnesia(0, 0)) in stage.answer(0, view=5, votes=votes, changes=changes)
@@ -291,7 +298,7 @@ class TestAmnesia:
         assert fx.Persist(fx.Amnesia(2 * L, 8)) in stage.answer(3, view=5)
 
     def test_a_recovering_replica_that_restarts_asks_again_before_it_signs(self, stage):
-        """The replica is past H and above V, but the disk may be a copy, so that H and V are too low."""
+        """The replica is past H and above V, but its disk may be an old copy in which both are too low."""
         stage.again(records=[fx.Amnesia(4, 3)])
         changes = [stage.view_change(replica, view=4) for replica in (0, 2, 3)]
         stage.receive(0, stage.new_view(4, changes))
@@ -315,13 +322,13 @@ class TestAmnesia:
         assert not [e for e in stage.answer(0, votes=votes, changes=changes) if isinstance(e, fx.Persist)]
 
     def test_an_amnesiac_answers_no_question(self, stage):
-        """An amnesiac has lost the statements of the peers, so an amnesiac's answer must not count in a quorum."""
+        """An amnesiac has also lost the votes of its peers, so its answer must not count towards a quorum."""
         stage.again(amnesiac=True)
         new = stage.receive(2, QueryStable(9, 0, 0))
         assert fx.Rejected(2, "QueryStable", Rejection.UNANSWERABLE) in new
 
     def test_a_replica_that_only_restarted_answers(self, stage):
-        """Otherwise replicas that restart at the same time would wait for each other for ever."""
+        """Otherwise replicas that restart at the same time would wait for each other forever."""
         stage.again()
         new = stage.receive(2, QueryStable(9, 0, 0))
         assert fx.Send(2, ReplyStable(9, 0, GENESIS, (), ())) in new
@@ -349,10 +356,7 @@ def test_after_all_answers_a_replica_asks_no_more(stage):
 
 
 def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_rolled_back(stage):
-    """The replica entered view 2 while recovering, as the WAL shows after the second crash.
-
-    The lost vote is of view 0.
-    """
+    """The lost vote is from view 0, but by the second crash the WAL shows that the replica has entered view 2."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     before = len(stage.records)
@@ -366,9 +370,9 @@ def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_roll
 
 @pytest.mark.parametrize("moved", [False, True])
 def test_a_late_answer_makes_the_replica_recover_again_even_after_a_view_change(stage, moved):
-    """The WAL was rolled back, and the replica signed after two answers.
+    """The WAL was rolled back, and the replica resumed signing after two answers.
 
-    The third peer was cut off, and has the lost vote.
+    Only the third peer, which was unreachable, has the lost vote.
     """
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
@@ -396,7 +400,7 @@ def test_a_late_answer_with_votes_from_after_the_restart_is_no_sign_of_amnesia(s
 
 
 def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
-    """The last peer may keep an answer back until the other peers have helped the replica."""
+    """The last peer may withhold its answer until the others have helped the replica rejoin."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     stage.again(records=[])
@@ -414,9 +418,9 @@ def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
 
 
 def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its_recovery():
-    """Otherwise, with one replica faulty from now on, no checkpoint of a full window would ever become stable.
+    """Otherwise one more faulty replica could prevent every checkpoint in a full window from becoming stable.
 
-    Replica 3 stops when everything up to the high watermark is executed, before any peer has replica 3's CHECKPOINTs.
+    Here replica 3 executes up to the high watermark, but stops before any peer has received its CHECKPOINTs.
     """
     stage = Restarted(n=4, me=1)
     stage.again(records=[fx.Amnesia(4, 3)])
@@ -441,7 +445,7 @@ def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its
 
 @pytest.mark.parametrize("is_beyond_the_bound", [False, True])
 def test_an_amnesiacs_state_transfer_turns_to_newer_checkpoints_only_until_its_bound(stage, is_beyond_the_bound):
-    """Beyond H a busy cluster's checkpoints could otherwise keep the transfer from ever ending."""
+    """If it kept switching beyond H, the checkpoints of a busy cluster could prevent the transfer from finishing."""
     parameters = stage.parameters
     first = parameters.checkpoint_interval
     bound = first + 2 * parameters.window
@@ -460,7 +464,10 @@ def test_an_amnesiacs_state_transfer_turns_to_newer_checkpoints_only_until_its_b
 
 
 def test_a_slow_amnesiac_stays_with_the_milestone_although_it_is_below_its_bound(stage):
-    """Peers keep only the milestone for long.  The amnesiac left it for each newer checkpoint, and never finished."""
+    """The milestone is the only checkpoint that peers keep for long.
+
+    An amnesiac used to abandon it for every newer checkpoint, and so never finished its transfer.
+    """
     interval = stage.parameters.checkpoint_interval
     milestone = stage.parameters.thresholds.milestone_intervals * interval
     stage.again(records=[], amnesiac=True)

@@ -1,4 +1,4 @@
-"""Two replicas lose their disks at once: with f = 2 both sign again; with f = 1 both stay recovering for ever."""
+"""Two replicas lose their disks at the same time. With f = 2 both rejoin, but with f = 1 neither ever does."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from tests.unit.core.cluster import Cluster
 
 @pytest.fixture(params=[(1, 2), (0, 1), (5, 6)], ids=["two backups", "the primary and the next", "two others"])
 def struck(request: Any) -> tuple[Cluster, tuple[int, ...]]:
-    """Seven replicas of which two lost their disks after six requests."""
+    """Seven replicas, two of which have lost their disks after six requests."""
     cluster = Cluster(7)
     for number in range(1, 7):
         cluster.order(number)
@@ -46,7 +46,7 @@ def test_of_seven_the_others_go_on_while_the_two_are_recovering(struck):
 
 
 def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
-    """More than f are faulty. Nothing bounds the earlier statements of the two, and the other two are no quorum."""
+    """More than f replicas are faulty: the amnesiacs cannot bound their old votes, and the rest are not a quorum."""
     cluster = Cluster(4)
     for number in range(1, 7):
         cluster.order(number)
@@ -61,7 +61,7 @@ def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
 
 
 def test_of_four_an_answer_of_one_amnesiac_does_not_count_for_the_other() -> None:
-    """A quorum of peers must bound a replica's earlier statements, and an amnesiac cannot answer."""
+    """Bounding a replica's earlier votes requires answers from a quorum of peers, and an amnesiac cannot answer."""
     cluster = Cluster(4)
     cluster.order(1)
     cluster.lose_disk(1, 2)
@@ -73,7 +73,7 @@ def test_of_four_an_answer_of_one_amnesiac_does_not_count_for_the_other() -> Non
 
 
 def test_of_four_two_can_lose_their_disks_one_after_the_other() -> None:
-    """One at a time is within f, however often that happens."""
+    """Losing one disk at a time stays within f faults, however often it happens."""
     cluster = Cluster(4)
     for number in range(1, 7):
         cluster.order(number)

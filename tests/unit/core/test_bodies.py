@@ -1,8 +1,7 @@
-"""Bodies of batches: a Byzantine replica may prove much later that a batch was prepared (OSDI'99 §4.4).
+"""Keeping and fetching batch bodies, which a prepared certificate may refer to much later (OSDI'99 §4.4).
 
-Faulty primaries can fill the message log in each view with large batches that no correct replica sees prepared: each
-batch is accepted, and superseded in the next view.  A faulty replica may hold a prepared certificate for any such
-batch.
+In each view, a faulty primary can fill the log with large batches that correct replicas accept but never see prepared,
+and that the next view supersedes. A faulty replica may still hold a prepared certificate for any of them.
 """
 
 from typing import Any
@@ -25,7 +24,7 @@ from tests.paper.stage import Stage, sent
 
 
 def fill_view(stage: Stage, view: int, *, slots: int) -> list[Batch]:
-    """A view in which a batch is proposed and accepted at every sequence number, and nothing more happens."""
+    """Enter the view and accept a proposal in each slot, without preparing any. Return the batches."""
     if view:
         changes = [stage.view_change(r, view=view) for r in (0, 2, 3)]
         stage.receive(view % 4, stage.new_view(view, changes))
@@ -36,7 +35,7 @@ def fill_view(stage: Stage, view: int, *, slots: int) -> list[Batch]:
 
 
 def leave(stage: Stage, view: int, shown: dict[int, tuple[PreparedCertificate, ...]], by: tuple[int, ...]) -> list[Any]:
-    """The given replicas leave for a view with replica 1 as primary; returns the effects of the last VIEW-CHANGE."""
+    """Deliver VIEW-CHANGEs for a view that replica 1 leads, and return the effects of the last one."""
     happened: list[Any] = []
     for replica in by:
         happened = stage.receive(replica, stage.view_change(replica, view=view, prepared=shown.get(replica, ())))
@@ -63,7 +62,7 @@ def test_a_slot_keeps_at_most_three_bodies_after_a_crash() -> None:
 
 @pytest.mark.parametrize("crash", [False, True])
 def test_the_body_of_a_batch_that_prepared_is_served_whatever_later_views_propose_there(crash: bool) -> None:
-    """The replica's VIEW-CHANGEs show the certificate, so a primary that begins a view may need the body."""
+    """The replica's VIEW-CHANGEs contain the certificate, so a new primary may need the body."""
     stage = Stage(n=4, me=1)
     first = stage.batch(1)
     stage.receive(0, stage.proposal(seq=1, batch=first))
@@ -78,7 +77,7 @@ def test_the_body_of_a_batch_that_prepared_is_served_whatever_later_views_propos
 
 
 def forgotten(stage: Stage) -> tuple[Batch, PreparedCertificate]:
-    """A batch that replica 1 accepted in view 0 and no longer holds, and replica 3's certificate for the batch."""
+    """Return a batch that replica 1 accepted in view 0 and has since dropped, and replica 3's certificate for it."""
     (first,) = fill_view(stage, 0, slots=1)
     for view in (2, 3):
         fill_view(stage, view, slots=1)
@@ -86,7 +85,7 @@ def forgotten(stage: Stage) -> tuple[Batch, PreparedCertificate]:
 
 
 def test_a_certificate_whose_body_no_correct_replica_holds_does_not_stop_a_view() -> None:
-    """A faulty replica shows the certificate to every new primary, so the view begins with the other VIEW-CHANGEs."""
+    """A faulty replica can send the certificate to every new primary, which must then use the other VIEW-CHANGEs."""
     stage = Stage(n=4, me=1)
     first, proof = forgotten(stage)
     asked = leave(stage, 5, {3: (proof,)}, by=(2, 3))
@@ -108,7 +107,7 @@ def test_a_primary_fetches_the_body_that_a_correct_replica_shows_prepared_and_th
 
 
 def test_bodies_are_asked_for_until_all_are_here() -> None:
-    """An answer holds as many bodies as fit. The remainder is asked for at once, not a status interval later."""
+    """A reply contains as many bodies as fit. The rest are requested immediately, not a status interval later."""
     stage = Stage(n=4, me=1, checkpoint_interval=16)
     batches = [stage.batch(seq) for seq in range(1, 21)]
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=b.digest) for seq, b in enumerate(batches, start=1))
@@ -156,7 +155,7 @@ def test_a_batch_that_was_ordered_twice_is_served_until_the_second_is_dropped() 
 
 @pytest.mark.parametrize(("slowest", "served"), [(4, []), (3, [4]), (0, [1, 2, 3, 4]), (None, [1, 2, 3, 4])])
 def test_below_the_checkpoint_much_is_kept_only_for_peers_that_lack_it(slowest: int | None, served: list[int]) -> None:
-    """Otherwise one client with large values doubled the memory of every replica for as long as the cluster ran."""
+    """Keeping them all let one client with large values permanently double the memory of every replica."""
     stage = Stage(n=4, me=1, archive_settled_bytes_max=0)
     for replica, executed in ((0, 4), (2, 4), (3, slowest)):
         if executed is not None:

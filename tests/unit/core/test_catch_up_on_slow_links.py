@@ -1,4 +1,4 @@
-"""A laggard on slow links gets each block and each batch about once, also beside a faulty peer."""
+"""A lagging replica on slow links receives each block and each batch about once, even with a faulty peer."""
 
 from collections.abc import Callable
 from functools import cache
@@ -26,11 +26,11 @@ from tests.unit.core.requests import operation, register
 
 LAGGARD, FAULTY, PEERS = 1, 3, (0, 2, 3)
 STATE_BYTES = 8_100_000
-SLOW_NS = 2000  # for a byte: 4 Mbit/s
+SLOW_NS = 2000  # per byte: 4 Mbit/s
 FAST_NS = 80  # 100 Mbit/s
 LAST = 10  # the sequence number of the donor's last batch
 Answer = StateChunk | Batches
-Fault = Callable[[Answer], tuple[int, Answer | None]]  # what a faulty peer sends instead, and after how long
+Fault = Callable[[Answer], tuple[int, Answer | None]]  # maps the true reply to a delay and the faulty reply
 
 
 @cache
@@ -50,17 +50,21 @@ def size_of(answer: Answer) -> int:
 
 
 class Outcome(NamedTuple):
-    moved: float  # the bytes that correct peers sent, in states
+    moved: float  # the bytes that correct peers sent, as a multiple of the state's size
     took_ns: int
 
 
 def catch_up(
     by: str, value_bytes: int, *, byte_ns: int = SLOW_NS, is_shared: bool = False, fault: Fault | None = None
 ) -> Outcome:
-    """Each link, or one for all peers if that `is_shared`, sends one answer after the other; a faulty peer has none."""
+    """Simulate a catch-up, and return its traffic and duration.
+
+    Each link transmits one reply at a time. If `is_shared` is set, all peers share one link. A faulty peer's replies
+    bypass the links.
+    """
     interval = LAST if by == "state" else 2 * LAST
     donor, laggard = donor_of(value_bytes, interval), Stage(n=4, me=LAGGARD, checkpoint_interval=interval)
-    on_the_way: list[tuple[int, int, int, Any]] = []  # the time of arrival, a number, the peer, the message
+    on_the_way: list[tuple[int, int, int, Any]] = []  # (arrival time, tie-breaker, peer, message)
     numbers, busy_until_ns, moved = count(), dict.fromkeys(PEERS, 0), 0
 
     def send(peer: int, message: Any, size: int = 0) -> None:

@@ -1,4 +1,4 @@
-"""The vote at the high watermark waits for an earlier stable checkpoint, or for the replica's operator."""
+"""The CHECKPOINT at the high watermark is withheld until an earlier one is stable or the operator releases it."""
 
 from typing import Any
 

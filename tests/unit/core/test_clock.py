@@ -1,4 +1,7 @@
-"""The agreed clock advances as time passes at correct replicas, whatever a primary or a wall clock says."""
+"""The agreed clock follows the time that passes on correct replicas, regardless of primaries and wall clocks.
+
+A *reading* is the value of the agreed clock in a batch or a STATUS. See "Time" in docs/consensus.md.
+"""
 
 import pytest
 
@@ -12,11 +15,11 @@ from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 from tests.unit.core.cluster import Cluster
 
 HOUR = 3600 * SECOND
-AHEAD_NS = 100 * MS  # a backup votes at once for a reading so far ahead
+AHEAD_NS = 100 * MS  # a backup votes immediately for a reading that is at most this far ahead
 
 
 class Backup(Stage):
-    """Replica 1 of 4, to which the test proposes as primary 0."""
+    """Replica 1 of 4. The test acts as the primary, replica 0."""
 
     def __init__(self, checkpoint_interval: int = 4) -> None:
         super().__init__(n=4, me=1, checkpoint_interval=checkpoint_interval)
@@ -24,34 +27,34 @@ class Backup(Stage):
         self.reading_ns = self.now.wall_ns
 
     def pass_time(self, nanoseconds: int) -> None:
-        """Time passes here and at an honest primary."""
+        """Advance the time on this backup and on a correct primary."""
         self.wait(nanoseconds)
         self.reading_ns += nanoseconds
 
     def accepts(self, reading_ns: int) -> bool:
-        """Whether the backup would vote for a batch with the given reading."""
+        """Return whether the backup would vote for a batch with the given reading."""
         self.replica._context.begin(self.now)
         return self.replica._clock.is_safe(reading_ns, self.seq + 1)
 
     def propose(self, reading_ns: int, *, ahead: int = 1) -> bool:
-        """The primary proposes so many sequence numbers ahead; whether the backup accepts the batch."""
+        """Propose a batch `ahead` sequence numbers past the last executed one, and return whether it is accepted."""
         seq = self.seq + ahead
         batch = Batch(self.now.wall_ns, (self.request(seq),), (), reading_ns)
         return not rejections(self.receive(0, self.proposal(seq=seq, batch=batch)))
 
     def votes_for(self, reading_ns: int, *, ahead: int) -> bool:
-        """As `propose`; whether the backup sends its PREPARE within a second."""
+        """Like `propose`, but return whether the backup sends its PREPARE within a second."""
         self.propose(reading_ns, ahead=ahead)
         self.wait(SECOND)
         return self.seq + ahead in {vote.seq for vote in sent(self.effects, Prepare)}
 
     def complains_of(self, reading_ns: int) -> bool:
-        """The backup votes for a batch with this reading and executes it; whether the backup has complained."""
+        """Execute a batch with this reading, and return whether the backup has complained."""
         self.execute(reading_ns)
         return bool(sent(self.effects, Complaint))
 
     def catch_up(self, *, ahead_ns: int) -> None:
-        """The peers agreed on a batch with a reading ahead of the backup's, and the backup fetches the batch."""
+        """Make the backup fetch a committed batch whose reading is ahead of its own clock."""
         self.seq += 1
         for replica in (0, 2, 3):
             self.status(replica, ahead_ns=-HOUR)
@@ -62,7 +65,7 @@ class Backup(Stage):
         assert executed(happened) == [self.seq]
 
     def execute(self, reading_ns: int) -> None:
-        """A batch with this reading is agreed on and executed."""
+        """Commit and execute a batch with this reading."""
         seq = self.seq + 1
         batch = Batch(self.now.wall_ns, (self.request(seq),), (), reading_ns)
         assert not rejections(self.receive(0, self.proposal(seq=seq, batch=batch)))
@@ -80,7 +83,7 @@ class Backup(Stage):
         return self.replica._executor.time_ns
 
     def status(self, replica: int, *, ahead_ns: int) -> None:
-        """A peer that has executed as far reports a reading."""
+        """Deliver a clock reading from a peer that has executed the same batches."""
         self.receive(
             replica,
             Status(
@@ -103,7 +106,7 @@ def backup() -> Backup:
 
 
 def test_a_primary_cannot_advance_the_clock_faster_than_time_passes(backup: Backup) -> None:
-    """9, 18 and 27 seconds ahead ended a lease of 20 seconds after 2.2."""
+    """Readings that were 9, 18 and 27 seconds ahead used to end a 20-second lease after 2.2 seconds."""
     backup.pass_time(2 * SECOND)
     assert backup.accepts(backup.reading_ns)
     batch = Batch(backup.now.wall_ns, (backup.request(2),), (), backup.reading_ns + 9 * SECOND)
@@ -139,7 +142,7 @@ def test_a_backup_votes_for_a_reading_that_is_ahead_as_soon_as_the_time_has_pass
 
 
 def test_a_backup_that_executes_later_than_the_primary_votes_for_the_next_batch_later(backup: Backup) -> None:
-    """The COMMITs for batch 2 take a second to come here, and batch 3 overtakes the COMMITs."""
+    """The COMMITs for batch 2 take a second to arrive, and batch 3 overtakes them."""
     slow = backup.batch(2)
     backup.receive(0, backup.proposal(seq=2, batch=slow))
     backup.pass_time(SECOND)
@@ -160,14 +163,14 @@ def test_batches_of_300_ms_do_not_slow_the_clock(backup: Backup) -> None:
 
 
 def test_a_clock_that_is_held_back_cannot_jump_forward_afterwards(backup: Backup) -> None:
-    """A lease that begins while the clock is late would end too early."""
+    """Otherwise a lease that starts while the clock is behind would expire too early."""
     backup.pass_time(20 * SECOND)
     backup.execute(backup.reading_ns - 15 * SECOND)
     assert not backup.accepts(backup.reading_ns)
 
 
 def test_a_clock_that_is_held_back_cannot_jump_forward_while_the_batch_is_in_flight(backup: Backup) -> None:
-    """Both batches were accepted before either was executed, and a lease of 15 s ended at once."""
+    """A backup used to accept both batches before executing either, so a 15-second lease expired immediately."""
     backup.pass_time(20 * SECOND)
     assert backup.votes_for(backup.reading_ns - 15 * SECOND, ahead=1)
     assert not backup.votes_for(backup.reading_ns, ahead=2)
@@ -181,7 +184,7 @@ def test_batches_that_come_in_the_wrong_order_cannot_hide_a_jump(backup: Backup)
 
 
 def test_the_first_batches_of_a_cluster_cannot_hide_a_jump() -> None:
-    """Each reading is within the bound of the wall clock, and a lease of 50 s in the first batch would end at once."""
+    """Both readings are close enough to the wall clock, but together they would end a 50-second lease immediately."""
     backup = Backup()
     assert backup.votes_for(backup.reading_ns - 29 * SECOND, ahead=1)
     assert not backup.votes_for(backup.reading_ns + 29 * SECOND, ahead=2)
@@ -197,7 +200,7 @@ def test_a_primary_proposes_no_reading_behind_an_open_batch_that_it_could_not_vo
 
 
 def test_a_state_transfer_forgets_the_time_that_was_counted_before(backup: Backup) -> None:
-    """The batches in between may have held the clock back, and a lease may have begun in one of them."""
+    """The skipped batches may have held the clock back, and a lease may have started in one of them."""
     backup.pass_time(20 * SECOND)
     backup.replica._context.begin(backup.now)
     backup.replica._clock.on_state()
@@ -213,7 +216,7 @@ def test_after_a_state_transfer_the_time_that_f_plus_1_peers_have_reported_count
 
 
 def test_a_backup_does_not_blame_a_primary_for_the_time_that_the_one_before_took_away() -> None:
-    """The backup still lacks the old batch, so its own clock has not followed that batch down yet."""
+    """The backup has not received the old primary's batch yet, so its own clock does not reflect the lost time."""
     backup = Stage(n=4, me=3)
     first = backup.commit_batch(1)
     stopped_ns = first.clock_ns
@@ -227,7 +230,10 @@ def test_a_backup_does_not_blame_a_primary_for_the_time_that_the_one_before_took
 
 
 def test_a_liar_and_a_replica_that_was_set_back_by_an_hour_do_not_stop_the_primarys_clock() -> None:
-    """Release 0.1 counts from any reading.  Each correct primary followed it down, and was deposed for that."""
+    """One peer lies, and the other runs release 0.1, whose clock can be set back by any reading.
+
+    Every correct primary used to follow those two, and was then deposed for holding the clock back.
+    """
     primary = Stage(n=4, me=0)
     begun_ns = primary.commit_batch(1).clock_ns
     primary.wait(SECOND)
@@ -243,7 +249,7 @@ def test_a_liar_and_a_replica_that_was_set_back_by_an_hour_do_not_stop_the_prima
 
 
 def test_a_backup_counts_the_time_that_a_quorum_has_vouched_for_and_no_more(backup: Backup) -> None:
-    """Each batch that a backup fetched gave the primary another second."""
+    """Each fetched batch used to let the primary advance the clock by an extra second."""
     for _ in range(5):
         backup.catch_up(ahead_ns=SECOND)
         assert backup.accepts(backup.agreed_ns)
@@ -266,11 +272,11 @@ def test_a_backup_complains_of_a_clock_that_is_held_back_in_small_steps() -> Non
     for _ in range(14):
         complaints.append(backup.complains_of(stopped_ns))
         backup.pass_time(10 * SECOND)
-    assert complaints.index(True) == 10  # the first step counts whole, and each later one a quarter
+    assert complaints.index(True) == 10  # the first step counts in full, and each later one for a quarter
 
 
 def test_a_reading_from_long_ago_stops_the_clock_and_does_not_set_it_back(backup: Backup) -> None:
-    """Otherwise no lease would end for decades, also under the next primary."""
+    """Otherwise no lease would expire for decades, even under the next primary."""
     backup.execute(1)
     backup.pass_time(5 * SECOND)
     assert backup.accepts(backup.reading_ns)
@@ -284,7 +290,7 @@ def test_after_an_idle_hour_the_next_batch_advances_the_clock_by_an_hour(backup:
 
 
 def test_a_wall_clock_that_steps_does_not_move_the_agreed_clock() -> None:
-    """All clocks were an hour ahead for one write, and leases of 3 s were held for an hour."""
+    """Setting all wall clocks an hour ahead for one write used to make 3-second leases last for an hour."""
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
     begun_ns = primary.replica._executor.time_ns
@@ -297,7 +303,7 @@ def test_a_wall_clock_that_steps_does_not_move_the_agreed_clock() -> None:
 
 
 def test_a_batch_that_took_long_makes_the_clock_run_slow(backup: Backup) -> None:
-    """Renewing a lease meanwhile takes that long, too."""
+    """This is intended, because a lease renewal would have been delayed just as long."""
     sent_ns = backup.reading_ns
     backup.pass_time(5 * SECOND)
     backup.execute(sent_ns + 1)
@@ -306,9 +312,9 @@ def test_a_batch_that_took_long_makes_the_clock_run_slow(backup: Backup) -> None
 
 def test_a_replica_that_was_cut_off_learns_from_f_plus_1_others_how_late_it_is(backup: Backup) -> None:
     backup.pass_time(5 * SECOND)
-    backup.execute(backup.reading_ns - 5 * SECOND)  # came late, over a connection that was down
+    backup.execute(backup.reading_ns - 5 * SECOND)  # the batch arrives late because the connection was down
     backup.status(2, ahead_ns=0)
-    assert not backup.accepts(backup.reading_ns)  # one may be a liar
+    assert not backup.accepts(backup.reading_ns)  # a single peer may be lying
     backup.status(3, ahead_ns=0)
     backup.execute(backup.reading_ns)
 
@@ -320,16 +326,16 @@ def test_f_liars_cannot_advance_the_clock_with_their_status(backup: Backup) -> N
 
 
 def test_an_outage_of_the_cluster_does_not_count(backup: Backup) -> None:
-    """The clients could not renew their leases."""
+    """Clients cannot renew their leases during an outage."""
     agreed_ns = backup.agreed_ns
-    backup.now = Instant(0, backup.now.wall_ns + HOUR)  # another boot
+    backup.now = Instant(0, backup.now.wall_ns + HOUR)  # a reboot resets the monotonic clock
     backup.restart()
     assert not backup.accepts(agreed_ns + HOUR)
     assert backup.accepts(agreed_ns)
 
 
 def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
-    """A restarted backup knows the last reading only, and that reading may have been ahead already."""
+    """A restarted backup knows only the last reading, which may already have been ahead."""
     agreed_ns = backup.reading_ns + SECOND
     backup.pass_time(5 * SECOND)
     backup.execute(agreed_ns)
@@ -339,7 +345,7 @@ def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
 
 
 def test_backups_that_restarted_complain_of_a_primary_that_takes_back_an_idle_hour(backup: Backup) -> None:
-    """After an upgrade of all replicas a faulty primary could hold every lease for another hour."""
+    """Otherwise, after a rolling upgrade, a faulty primary could extend every lease by an hour."""
     stopped_ns = backup.reading_ns
     backup.pass_time(HOUR)
     backup.restart()
@@ -350,7 +356,7 @@ def test_backups_that_restarted_complain_of_a_primary_that_takes_back_an_idle_ho
 
 
 def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Backup) -> None:
-    """The liar and the restarted replica would be enough for a correct primary to propose that time."""
+    """Reports from the liar and the restarted replica would be enough to make a correct primary propose that time."""
     backup.pass_time(HOUR)
     backup.restart()
     backup.step(ClientRequest(backup.request(2), TENANT))  # a waiting replica sends STATUS often
@@ -396,7 +402,10 @@ def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_t
 
 @pytest.mark.parametrize(("executed", "passed_ns"), [(0, SECOND // 2), (1, 2 * SECOND)])
 def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int, passed_ns: int) -> None:
-    """Backups that execute a batch only in the new view count the time from then, and refused the next batch twice."""
+    """Backups that execute a batch only in the new view count time from then on.
+
+    They used to reject the next batch twice.
+    """
     primary = Stage(n=4, me=1)
     first = primary.commit_batch(1)
     proof = primary.prepared(view=0, seq=1, digest=first.digest)
@@ -421,7 +430,10 @@ def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int
 
 
 def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
-    """The primary took back the time since a batch that only some backups had executed, and those backups refused."""
+    """The primary used to discard the time since a batch that only some backups had executed.
+
+    Those backups then rejected its proposals.
+    """
     cluster = Cluster(4)
     cluster.order(1)
     cluster.pass_time(2 * SECOND)
@@ -438,7 +450,7 @@ def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
 
 
 def restart(cluster: Cluster, replica: int) -> None:
-    """The replica stops in order, so that a primary keeps its view; the replica starts again, and hears the peers."""
+    """Shut the replica down cleanly, so that a primary keeps its view, then restart it and reconnect it."""
     stage = cluster.stages[replica]
     before = len(stage.effects)
     cluster.dead.discard(replica)
@@ -485,7 +497,10 @@ def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> N
 
 
 def test_seven_replicas_go_on_when_two_are_down_and_three_restart_after_an_idle_minute() -> None:
-    """The two that kept running are too few to teach the time, and refused every reading as held back."""
+    """The two replicas that kept running are too few to vouch for the idle minute.
+
+    They used to reject every reading as held back.
+    """
     cluster = Cluster(7, dead=(6,))
     cluster.order(1)
     cluster.dead = {0, 6}
@@ -501,12 +516,12 @@ def test_seven_replicas_go_on_when_two_are_down_and_three_restart_after_an_idle_
 
 
 def pause(stage: Stage, nanoseconds: int) -> None:
-    """Time passes, and no timer fires."""
+    """Advance the time without firing any timer."""
     stage.now = Instant(stage.now.monotonic_ns + nanoseconds, stage.now.wall_ns + nanoseconds)
 
 
 def counted_s(absent: set[int], *, is_paused: bool) -> float:
-    """How far the agreed clock advances in 20 s without some replicas, and in the 3 s after their return."""
+    """Return how far the agreed clock advances during 20 s without some replicas and the 3 s after they return."""
     cluster = Cluster(4)
     cluster.order(1)
     cluster.pass_time(SECOND)
@@ -550,7 +565,7 @@ def test_a_primary_cannot_hold_the_clock_back_for_longer_after_a_pause(backup: B
 
 
 def test_a_replica_that_was_paused_reports_no_reading_while_it_reads_old_messages(backup: Backup) -> None:
-    """With that reading and a liar's, a correct primary would take back a pause of this replica alone."""
+    """Together with a lie, its outdated reading would make a correct primary discard the duration of the pause."""
     pause(backup, HOUR)
     for replica in (0, 2, 3):
         backup.status(replica, ahead_ns=0)
@@ -558,7 +573,7 @@ def test_a_replica_that_was_paused_reports_no_reading_while_it_reads_old_message
 
 
 class Lease(StateMachine):
-    """A single lease, which ends ``ttl_ns`` after the first batch."""
+    """A service with a single lease, which expires ``ttl_ns`` after the first batch."""
 
     def __init__(self, ttl_ns: int) -> None:
         self._ends_ns = Stage(n=4, me=0).now.wall_ns + ttl_ns
@@ -574,7 +589,7 @@ class Lease(StateMachine):
 
 
 class AlwaysDue(Lease):
-    """The work never ends."""
+    """A service that always has work due."""
 
     def on_due(self, ctx: Context) -> None:
         pass
@@ -609,7 +624,7 @@ def test_a_service_that_always_has_work_gets_40_empty_batches_a_second() -> None
 def test_work_that_is_due_does_not_let_a_primary_fill_the_window_with_empty_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)  # the primary has used those up
+    monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)  # no unexpected empty batches are allowed
     stage = Stage(n=4, me=1, service=AlwaysDue(0))
     begun_ns = stage.commit_batch(1).clock_ns
 
@@ -624,7 +639,7 @@ def test_work_that_is_due_does_not_let_a_primary_fill_the_window_with_empty_batc
 
 
 def test_a_batch_that_a_new_view_withholds_cannot_hide_a_jump() -> None:
-    """Otherwise a lease in the batch, which correct replicas have forgotten by now, would end at once."""
+    """Correct replicas have dropped the batch by now. A jump would make any lease in it expire immediately."""
     stage = Stage(n=4, me=1)
     first, second = stage.commit_batch(1), Batch(stage.now.wall_ns, (stage.request(2),))
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=b.digest) for seq, b in enumerate((first, second), start=1))

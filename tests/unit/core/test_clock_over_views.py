@@ -1,4 +1,4 @@
-"""No batch is prepared that would end a lease early behind the batches of another view."""
+"""A batch is not prepared if it could end a lease early once a view change inserts other batches before it."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""No replica leaves a slow primary's view alone: a quorum complains first."""
+"""A replica leaves the view of a slow primary only after a quorum has complained."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.unit.core.cluster import Cluster
 
 
 def with_reason(n: int = 7) -> Stage:
-    """Replica 1, which has found a fault of the primary."""
+    """Return replica 1 after it has detected that the primary is holding the clock back."""
     stage = Stage(n=n, me=1)
     stage.replica._clock.is_held_back = True
     stage.wait(SECOND)

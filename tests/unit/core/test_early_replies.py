@@ -1,4 +1,4 @@
-"""Which batches a replica answers early; `tests/datadriven/early_replies.txt` shows when."""
+"""Which batches receive early replies. `tests/datadriven/early_replies.txt` covers when they are sent."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ PUT = encode_put(b"key", b"value")
 
 
 class Counter(StateMachine):
-    """Counts outside the store."""
+    """A non-deterministic service, which keeps a counter outside the store."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -85,7 +85,7 @@ def test_a_replica_that_repairs_its_state_foretells_nothing():
 
 
 def test_nothing_is_foretold_after_the_last_batch_of_an_epoch():
-    """The next epoch executes another batch there."""
+    """The next epoch executes a different batch at that sequence number."""
     stage = over(registered())
     stage.order(5, operation(5, PUT))
     assert stage.replica.last_prepared == 5

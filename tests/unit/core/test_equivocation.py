@@ -1,4 +1,4 @@
-"""A replica remembers the statements of its peers, and no liar can make the replica forget a statement."""
+"""A replica remembers what its peers have signed, and a liar cannot make it forget."""
 
 import pytest
 
@@ -9,14 +9,14 @@ from tests.paper.stage import Stage
 
 @pytest.mark.parametrize("shown_first", [False, True])
 def test_a_liar_cannot_push_out_the_statements_of_another_replica(shown_first: bool) -> None:
-    """Otherwise a replica that lost its disk does not learn of the loss, and the next statement is an equivocation."""
+    """Otherwise a replica would not find out that it has lost votes, and its next vote could be an equivocation."""
     stage = Stage(n=4, me=1)
     window = stage.parameters.window
     last = stage.commit(2, view=3, seq=5, digest=b"x" * 32)
     if shown_first:
         stage.receive(3, last)
     stage.receive(2, last)
-    for seq in range(1, 2 * window + 1):  # true and old votes, which replica 3 shows again
+    for seq in range(1, 2 * window + 1):  # replica 3 replays genuine old votes
         stage.receive(3, stage.commit(2, view=0, seq=seq, digest=b"y" * 32))
     new = stage.receive(2, QueryStable(9, 0, 0))
     (reply,) = [e.message for e in new if isinstance(e, fx.Send) and isinstance(e.message, ReplyStable)]

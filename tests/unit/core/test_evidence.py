@@ -1,4 +1,4 @@
-"""A proof against a replica holds across views and restarts."""
+"""Evidence against a replica remains valid across views and restarts."""
 
 import pytest
 

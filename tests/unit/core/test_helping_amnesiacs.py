@@ -1,4 +1,8 @@
-"""Replicas help a peer that claims a lost disk, and a liar gains little by the claim."""
+"""Replicas help a peer that reports a lost disk (an *amnesiac*), but a liar gains little by pretending to be one.
+
+They order empty batches up to its rejoin checkpoint H, and move to a view above its view bound V. See "Restart" in
+docs/consensus.md.
+"""
 
 from collections.abc import Callable
 
@@ -14,7 +18,7 @@ from tests.paper.stage import Stage, left, sent
 from tests.unit.core.cluster import Cluster
 from tests.unit.core.parts import new_context, set_time
 
-L = 8  # window
+L = 8  # the distance between the watermarks
 
 
 def a_context(me: int = 0, *, n: int = 4) -> ReplicaContext:
@@ -26,7 +30,7 @@ def lost_disk(*, after: View) -> RequestedViewChange:
 
 
 class Replica0:
-    """The primary of view 0, which a peer asks again and again."""
+    """The primary of view 0, which receives repeated requests for help from a peer."""
 
     def __init__(self) -> None:
         self.context = a_context()
@@ -87,7 +91,7 @@ def test_an_idle_primary_fills_the_log_up_to_h_and_no_further() -> None:
     assert sent(stage.wait(SECOND), Proposal) == []
 
 
-# --- batches without content that a backup did not expect
+# --- empty batches that a backup did not expect, because a peer may have asked only the primary
 
 
 def test_a_backup_accepts_an_empty_batch_because_a_peer_may_have_asked_the_primary_alone() -> None:
@@ -96,7 +100,7 @@ def test_a_backup_accepts_an_empty_batch_because_a_peer_may_have_asked_the_prima
 
 
 def test_a_primary_that_proposes_empty_batches_for_ever_is_refused_unless_an_amnesiac_waits_for_one() -> None:
-    """Otherwise a faulty primary could make all replicas write to the WAL for nothing."""
+    """Otherwise a faulty primary could cause endless useless WAL writes on all replicas."""
     stage = Stage(n=4, me=1)
     for _ in range(4 * 4 * L):
         stage.replica._amnesiac_helper.note_unasked(0)
@@ -152,7 +156,7 @@ def test_a_v_far_away_brings_nothing(primary: Replica0) -> None:
 
 
 def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
-    """The primary of each view changes the view; replica 2, which asks, is passed over."""
+    """Each primary in turn changes the view. Replica 2, which is asking for help, is skipped."""
     current = CurrentView(0)
     helpers = [AmnesiacHelper(a_context(me), current) for me in (0, 1, 3)]
     for helper in helpers:
@@ -170,7 +174,7 @@ def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
 
 @pytest.mark.parametrize(("n", "alone"), [(4, 0), (7, 2), (10, 4)])
 def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(n: int, alone: int) -> None:
-    """Otherwise a liar could make backup after backup leave alone, while the other backups wait for a timeout."""
+    """Otherwise a liar could make the backups leave one by one, while the rest wait for a timeout."""
     me, liar = n - 2, n - 1
     context, current = a_context(me, n=n), CurrentView(0)
     helper, f, wait_ns = AmnesiacHelper(context, current), context.quorums.f, context.parameters.straggler_wait_ns
@@ -214,7 +218,7 @@ def test_further_queries_in_one_round_do_not_undo_a_granted_view_change() -> Non
 
 @pytest.mark.parametrize("view", [1, 2, 6])
 def test_a_granted_view_change_is_void_if_a_later_view_begins_in_the_same_round(view: View) -> None:
-    """The simulator's seed 96 with seven replicas: one went back from view 7 to view 4 after a long pause."""
+    """Found by seed 96, n = 7: a replica went back from view 7 to view 4 after a long pause."""
     stage = Stage(n=4, me=3)
     changes = [stage.view_change(replica, view=view) for replica in (0, 1, 2)]
     stage.replica.absorb(Received(0, QueryStable(0, 2 * L, 3)), stage.now)  # the primary has lost its disk
@@ -226,11 +230,11 @@ def test_a_granted_view_change_is_void_if_a_later_view_begins_in_the_same_round(
 # --- a liar that tells only some replicas that it lost its disk
 
 LIAR = 3
-TOO_FAR = 99  # a V for which no replica changes the view, so that the liar gets batches alone
+TOO_FAR = 99  # a V too high to cause a view change, so the liar only triggers empty batches
 
 
 def three_and_a_liar() -> Cluster:
-    """The correct replicas of n = 4; the test plays replica 3."""
+    """Return the three correct replicas of a cluster of four. The test acts as replica 3."""
     return Cluster(4, dead=(LIAR,))
 
 
@@ -249,7 +253,7 @@ def test_a_liar_that_asks_only_some_for_batches_deposes_no_correct_primary(told:
 
 
 def views_passed(told: Callable[[int], list[int]]) -> int:
-    """How many views pass in 40 requests; before each the liar asks the replicas ``told(round)`` for another view."""
+    """Return the view after 40 requests. Before each one, the liar asks the replicas ``told(round)`` for a new view."""
     cluster = three_and_a_liar()
     for number in range(1, 6):
         cluster.order(number)
@@ -266,7 +270,7 @@ def views_passed(told: Callable[[int], list[int]]) -> int:
 
 @pytest.mark.parametrize("at_once", [1, 2, 3])
 def test_a_liar_that_asks_one_after_the_other_for_views_gets_no_more_than_from_all(at_once: int) -> None:
-    """A view that one replica leaves alone costs a timeout."""
+    """Each view that only one replica leaves costs a timeout."""
     assert views_passed(lambda number: [(number + each) % LIAR for each in range(at_once)]) <= 2 * (1 + 3)
 
 
@@ -275,12 +279,12 @@ def test_a_liar_that_asks_each_until_it_gets_no_more_gets_f_and_three_views_of_e
 
 
 def test_a_liar_that_asks_only_backups_for_views_gets_none() -> None:
-    """Otherwise one after the other leaves as soon as a view begins, and most requests wait for a timeout."""
+    """Otherwise the backups would take turns leaving each new view, and most requests would wait for a timeout."""
     assert views_passed(lambda _: [1, 2]) == 0
 
 
 def test_all_replicas_pass_over_the_amnesiac_as_primary_together() -> None:
-    """Otherwise the previous primary skips the amnesiac's view while the backups wait there for a timeout."""
+    """Otherwise the old primary would skip the amnesiac's view while the backups wait in it for a timeout."""
     cluster = three_and_a_liar()
     for number in range(1, 6):
         cluster.order(number)

@@ -1,4 +1,4 @@
-"""When replicas change the view for a peer that is alone in a view change, and how little a liar gets out of that."""
+"""Replicas change views for a *straggler*, a peer that is alone in a view change. A backoff limits abuse."""
 
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -19,7 +19,7 @@ HOUR = 3600
 
 @dataclass
 class Replica0:
-    """The primary of views 0, 4, ..., which hears the STATUS of replica 3 once a second."""
+    """The primary of views 0, 4, ..., which receives a STATUS from replica 3 once a second."""
 
     n: int = 4
     now_s: int = 0
@@ -37,7 +37,7 @@ class Replica0:
         self.view_changes.on_view_change(replica, signed)
 
     def hear(self, seconds: int, *, view: View = 0, active: bool, every: int = 1) -> list[int]:
-        """The seconds at which the primary would change the view for replica 3."""
+        """Return the times, in seconds, at which the primary would change the view for replica 3."""
         granted = []
         for _ in range(0, seconds, every):
             self.now_s += every
@@ -111,7 +111,7 @@ def test_a_view_change_counts_only_if_the_primary_passes_it_on(primary: Replica0
 
 
 def test_a_primary_can_lengthen_the_wait_of_a_replica_once_in_its_view(primary: Replica0) -> None:
-    """Otherwise a faulty primary could make a correct replica wait for ever."""
+    """Otherwise a faulty primary could make a correct replica wait forever."""
     primary.current.view = 1
     primary.vote(3, 2)
     for _ in range(10):
@@ -140,7 +140,7 @@ def test_a_replica_in_normal_operation_gets_nothing(primary: Replica0) -> None:
 
 
 def test_a_replica_that_is_rarely_heard_gets_nothing(primary: Replica0) -> None:
-    """The peer would not get the NEW-VIEW either."""
+    """Such a peer would not receive the NEW-VIEW either."""
     assert primary.ask(HOUR, every=10) == []
 
 
@@ -157,7 +157,7 @@ def test_a_replica_that_is_proven_faulty_gets_nothing(primary: Replica0) -> None
 
 
 def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_the_reason(primary: Replica0) -> None:
-    """The primary's own VIEW-CHANGE may overtake the relayed VIEW-CHANGE."""
+    """The primary's own VIEW-CHANGE may overtake the one that it forwards."""
     primary.current.view = 1
     primary.ask(29)
     primary.current.view, primary.current.active = 2, False
@@ -168,7 +168,7 @@ def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_th
 
 
 def test_a_deposed_primary_lengthens_no_wait(primary: Replica0) -> None:
-    """After a timeout ends the view, a VIEW-CHANGE that the primary relays is not the reason for the view change."""
+    """If a timeout ended the view, a VIEW-CHANGE forwarded by the old primary was not the cause."""
     for view in range(1, 30, 4):
         primary.current.view, primary.current.active = view + 1, False
         primary.vote(3, view + 1)

@@ -1,4 +1,4 @@
-"""Fetched batches end at the high watermark, so that a peer which withholds certificates fills no disk."""
+"""Fetching stops at the high watermark, so a peer cannot fill the disk by withholding stable checkpoints."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def serve(stage: Stage, first: int, last: int) -> None:
 
 @pytest.fixture
 def fed() -> Stage:
-    """Replica 3 hears only replica 2, which has served real batches up to 12, and no certificate."""
+    """Replica 3, whose only reachable peer has served it genuine batches up to 12 but no checkpoint certificate."""
     stage = Stage(n=4, me=3)
     stage.receive(2, Status(0, True, 100, 0, 1))
     stage.wait(2 * SECOND)

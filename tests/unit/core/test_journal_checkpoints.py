@@ -1,4 +1,4 @@
-"""An idle cluster fills up to a checkpoint for its journal, at most once a minute."""
+"""To certify its journal, an idle cluster orders empty batches up to a checkpoint, at most once a minute."""
 
 import pytest
 
@@ -13,14 +13,14 @@ from tests.unit.core.tenants import ask, commit
 
 
 def of_version(version: int, *, me: int) -> Stage:
-    """Under version 1 of execution a registration counts as a write."""
+    """Return a replica with the given version of execution. In version 1, a registration counts as a write."""
     stage = Stage(n=4, me=me)
     stage.executor.state.set_initial_versions(Versions(version, 1))
     return stage
 
 
 def filled(primary: Stage, seconds: int) -> list[int]:
-    """The sequence numbers of the batches that the primary orders by itself in this time."""
+    """Wait for `seconds`, and return the sequence numbers of the batches that the idle primary orders."""
     ordered = []
     for _ in range(seconds):
         proposals = sent(primary.wait(SECOND), Proposal)

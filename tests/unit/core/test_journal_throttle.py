@@ -1,4 +1,4 @@
-"""A replica slows down a tenant that fills the journal too fast, and nobody else."""
+"""A replica throttles only those tenants that fill the journal too fast."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ SMALL_JOURNAL: dict[str, Any] = {"journal_bytes_max": 3 << 20, "journal_lasts_ns
 
 @pytest.fixture
 def primary() -> Stage:
-    """Tenant 1 is throttled."""
+    """A primary on which tenant 1 is throttled."""
     stage = with_tenants(0, **SMALL_JOURNAL)
     for number in range(1, 8):
         commit(stage, ask(stage, request_of(1, number, result=1_000_000)))
@@ -65,8 +65,8 @@ LOW_DISK = DiskMeasured(DiskUse(5 << 20, 0, 0, 0))
 
 
 def throttling(me: int, **overrides: Any) -> Stage:
-    """Tenant 1 has used the numbers up to 4, and is throttled for a little less than `PAID_OFF_NS`."""
-    stage = with_tenants(me, journal_bytes_max=3, journal_lasts_ns=SECOND, **overrides)  # no reserve to speak of
+    """Return a replica on which tenant 1 has sent requests 1 to 4, and is throttled for just under `PAID_OFF_NS`."""
+    stage = with_tenants(me, journal_bytes_max=3, journal_lasts_ns=SECOND, **overrides)  # almost no reserve
     for number in range(1, 5):
         request = request_of(1, number, result=DEBT_BYTES_MAX // 4 + 60_000)
         if me:
@@ -178,7 +178,7 @@ def test_deferred_requests_give_up_their_memory_to_the_tenants_administrator():
     assert primary.replica.sizes["pending_bytes"] == limit
 
 
-# --- clients without any right
+# --- clients without any rights
 
 LARGE = request_of(1, 2, size=200_000)
 
@@ -188,7 +188,7 @@ def send(stage: Stage, request: Authenticated[Request], name: str = "north/mallo
 
 
 def rationing(me: int) -> Stage:
-    """Mallory has no right, and has used up her ration for large requests with one that is still pending."""
+    """Return a replica on which Mallory, who has no rights, has reached her rate limit with a large pending request."""
     stage = with_tenants(me, **SMALL_JOURNAL)
     stage.executor.state.in_force.set_policy(Policy([("access-control",), ("grant", "north/ada", "root")]))
     assert not refusals(send(stage, request_of(1, 1, size=200_000)))

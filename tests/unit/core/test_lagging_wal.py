@@ -1,4 +1,4 @@
-"""A replica that stays behind truncates its WAL too, without breaking a promise that it has made."""
+"""A lagging replica also truncates its WAL, but keeps what its own checkpoint votes depend on."""
 
 from typing import Any
 

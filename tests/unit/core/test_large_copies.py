@@ -13,7 +13,7 @@ from tests.unit.core.requests import operation
 
 
 def times_ms(size: int, seconds: int) -> list[int]:
-    """When a message that nobody acknowledges is repeated, asked every 100 ms."""
+    """Poll every 100 ms, and return the times at which an unacknowledged message may be resent."""
     context = new_context()
     copies = LargeMessageBackoff(context)
     times = []

@@ -1,4 +1,4 @@
-"""Leadership transfers in trouble, together or without end; `leadership_transfer.txt` has the usual course."""
+"""Edge cases of leadership transfer. `tests/datadriven/leadership_transfer.txt` covers the normal case."""
 
 import pytest
 
@@ -45,7 +45,7 @@ def test_endless_leadership_transfers_by_liars_move_a_cluster_only_to_the_next_c
 
 @pytest.mark.parametrize("n", [1, 2])
 def test_a_replica_without_which_the_others_can_do_nothing_stays_where_it_is(n):
-    """A lone replica is the primary of every view, and would begin view after view."""
+    """A lone replica is the primary of every view, so it would change views endlessly."""
     cluster = Cluster(n)
     cluster.tell(0, TransferLeadership())
     cluster.order(1)

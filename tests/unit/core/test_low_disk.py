@@ -1,4 +1,4 @@
-"""Replicas with low disks refuse what adds data, take checkpoints that free space, and depose no correct primary."""
+"""When disk space is low, replicas reject new data and free space with checkpoints, but keep a correct primary."""
 
 from typing import Any
 
@@ -86,7 +86,7 @@ def replica(me: int, **overrides: Any) -> Stage:
 
 
 def finish(primary: Stage, happened: list[Any]) -> list[Authenticated[Request]]:
-    """Commit batch after batch; return the requests in them."""
+    """Commit batches until no more are proposed, and return their requests."""
     requests = []
     while happened:
         requests += proposed(happened)

@@ -1,4 +1,4 @@
-"""Whatever faulty primaries and backups send, the core's memory is bounded, and it still produces every batch."""
+"""The core's memory stays bounded whatever faulty replicas send, and it can still serve every batch."""
 
 from typing import Any
 
@@ -41,7 +41,7 @@ def replica_1(**limits: Any) -> Stage:
 def batch_of(
     stage: Stage, number: int, operations: tuple[bytes, ...] = (Padded(b"", LARGEST),), *, requests: int = 1
 ) -> Batch:
-    """Under a session that does not exist."""
+    """Return a batch of requests from a session that does not exist."""
     made = [
         Request(CLIENT, 7, 1000 * number + each, 0, RequestKind.APPLICATION, operations) for each in range(requests)
     ]
@@ -49,7 +49,7 @@ def batch_of(
 
 
 def fill(stage: Stage, view: int, *, prepared: bool = False, committed: bool = False) -> dict[int, Batch]:
-    """The primary leaves sequence number 1 out, and proposes the largest batches at all others."""
+    """Propose a maximum-size batch at every sequence number except 1, so that none can be executed."""
     if view:
         stage.receive(view, stage.new_view(view, [stage.view_change(peer, view=view) for peer in (0, 2, 3)]))
     batches = {seq: batch_of(stage, 100 * view + seq) for seq in range(2, WINDOW + 1)}
@@ -71,7 +71,7 @@ def decide(
 
 
 def is_within_budget(stage: Stage) -> bool:
-    """But for the batch of the last step."""
+    """Return whether the batches in memory fit the budget, allowing for one extra batch from the last step."""
     most = (
         stage.parameters.batch_memory_bytes_max + footprint.of_request_max(stage.parameters) + MESSAGE_FOOTPRINT_BYTES
     )
@@ -115,12 +115,12 @@ def test_many_tiny_operations_count_by_their_memory() -> None:
 def test_a_batch_stays_in_memory_until_the_shell_has_taken_its_record() -> None:
     stage = replica_1(batch_memory_bytes_max=0)
     batch = stage.batch()
-    stage.replica.absorb(Received(0, stage.proposal(seq=1, batch=batch)), stage.now)  # the stage keeps no record
+    stage.replica.absorb(Received(0, stage.proposal(seq=1, batch=batch)), stage.now)  # bypasses the stage's WAL
     assert served(stage, batch)
 
 
 def test_a_new_view_writes_no_batch_again() -> None:
-    """Otherwise its one step would read a whole window back."""
+    """Otherwise that single step would have to read a whole window of batches back from the WAL."""
     stage = replica_1()
     batches = fill(stage, 0, prepared=True)
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=batch.digest) for seq, batch in batches.items())
@@ -159,7 +159,7 @@ def test_one_fetched_batch_is_written_once_though_a_whole_window_lacks_it() -> N
 
 
 def test_below_the_checkpoint_only_batches_in_memory_are_offered() -> None:
-    """The WAL drops the others."""
+    """The other batches are removed when the WAL is truncated."""
     stage = replica_1(batch_memory_bytes_max=8 * LARGEST)
     for seq in range(1, WINDOW // 2 + 1):
         decide(stage, seq, batch_of(stage, seq))
@@ -182,7 +182,7 @@ def test_a_backup_knows_which_requests_are_proposed_without_reading_the_wal() ->
     assert proposed == {batch.requests[0].message.id for batch in batches.values()}
 
 
-# --- one step
+# --- the work done in a single step
 
 
 def test_when_a_gap_closes_the_window_is_executed_in_steps_without_any_further_message() -> None:
@@ -206,7 +206,7 @@ def test_fetched_batches_with_large_results_are_executed_in_steps_and_only_then_
         batch = Batch(stage.now.wall_ns, (request,))
         commits = tuple(stage.commit(peer, seq=seq, digest=batch.digest) for peer in (0, 2, 3))
         certified.append(CertifiedBatch(batch, commits))
-    stage.replica._catch_up.compare_batches(3, WINDOW // 2)  # any question for batches
+    stage.replica._catch_up.compare_batches(3, WINDOW // 2)  # any request for batches will do
     stage.receive(3, Status(0, True, 100, 0, 1))
     steps = [stage.receive(3, Batches(tuple(certified)))]
     while stage.replica.next_deadline_ns == stage.now.monotonic_ns:
@@ -216,7 +216,7 @@ def test_fetched_batches_with_large_results_are_executed_in_steps_and_only_then_
 
 
 def test_fetched_batches_that_wait_for_their_step_are_not_executed_during_a_state_transfer() -> None:
-    """The state would then go back to the transfer's target."""
+    """Otherwise the state would move backwards when the transfer completes."""
     stage = replica_1()
     certified = []
     for seq in range(1, 9):
@@ -248,7 +248,7 @@ def test_a_primary_repeats_few_large_proposals_in_one_step() -> None:
 
 def test_a_peer_that_sends_proposals_for_a_later_view_fills_only_its_own_share() -> None:
     stage = replica_1()
-    stage.executor.time_ns = stage.now.wall_ns  # the agreed clock has begun, so that a whole pipeline gets votes
+    stage.executor.time_ns = stage.now.wall_ns  # start the agreed clock, so that a full pipeline receives votes
     pipeline = [batch_of(stage, seq) for seq in range(1, stage.parameters.pipeline_depth + 1)]
     for seq, batch in enumerate(pipeline, start=1):
         stage.receive(2, stage.proposal(view=2, seq=seq, batch=batch))

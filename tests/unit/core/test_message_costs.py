@@ -1,4 +1,4 @@
-"""A Byzantine replica can cost the peers little CPU time: few signatures are verified, and useless messages count."""
+"""A Byzantine replica can waste little CPU time: few signatures are verified, and useless messages are charged."""
 
 from copy import copy
 
@@ -43,7 +43,7 @@ def requests(count: int) -> tuple[Authenticated[Request], ...]:
 
 
 def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) -> int:
-    """How many signatures a replica verifies to open the frame."""
+    """Return the number of signatures that a replica verifies when it decodes the message."""
     count = 0
     genuine = verify
 
@@ -60,19 +60,19 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_bodies_cost_no_verification(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The digest that a quorum prepared proves a body. To verify 54 000 client signatures in a frame takes 5 s."""
+    """The prepared digest already authenticates a body. Verifying a frame's 54,000 client signatures would take 5 s."""
     assert verifications(Bodies((Batch(1, requests(50)),)), monkeypatch) == 0
 
 
 def test_certified_batches_cost_their_commits_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The quorum of COMMITs proves the batch, the requests included."""
+    """The quorum of COMMITs authenticates the batch, including its requests."""
     batch = Batch(1, requests(50))
     commits = tuple(KeySigner(REPLICAS[i], DOMAIN).sign(Commit(0, 1, batch.digest, i)) for i in range(3))
     assert verifications(Batches((CertifiedBatch(batch, commits),)), monkeypatch) == 3
 
 
 def test_prepares_of_a_new_view_are_verified_until_it_commits_though_the_batch_committed_before():
-    """The peers may not have seen the batch commit, and need the COMMIT that only the late PREPAREs allow."""
+    """Peers that did not see the batch commit need this replica's COMMIT, which requires the new PREPAREs."""
     stage = Stage(n=4, me=2)
     digest = stage.commit_batch(1).digest
     late = stage.prepare(3, view=0, seq=1, digest=digest)
@@ -125,11 +125,11 @@ def counted(stage: Stage, sender: int, *messages: PeerMessage) -> list[bool]:
 
 
 def test_a_vote_counts_once_and_not_while_it_is_early():
-    """A message that does not count is charged to the sender, because far and repeated COMMITs only cost time."""
+    """Useless messages are charged to their sender, because duplicate and far-future votes only waste time."""
     stage = Stage(n=4, me=2)
     digest = stage.commit_batch(1).digest
     vote = stage.prepare(3, view=0, seq=2, digest=digest)
-    again = copy(vote)  # as each frame is decoded anew
+    again = copy(vote)  # each frame is decoded into a new object
     far = stage.commit(3, view=0, seq=10**6, digest=digest)
     early = stage.commit(3, view=7, seq=2, digest=digest)
     assert counted(stage, 3, vote, again, far, early) == [True, False, False, False]

@@ -1,4 +1,4 @@
-"""The core follows the timeouts that the members agree on, and an operator can raise those of one replica."""
+"""The core uses the timeouts that the members agree on, and an operator can raise them on a single replica."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def change(command: bytes) -> Any:
 
 
 def backup(command: bytes = b"", **parameters: Any) -> Stage:
-    """Replica 3, after the command."""
+    """Return replica 3 after it has executed the settings command, if one is given."""
     stage = Stage(n=4, me=3, checkpoint_interval=64, **parameters)
     stage.order(1, register())
     if command:
@@ -32,7 +32,7 @@ def backup(command: bytes = b"", **parameters: Any) -> Stage:
 
 
 def patience_ms(stage: Stage) -> int:
-    """How long the replica waits from now until it asks for another view, in steps of 100 ms."""
+    """Return how long the replica waits before starting a view change, in steps of 100 ms."""
     return next(waited for waited in range(100, 100_000, 100) if left(stage.wait(100 * MS)))
 
 
@@ -85,7 +85,7 @@ def test_a_backup_relays_at_the_pace_of_the_agreed_timeout_whatever_its_local_se
 
 
 def test_a_primary_takes_relays_at_the_pace_of_a_lowered_timeout() -> None:
-    """Otherwise it would refuse what correct backups relay, and they would depose it."""
+    """Otherwise it would reject relays from correct backups, and they would depose it."""
     primary = Stage(n=4, me=0, checkpoint_interval=64, request_timeout_ns=60 * SECOND)
     commit(primary, ask(primary, register()))
     commit(primary, ask(primary, change(b"request_timeout_ms=500")))

@@ -1,4 +1,4 @@
-"""A new view proposes every batch again that may have committed (OSDI'99 §4.4)."""
+"""A new view re-proposes every batch that may have committed (OSDI'99 §4.4)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A lagging replica fetches a batch, and only then sees the beginning of a view in which another was proposed."""
+"""A lagging replica fetches a committed batch, and then enters an old view that proposes a different one."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.paper.stage import Stage, executed, sent
 
 
 def fetch(stage: Stage, *, committed_in: View) -> None:
-    """Batch 2 of the stage has committed at sequence number 1."""
+    """Make the replica fetch and execute `stage.batch(2)`, which has committed at sequence number 1."""
     peers = [replica for replica in reversed(range(stage.n)) if replica != stage.me][: stage.quorum]
     batch = stage.batch(2)
     commits = tuple(stage.commit(peer, view=committed_in, seq=1, digest=batch.digest) for peer in sorted(peers))
@@ -19,7 +19,7 @@ def fetch(stage: Stage, *, committed_in: View) -> None:
 
 
 def begin_view_1_with_another_batch(stage: Stage) -> None:
-    """Only replica 1 has prepared that batch, so a quorum without it could begin a view that forgets it."""
+    """Start view 1 with a batch that only replica 1 has prepared, and that a quorum without it may therefore drop."""
     prepared = (stage.prepared(view=0, seq=1, digest=stage.batch(1).digest),)
     changes = [stage.view_change(peer, view=1, prepared=prepared if peer == 1 else ()) for peer in (0, 1, 2)]
     stage.receive(1, stage.new_view(1, changes))
@@ -47,7 +47,7 @@ def test_late_view_changes_do_not_stop_the_primary_of_a_view_that_is_over() -> N
 
 
 def test_a_new_view_that_contradicts_a_commit_of_an_earlier_view_stops_the_replica() -> None:
-    """That takes more than f faulty replicas."""
+    """This can happen only with more than f faulty replicas."""
     stage = Stage(n=4, me=3)
     fetch(stage, committed_in=0)
     with pytest.raises(InvariantViolated, match="replaces the batch that committed"):

@@ -1,4 +1,7 @@
-"""Which requests a replica takes, from clients and from peers; and that a correct primary takes what a backup times."""
+"""Which requests a replica accepts from clients and peers.
+
+In particular, a correct primary accepts every request for which a backup runs a timer.
+"""
 
 import heapq
 import itertools
@@ -21,19 +24,19 @@ from tests.unit.core.requests import SESSION, operation, outcomes, register
 from tests.unit.core.tenants import EXPENSIVE, ask, commit, key_of, proposed, request_of, with_tenants
 
 TIMEOUT_NS = 2 * SECOND
-STRANGER = 200  # has no session
+STRANGER = 200  # a tenant without a session
 
 
-# --- answers
+# --- replies
 
 
 def test_a_backup_tells_of_an_unknown_session_though_the_client_asked_only_other_replicas() -> None:
-    """A client that is nearer to some replicas than a commit takes would never get equal replies from two."""
+    """Otherwise a client that is less than a commit's delay from some replicas would never get two matching replies."""
     assert len(outcomes(with_tenants(1).order(2, request_of(STRANGER, 1)))) == 1
 
 
 def test_a_primary_cannot_make_a_backup_send_a_result_again() -> None:
-    """A result may have megabytes, and the primary can order the request as often as it likes."""
+    """A result can be megabytes long, and the primary can order the request as often as it likes."""
     backup, request = with_tenants(1), request_of(0, 1)
     ask(backup, request)
     assert len(outcomes(backup.order(2, request, request))) == 1
@@ -76,7 +79,7 @@ def test_all_keys_of_a_tenant_share_one_quota() -> None:
 
 
 def test_a_client_that_is_gone_leaves_only_its_timed_requests_behind() -> None:
-    """Otherwise ten tenants leave 64 MB of work, and the memory stays high for minutes after they have left."""
+    """Otherwise ten tenants could leave 64 MB of requests behind, which would occupy memory for minutes."""
     backup = with_tenants(1)
     for key in (0, 1):
         for number in (1, 2, 3):
@@ -119,7 +122,7 @@ def test_a_backup_takes_no_relay(sender: int) -> None:
 
 
 def test_a_faulty_backup_gets_no_large_request_without_a_session_into_the_primary() -> None:
-    """Such relays left a client a twentieth of its throughput, and grew each replica by 300 MiB."""
+    """Such relays used to cut a client's throughput to a twentieth, and add 300 MiB to each replica's memory."""
     primary = with_tenants(0)
     happened = [e for key in range(20) for e in primary.receive(3, request_of(STRANGER + key, 1, size=100_000))]
     assert rejections(happened) == [Rejection.NO_SESSION] * 20
@@ -136,7 +139,7 @@ def test_a_faulty_backup_uses_up_its_own_relay_budget_and_no_other() -> None:
 
 
 def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
-    """Each key counted as one more light tenant, and two tenants that were served in turn kept 2 %."""
+    """Each key used to count as another light tenant, which throttled two real, alternating tenants down to 2%."""
     primary = Stage(n=4, me=0)
     primary.wait(SECOND)
     happened = [effect for key in range(100) for effect in primary.receive(3, register(client=key_of(key)))]
@@ -145,7 +148,7 @@ def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
 
 
 def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:
-    """A client without any right deposed correct primaries: the client filled its quota at the primary alone."""
+    """A client without any rights could once depose a correct primary by filling its quota on the primary only."""
     primary = with_tenants(0, pending_bytes_per_tenant_max=200_000, pending_bytes_max=200_000)
     *filling, timed = [request_of(0, number, size=40_000) for number in (1, 2, 3)]
     happened = ask(primary, *filling, timed)
@@ -154,7 +157,7 @@ def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:
     assert (rejections(happened), proposed(happened)) == ([], [timed])
 
 
-# --- what execution decides
+# --- checks that are left to execution
 
 
 def upgrade(number: int, *, session: int = SESSION) -> Authenticated[Request]:
@@ -169,7 +172,7 @@ def not_permitted(request: Request) -> Upgrade | None:
 def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One administrator deposed correct primaries: the primary had judged by an earlier state than the backups."""
+    """An administrator could once depose a correct primary, which had checked an older state than the backups."""
     backup = Stage(n=4, me=1)
     backup.order(1, register())
     monkeypatch.setattr(backup.executor, "upgrade_in", not_permitted)
@@ -181,7 +184,7 @@ def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_orde
 def test_a_backup_stops_waiting_for_an_upgrade_that_was_not_permitted_for_a_single_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An administrator may give up a right and take the right back, so that each relay finds the primary refusing."""
+    """An administrator could drop and regain the permission repeatedly, so that the primary rejects every relay."""
     backup = Stage(n=4, me=1, checkpoint_interval=64)
     backup.order(1, register())
     backup.step(ClientRequest(upgrade(1), TENANT))
@@ -189,7 +192,7 @@ def test_a_backup_stops_waiting_for_an_upgrade_that_was_not_permitted_for_a_sing
         backup.wait(MS)
         with monkeypatch.context() as patched:
             patched.setattr(backup.executor, "upgrade_in", not_permitted)
-            backup.order(seq, operation(seq))  # the primary gets the relay in this state
+            backup.order(seq, operation(seq))  # the relay reaches the primary in this state
         backup.order(seq + 1, operation(seq + 1))
         backup.wait(TIMEOUT_NS // 4)
     assert left(backup.effects) == []
@@ -208,7 +211,7 @@ def test_a_backup_votes_for_a_request_that_it_would_not_take_from_a_client(refus
 
 
 def test_a_new_view_drops_an_upgrade_and_takes_it_again_from_the_administrator() -> None:
-    """If too few replicas know the version, no primary can have it agreed on, and view would follow view."""
+    """If too few replicas support the version, no primary can commit the upgrade, and views would change endlessly."""
     backup, command = Stage(n=4, me=3), upgrade(1)
     backup.order(1, register())
     prepared = (backup.prepared(view=0, seq=1, digest=Batch(backup.now.wall_ns, (register(),)).digest),)
@@ -231,17 +234,17 @@ def test_a_small_request_is_executed_behind_requests_that_used_up_the_batchs_cos
 
 
 class Pair:
-    """Primary 0 and backup 1, with a delay between the two; replica 2 votes for every proposal."""
+    """Primary 0 and backup 1, connected by a link with random delays. Replica 2 votes for every proposal."""
 
     def __init__(self, draw: random.Random, delay_max_ns: int) -> None:
         self.stages = [with_tenants(0), with_tenants(1)]
         self._draw, self._delay_max_ns = draw, delay_max_ns
         self._agenda: list[tuple[int, int, int, Any]] = []
         self._order = itertools.count()
-        self._link_ns = [0, 0]  # a link keeps the order of its messages
+        self._link_ns = [0, 0]  # each link delivers in order
         self.now_ns = 0
         self.taken: set[bytes] = set()
-        self.refused: list[tuple[int, Authenticated[Request]]] = []  # first copies, for lack of capacity
+        self.refused: list[tuple[int, Authenticated[Request]]] = []  # new relays rejected because of overload
         self.surprised_ns: dict[bytes, list[int]] = {}  # when the primary executed a client's expensive requests
 
     def at(self, when_ns: int, replica: int, event: Any) -> None:
@@ -287,9 +290,9 @@ class Pair:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_a_correct_primary_takes_every_relay_of_a_correct_backup_and_keeps_its_view(seed: int) -> None:
-    """Ten hostile tenants send to the backup alone, and so does a correct tenant.
+    """Ten hostile tenants and a correct one send their requests only to the backup.
 
-    The only relays that the primary may refuse are those of a tenant that proved expensive a moment ago.
+    The primary may reject a relay only if its tenant has just turned out to be expensive.
     """
     draw = random.Random(seed)
     pair = Pair(draw, delay_max_ns=draw.choice([5 * MS, TIMEOUT_NS // 40]))
@@ -317,7 +320,7 @@ def test_a_correct_primary_takes_every_relay_of_a_correct_backup_and_keeps_its_v
 
 
 def test_a_correct_primary_takes_large_relays_that_follow_one_that_was_sent_late() -> None:
-    """The longer a request, the later the backup sends the request, and the closer the next relays may follow."""
+    """The backup waits longer before relaying a larger request, so the next relays may follow right behind it."""
     pair = Pair(random.Random(0), delay_max_ns=MS)
     for tenant, size in enumerate([1_500_000, 66_000, 66_000, 66_000, 66_000]):
         pair.at(0, 1, ClientRequest(request_of(tenant, 1, size=size), symbolic_name(key_of(tenant))))

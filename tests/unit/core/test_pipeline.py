@@ -1,4 +1,4 @@
-"""How much may be in flight: the batches that a backup votes for, and the bytes that a primary proposes."""
+"""Limits on work in flight: the batches that a backup votes for, and the bytes that a primary proposes."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ DEPTH = 4
 
 @pytest.fixture
 def backup() -> Stage:
-    """Replica 3 with six proposals, of which none has committed."""
+    """Replica 3 with six proposals, none of which has committed."""
     stage = Stage(n=4, me=3, checkpoint_interval=8, pipeline_depth=DEPTH, is_first_batch_alone=False)
     for seq in range(1, 7):
         stage.receive(0, stage.proposal(seq=seq, batch=stage.batch(seq)))
@@ -32,7 +32,7 @@ def commit_at_peers(backup: Stage, seq: int) -> list[Any]:
 
 
 def test_a_backup_votes_for_no_more_than_a_pipeline_of_unexecuted_batches(backup: Stage) -> None:
-    """Otherwise a faulty primary leaves a window of expensive batches that the next view has to execute first."""
+    """Otherwise a faulty primary could leave a whole window of expensive batches for the next view to execute."""
     backup.wait(SECOND)
     assert set(votes(backup.effects)) == {1, 2, 3, 4}
 
@@ -64,14 +64,14 @@ def test_a_proposal_without_a_prepare_binds_the_backup_all_the_same(backup: Stag
 
 
 def test_a_backup_votes_for_all_batches_that_a_new_view_proposes_again(backup: Stage) -> None:
-    """A correct replica has prepared those batches, and the view cannot go on without them."""
+    """A correct replica has prepared these batches, and the new view cannot make progress without them."""
     prepared = tuple(backup.prepared(view=0, seq=seq, digest=backup.batch(seq).digest) for seq in range(1, 7))
     changes = [backup.view_change(replica, view=1, prepared=prepared) for replica in (0, 1, 2)]
     assert votes(backup.receive(1, backup.new_view(1, changes))) == [1, 2, 3, 4, 5, 6]
 
 
 def fetching(n: int) -> Stage:
-    """Replica 1, which knows that checkpoint 8 is stable and has executed nothing."""
+    """Return replica 1, which knows that checkpoint 8 is stable but has executed nothing."""
     laggard = Stage(n=n, me=1, checkpoint_interval=8)
     for peer in (0, *range(2, n)):
         laggard.receive(peer, laggard.checkpoint(peer, seq=8, root=bytes(32)))
@@ -80,7 +80,7 @@ def fetching(n: int) -> Stage:
 
 @pytest.mark.parametrize(("n", "backups"), [(4, [2]), (7, [2, 3])])
 def test_a_backup_that_fetches_a_state_votes_once_f_plus_1_others_have(n: int, backups: list[int]) -> None:
-    """It can judge neither the pipeline nor the time, but the cluster may need its vote."""
+    """The backup can check neither the pipeline limit nor the time, but the cluster may need its vote."""
     laggard = fetching(n)
     batch = laggard.batch()
     laggard.receive(0, laggard.proposal(seq=9, batch=batch))
@@ -101,7 +101,7 @@ def test_a_backup_that_fetches_a_state_refuses_no_reading_that_others_vouch_for(
 
 
 def test_a_primary_that_lacks_the_state_proposes_nothing() -> None:
-    """Fetching backups take its PRE-PREPARE as a vote for the reading."""
+    """Backups in a state transfer would count its PRE-PREPARE as a vote for the clock reading."""
     primary = Stage(n=4, me=0, checkpoint_interval=2, pipeline_depth=4, is_first_batch_alone=False)
     for peer in (1, 2, 3):
         primary.receive(peer, primary.checkpoint(peer, seq=2, root=bytes(32)))
@@ -112,7 +112,7 @@ def test_a_primary_that_lacks_the_state_proposes_nothing() -> None:
 
 
 def test_an_idle_primary_has_a_single_large_request_in_flight() -> None:
-    """On a slow link a small request then waits for one large request, and not for a pipeline of them."""
+    """On a slow link, a small request then waits behind one large request instead of a whole pipeline."""
     primary = with_tenants(0)
     first, second = request_of(0, 1, size=400_000), request_of(1, 1, size=400_000)
     happened = ask(primary, first, second)
@@ -132,7 +132,7 @@ def test_a_second_batch_is_proposed_only_if_the_first_has_left_room_in_flight(si
 @pytest.mark.parametrize(("idle_ns", "in_flight"), [(0, 2), (SECOND, 1)], ids=["just now", "a while ago"])
 def test_links_that_carried_much_just_now_may_have_more_in_flight(idle_ns: int, in_flight: int) -> None:
     primary = with_tenants(0)
-    primary.wait(SECOND)  # the tenant is alone, and so is not throttled
+    primary.wait(SECOND)  # the tenant is now the only active one, so it is not throttled
     for number in range(1, 9):
         commit(primary, ask(primary, request_of(0, number, size=400_000)))
     primary.wait(idle_ns)

@@ -1,4 +1,4 @@
-"""When a replica may answer a read: the answers never go back, not even over a crash (docs/concepts/reads.md)."""
+"""When a replica may serve reads. Its answers never go back in time, even after a crash (docs/concepts/reads.md)."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def test_a_replica_that_recovered_all_that_it_had_executed_may_be_read_from():
 
 
 def test_a_replica_that_is_not_as_far_as_before_its_crash_may_not_be_read_from():
-    """The WAL lacks the body of an executed batch, as after following as a learner."""
+    """The body of an executed batch is missing from the WAL, as happens after following the cluster without voting."""
     stage = Stage(n=4, me=1)
     first, second = stage.commit_batch(1), stage.batch(2)
     commits = tuple(stage.commit(replica, seq=2, digest=second.digest) for replica in (0, 2, 3))
@@ -57,7 +57,7 @@ def test_a_replica_under_repair_is_not_read_from():
 
 
 def test_a_replica_behind_the_stable_checkpoint_has_to_execute_up_to_there_before_it_answers():
-    """The replica forgot the batches prepared below. So a quorum of answers could miss a completed write."""
+    """The replica has forgotten what it prepared below the checkpoint, so a read could miss a completed write."""
     stage = Stage(n=4, me=1)
     batch = stage.batch(1)
     stage.receive(0, stage.proposal(seq=1, batch=batch))
@@ -101,7 +101,7 @@ def test_a_restarted_replica_is_not_read_from_before_it_is_as_far_as_any_record_
 
 
 def test_a_replica_that_restarts_with_its_disk_knows_who_is_admitted_without_any_peer():
-    """Otherwise the last replica of a cluster would give no backup."""
+    """Otherwise it would be impossible to take a backup from the last surviving replica."""
     stage = Stage(n=4, me=1)
     stage.replica = stage._new_replica()
     stage.step(Start(nonce=7, amnesiac=False))

@@ -1,4 +1,4 @@
-"""What keeps a replica from voting, and which peers it counts as voting."""
+"""Readiness: the conditions that prevent a replica from voting, and which peers it counts as voting."""
 
 from typing import Any
 

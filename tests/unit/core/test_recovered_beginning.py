@@ -10,7 +10,10 @@ from bft.sim.signatures.symbolic import Registry, SymbolicMemberKeys, SymbolicSi
 
 
 def test_the_saved_beginning_of_an_epoch_is_the_certificate_that_peers_decode_from_a_view_change():
-    """A snapshot knows only seq and root.  A replica once took the echo of its own VIEW-CHANGE for another."""
+    """A snapshot stores only the sequence number and the root.
+
+    A replica once mistook a copy of its own VIEW-CHANGE for a different message because the other fields were missing.
+    """
     begins = Beginning(128, b"r" * 32, view=1, previous=(0, 1, 2, 3))
     parameters, state = Parameters(n=4, begins=begins), ReplicatedState(KeyValue())
     executor = BatchExecutor(parameters, SymbolicMemberKeys(), state)

@@ -1,4 +1,4 @@
-"""Which requests a backup relays and times, and that nothing which the primary chooses moves a deadline."""
+"""Which requests a backup relays and runs timers for. The primary has no way to move their deadlines."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,7 +15,7 @@ from tests.unit.core.tenants import EXPENSIVE, TENANT_COUNT, ask, key_of, reques
 
 Requests = list[Authenticated[Request]]
 TIMEOUT_NS = 2 * SECOND
-STRANGER = 200  # has no session
+STRANGER = 200  # a tenant without a session
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def relays(happened: list[Any], request: Authenticated[Request]) -> int:
 
 # --- deadlines
 
-# For each step from 1 on: what the backup gets from hostile clients, and what a faulty primary orders.
+# Each function maps a step (from 1) to the requests that hostile clients send and those that a faulty primary orders.
 _ORDERS: dict[str, Callable[[int], tuple[Requests, Requests]]] = {
     "nothing": lambda _: ([], []),
     "later requests of the tenant": lambda step: ([request_of(0, step + 1)],) * 2,
@@ -62,7 +62,7 @@ def test_the_deadline_of_a_small_request_does_not_move_whatever_the_primary_orde
 def test_a_primary_that_hands_out_made_up_requests_and_pads_its_batches_loses_its_view_after_one_timeout(
     backup: Stage,
 ) -> None:
-    """Such a primary made every put take 92 s: each made-up request was the oldest in turn, and had a long timeout."""
+    """This attack once made every put take 92 s: each fake request in turn became the oldest, with a long timeout."""
     made_up = [request_of(STRANGER, number, size=600_000) for number in range(1, 9)]
     for request in made_up:
         backup.receive(0, request)
@@ -88,7 +88,7 @@ def test_a_request_that_is_known_only_from_a_batch_too_large_for_early_replies_h
 
 
 def test_a_replay_of_an_old_expensive_request_does_not_make_the_tenants_requests_large(backup: Stage) -> None:
-    """A faulty primary could order the old request again and again, and so have more time for the tenant's requests."""
+    """Otherwise a faulty primary could keep replaying the old request to gain time for the tenant's new ones."""
     old = request_of(0, 1, result=EXPENSIVE)
     order(backup, old)
     backup.wait(5 * TIMEOUT_NS)
@@ -112,7 +112,7 @@ def test_a_large_request_has_more_time_but_not_for_ever(backup: Stage, large: st
 
 
 def test_the_timers_of_a_tenant_that_proves_expensive_begin_anew_one_at_a_time(backup: Stage) -> None:
-    """No primary can execute in one timeout all the requests that looked small."""
+    """The requests looked small, but no primary could execute them all within one timeout."""
     requests = [request_of(0, number, result=EXPENSIVE) for number in range(1, 9)]
     assert len(sent(ask(backup, *requests) + backup.wait(TIMEOUT_NS // 8), Request)) == 8
     happened = order(backup, requests[0]) + backup.wait(TIMEOUT_NS)
@@ -135,7 +135,7 @@ def test_a_small_request_is_relayed_within_a_quarter_timeout_beside_floods(backu
 
 
 def test_a_tenants_requests_are_relayed_in_order_and_not_all_at_once(backup: Stage) -> None:
-    """Otherwise a flooded primary on a slow network receives almost nothing but relays."""
+    """Otherwise a flooded primary on a slow network would receive almost nothing but relays."""
     happened = ask(backup, *[request_of(0, number) for number in range(1, 101)]) + backup.wait(400 * MS)
     numbers = [each.number for each in sent(happened, Request)]
     assert numbers == list(range(1, len(numbers) + 1))
@@ -143,7 +143,7 @@ def test_a_tenants_requests_are_relayed_in_order_and_not_all_at_once(backup: Sta
 
 
 def test_a_relay_that_may_have_been_lost_is_repeated_a_few_times(backup: Stage) -> None:
-    """A restart or the network may have lost the relay, and then the primary would be suspected in vain."""
+    """Otherwise a relay lost in the network or in a restart would make the backup suspect a correct primary."""
     happened = ask(backup, request_of(0, 1)) + backup.wait(TIMEOUT_NS - 100 * MS)
     assert relays(happened, request_of(0, 1)) == 4
 
@@ -157,7 +157,7 @@ def test_a_relay_that_may_have_been_lost_is_repeated_under_load(backup: Stage) -
 
 
 def test_a_request_that_came_during_a_view_change_reaches_the_new_primary(backup: Stage) -> None:
-    """Otherwise a client that sends to the backups alone could make the backups suspect every new primary."""
+    """Otherwise a client could make the backups suspect every new primary by sending only to them."""
     first = Batch(backup.now.wall_ns, tuple(register(client=key_of(tenant)) for tenant in range(TENANT_COUNT)))
     prepared = (backup.prepared(view=0, seq=1, digest=first.digest),)
     changes = [backup.view_change(replica, view=2, prepared=prepared) for replica in (0, 2, 3)]
@@ -178,7 +178,7 @@ def test_a_long_request_is_relayed_only_if_it_is_not_proposed_soon(backup: Stage
 
 
 def test_large_requests_are_timed_one_at_a_time_the_oldest_first(backup: Stage) -> None:
-    """Clients that send large requests to the backups alone cannot depose the primary, however many there are."""
+    """No number of clients can depose the primary by sending large requests only to the backups."""
     requests = [request_of(tenant, number, size=900_000) for number in (1, 2) for tenant in (0, 1)]
     for index, request in enumerate(requests):
         ask(backup, *requests[index:])

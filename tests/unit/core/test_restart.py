@@ -1,4 +1,4 @@
-"""A replica forgets no binding statement in a crash, and the WAL is truncated only up to a snapshot."""
+"""A replica remembers every binding statement after a crash, and truncates its WAL only up to a snapshot."""
 
 from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
@@ -20,7 +20,7 @@ from tests.paper.stage import TENANT, Stage, sent
 
 
 def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> None:
-    """The checkpoint of the NEW-VIEW moved the window, and without bodies only the NEW-VIEW holds the headers."""
+    """The NEW-VIEW's checkpoint moved the window. The bodies are missing, so only the NEW-VIEW records the headers."""
     backup = Stage(n=4, me=1)
     stable = CheckpointCertificate(tuple(backup.checkpoint(r, seq=4, root=bytes(32)) for r in (0, 2, 3)))
     prepared = tuple(backup.prepared(view=0, seq=seq, digest=backup.batch(seq).digest) for seq in range(5, 13))
@@ -33,7 +33,7 @@ def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> Non
 
 
 def test_the_digest_of_execution_shows_a_replay_that_would_break_an_early_reply() -> None:
-    """The batch is prepared and not executed, so the state alone shows nothing."""
+    """The batch is prepared but not executed, so comparing states would not reveal the difference."""
 
     class Answers(StateMachine):
         answer = b"no"
@@ -55,7 +55,7 @@ def test_the_digest_of_execution_shows_a_replay_that_would_break_an_early_reply(
 
 
 def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
-    """A WAL with a torn tail may hold the COMMITs of the checkpoint's batch and not the replica's CHECKPOINT."""
+    """A WAL with a torn tail may contain the COMMITs for the checkpoint's batch but not the replica's CHECKPOINT."""
     backup = Stage(n=4, me=1)
     for seq in range(1, 5):
         backup.commit_batch(seq)
@@ -69,7 +69,7 @@ def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
 
 
 def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> None:
-    """The WAL was truncated up to there, so no record says which sequence numbers the primary has used."""
+    """The WAL was truncated up to the snapshot, so no record shows which sequence numbers the primary has used."""
     primary = Stage(n=4, me=0)
     for seq in range(1, 5):
         primary.commit_batch(seq)
@@ -95,7 +95,7 @@ def _is_vote(record: effects.Record) -> bool:
 
 
 def test_a_snapshot_without_its_own_certificate_does_not_allow_truncation() -> None:
-    """Recovery would refuse the snapshot. The votes for 4 were lost, and 8 became stable by a certificate."""
+    """Recovery would reject such a snapshot. Here the votes for 4 were lost, and a certificate makes 8 stable."""
     backup = Stage(n=4, me=1)
     for seq in range(1, 9):
         backup.commit_batch(seq)
@@ -108,7 +108,7 @@ def test_a_snapshot_without_its_own_certificate_does_not_allow_truncation() -> N
 
 
 def test_a_replay_keeps_no_state_from_before_the_stable_checkpoint() -> None:
-    """They stayed until the next checkpoint, which an idle cluster never takes."""
+    """Old states used to be kept until the next checkpoint, which an idle cluster never reaches."""
     alone = Stage(n=1, me=0, checkpoint_interval=2)
     for seq in range(1, 9):
         alone.commit_batch(seq)

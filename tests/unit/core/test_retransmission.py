@@ -1,4 +1,4 @@
-"""How often a replica repeats a VIEW-CHANGE or NEW-VIEW."""
+"""How often a replica resends a VIEW-CHANGE or NEW-VIEW."""
 
 from itertools import pairwise
 
@@ -13,7 +13,7 @@ PEER = 2
 
 
 class Replica0:
-    """Has a message that a peer seems to lack."""
+    """A replica with a message that one of its peers appears to be missing."""
 
     def __init__(self) -> None:
         self._context = new_context()
@@ -28,7 +28,7 @@ class Replica0:
         self.reminders.on_status(PEER, status)
 
     def sent_ms(self, what: str, seconds: int, *, status: Status | None = None) -> list[int]:
-        """When the replica sends the message, asked every 100 ms; with a STATUS of the peer each time."""
+        """Poll every 100 ms, delivering `status` each time, and return the times at which the message is sent."""
         times = []
         for now_ms in range(0, seconds * 1000, 100):
             if status is not None:
@@ -48,7 +48,7 @@ def at(view: int, *, active: bool = True) -> Status:
 
 
 def test_an_unchanged_message_is_repeated_ever_more_rarely(replica: Replica0) -> None:
-    """Otherwise a replica alone in a view change sends 42 KB to each peer five times a second."""
+    """Otherwise a replica that is alone in a view change would send 42 KB to each peer five times a second."""
     times = replica.sent_ms("view-change", 60, status=at(3))
     assert times[:6] == [0, 200, 600, 1400, 3000, 6200]
     assert all(later - earlier == 3200 for earlier, later in pairwise(times[5:]))

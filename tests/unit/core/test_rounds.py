@@ -1,4 +1,4 @@
-"""A round: the node absorbs every event in the inbox, then settles once."""
+"""In each round, the node passes every queued event to `absorb` and then calls `settle` once."""
 
 from bft.core.effects import Broadcast, Effect, Executed
 from bft.core.events import ClientRequest, Received

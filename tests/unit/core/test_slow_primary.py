@@ -1,4 +1,4 @@
-"""When a backup finds that the primary delays requests, though not long enough for a timeout."""
+"""How a backup detects a primary that delays requests, but not for long enough to cause a timeout."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from tests.unit.core.requests import operation
 
 
 class Backup:
-    """Feeds a detector: the primary proposes a request `gap_ms` after the relay, then the batch commits."""
+    """Drives a detector: the primary proposes each request `gap_ms` after its relay, and then the batch commits."""
 
     def __init__(self, batch_requests_max: int = 256) -> None:
         self._context = context = new_context(1, request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
@@ -35,7 +35,7 @@ class Backup:
         set_time(self._context, self.now_ns + milliseconds * MS)
 
     def relay(self, *, shown: bool = True, size: int = 1) -> Authenticated[Request]:
-        """A new tenant's request comes, and goes to the primary unless there is a flood."""
+        """Add a request from a new tenant. If `shown` is false, it stays queued as in a flood and is not relayed."""
         self._number += 1
         request = operation(self._number, bytes(size))
         self.pending.pool.add(request, f"tenant {self._number}", self.now_ns)
@@ -117,14 +117,14 @@ def test_a_delay_below_a_fraction_of_the_timeout_never_counts(backup: Backup) ->
 
 
 def test_a_request_that_was_not_relayed_says_nothing_about_the_primary(backup: Backup) -> None:
-    """In a flood most requests wait in their queue.  Otherwise a client could depose a correct primary."""
+    """During a flood most requests stay queued at the backup. Counting them would let a client depose the primary."""
     for _ in range(100):
         backup.round(gap_ms=900, commit_ms=4, shown=False)
     assert not backup.detector.is_slow
 
 
 def test_a_primary_that_serves_its_friends_at_once_and_others_late_is_slow(backup: Backup) -> None:
-    """A batch that leaves out a late request is not prompt, however fast the included requests came."""
+    """A batch that omits an overdue request does not count as prompt, however recent its own requests are."""
     victims = [backup.relay()]
     for _ in range(300):
         if backup.now_ns % (100 * MS) < 10 * MS:
@@ -137,7 +137,7 @@ def test_a_primary_that_serves_its_friends_at_once_and_others_late_is_slow(backu
 
 
 def test_one_request_that_waits_long_counts_once(backup: Backup) -> None:
-    """The request may have been lost in transit, or the primary may rightly refuse the request."""
+    """The request may have been lost in transit, or the primary may have a valid reason to reject it."""
     backup.relay()
     for _ in range(100):
         backup.round(gap_ms=30, commit_ms=4)
@@ -172,7 +172,7 @@ def test_a_request_that_a_missing_proposal_may_hold_does_not_count(backup: Backu
 
 
 def test_a_batch_that_waits_for_an_earlier_one_times_no_commit(backup: Backup) -> None:
-    """Otherwise a primary that proposes out of order could make its own delay the measure."""
+    """Otherwise a primary could propose out of order to make its own delay look like the normal commit time."""
     before = backup.detector.tolerated_ns
     for seq in range(18, 100, 2):
         backup.propose(seq=seq)
@@ -185,7 +185,7 @@ def test_a_batch_that_waits_for_an_earlier_one_times_no_commit(backup: Backup) -
 
 
 def test_after_a_lost_proposal_prompt_ones_count_again_though_the_pipeline_never_drains(backup: Backup) -> None:
-    """Otherwise the few late proposals add up, and the backup alone leaves a correct primary."""
+    """Otherwise occasional late proposals would add up, and this one backup would turn against a correct primary."""
     in_flight = []
 
     def propose(gap_ms: int, *, lost: bool = False) -> None:
@@ -207,7 +207,7 @@ def test_after_a_lost_proposal_prompt_ones_count_again_though_the_pipeline_never
 
 
 def test_proposals_that_a_state_transfer_passed_over_are_forgotten(backup: Backup) -> None:
-    """Otherwise the entries pile up at a slow replica for as long as the view lasts."""
+    """Otherwise the entries would pile up on a slow replica for as long as the view lasts."""
     for _ in range(100):
         backup.propose()
     backup.execute(backup.propose())

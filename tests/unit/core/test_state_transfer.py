@@ -1,4 +1,4 @@
-"""No faulty peer keeps a laggard, here replica 1, from catching up."""
+"""A faulty peer cannot prevent a lagging replica (replica 1 in these tests) from catching up."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ from tests.unit.core.requests import operation, register
 
 @pytest.fixture
 def donor() -> Stage:
-    """Replica 2 after four batches: a state of some hundred blocks."""
+    """Replica 2 after four batches, with a state of a few hundred blocks."""
     stage = Stage(n=4, me=2)
     stage.order(1, register())
     for seq in range(2, 5):
@@ -34,7 +34,7 @@ def donor() -> Stage:
 
 
 def asked(happened: list[Any], question: type = FetchState) -> list[int]:
-    """The peers that get such a question."""
+    """Return the peers that were sent a message of the given type."""
     return [e.to for e in happened if isinstance(e, effects.Send) and isinstance(e.message, question)]
 
 
@@ -44,7 +44,7 @@ def certificate(stage: Stage) -> CheckpointCertificate:
 
 
 def test_a_peer_that_sends_node_after_node_does_not_keep_a_laggard_from_asking_the_others_again(donor: Stage) -> None:
-    """The first answers of the correct peers were lost, and each node of the liar comes just before the timeout."""
+    """The first replies from the correct peers are lost, and the liar sends one block just before each timeout."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     peers: list[int] = []
@@ -82,7 +82,7 @@ def test_a_peer_that_would_be_idle_is_asked_for_the_nodes_that_slow_peers_owe(do
 def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_old_one(
     donor: Stage,
 ) -> None:
-    """The correct peers moved on and answer without nodes, while the liar sends node after node."""
+    """The correct peers have moved on and send empty replies, while the liar sends one block at a time."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     laggard.wait(1 * SECOND)
@@ -106,7 +106,7 @@ def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_ol
 
 
 def test_a_peer_that_sends_batch_after_batch_does_not_keep_a_laggard_from_the_state(donor: Stage) -> None:
-    """The liar alone claims to hold the old batches, and each batch that the liar sends is progress."""
+    """Only the liar claims to have the old batches, and each one that it sends looks like progress."""
     laggard = Stage(n=4, me=1)
     newer = CheckpointCertificate(tuple(laggard.checkpoint(r, seq=400, root=bytes(32)) for r in (0, 2, 3)))
     for peer in (0, 2):
@@ -121,7 +121,7 @@ def test_a_peer_that_sends_batch_after_batch_does_not_keep_a_laggard_from_the_st
 
 
 def next_batch(stage: Stage) -> Batches:
-    """The next batch that the replica lacks, with the COMMITs."""
+    """Return the next batch that the replica needs, with its COMMITs."""
     seq = stage.replica.last_executed + 1
     batch = stage.batch(seq)
     commits = tuple(stage.commit(r, seq=seq, digest=batch.digest) for r in (0, 2, 3))
@@ -153,11 +153,11 @@ def test_a_late_answer_to_an_earlier_question_does_not_count_against_its_sender(
 
 
 def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
-    """With a round trip of 700 ms each answer comes when the next peer has been asked."""
+    """With a round trip of 700 ms, each reply arrives after the next peer has already been asked."""
     laggard = Stage(n=4, me=1)
     for peer in (0, 2, 3):
         laggard.receive(peer, Status(0, True, 3, 0, 1))
-    answers: list[tuple[int, int]] = []  # the time, the peer
+    answers: list[tuple[int, int]] = []  # (arrival time, peer)
     for _ in range(100):
         happened = laggard.wait(50 * MS)
         now = laggard.now.monotonic_ns
@@ -169,10 +169,10 @@ def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
 
 
 def test_state_that_comes_later_than_the_transfer_timeout_is_taken(donor: Stage) -> None:
-    """Every answer takes 1.5 s. After the timeout other peers are asked too, but a true node is taken."""
+    """Every reply takes 1.5 s. Other peers are asked after the timeout, but a valid block is still accepted."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
-    answers: list[tuple[int, int, FetchState]] = []  # the time, the peer, the query
+    answers: list[tuple[int, int, FetchState]] = []  # (arrival time, peer, query)
     for _ in range(600):
         happened = laggard.wait(50 * MS)
         for _, peer, question in [answer for answer in answers if answer[0] <= laggard.now.monotonic_ns]:
@@ -189,7 +189,7 @@ def test_state_that_comes_later_than_the_transfer_timeout_is_taken(donor: Stage)
 
 
 def test_a_copy_of_an_answer_does_not_count_as_the_answer_to_the_next_question(donor: Stage) -> None:
-    """Found by seed 15, n = 7: a peer that had answered every question was taken for a liar."""
+    """Found by seed 15, n = 7: a peer that had answered every query was treated as a liar."""
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
     first, *_ = [e for e in happened if isinstance(e, effects.Send) and isinstance(e.message, FetchState)]
@@ -204,7 +204,7 @@ def test_a_copy_of_an_answer_does_not_count_as_the_answer_to_the_next_question(d
 
 
 def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
-    """Found by seed 15, n = 7: two dead peers were asked in turn for ever, and two other peers never."""
+    """Found by seed 15, n = 7: the replica alternated between two dead peers forever, and never asked two others."""
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
     peers = asked(happened)
@@ -216,7 +216,7 @@ def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
 
 
 def test_two_liars_cannot_pass_a_large_node_to_each_other_for_ever() -> None:
-    """Replicas 0 and 2 of seven answer every probe, and so are idle whenever the other's query is overdue."""
+    """Replicas 0 and 2 of seven answer only probes, so each looks idle whenever a query to the other is overdue."""
     donor, laggard = Stage(n=7, me=3), Stage(n=7, me=1)
     donor.order(1, register())
     for seq in range(2, 5):
@@ -226,24 +226,27 @@ def test_two_liars_cannot_pass_a_large_node_to_each_other_for_ever() -> None:
     laggard.receive(3, StableCheckpoint(CheckpointCertificate(votes)))
     for _ in range(50):
         happened = laggard.wait(200 * MS)
-        for effect in happened:  # grows meanwhile
+        for effect in happened:  # the list grows during the loop
             if asked([effect]) and (effect.to > 2 or effect.message.names == (b"",)):
                 happened.extend(laggard.receive(effect.to, *sent(donor.receive(1, effect.message), StateChunk)))
     assert laggard.replica.last_executed == 4
 
 
 def test_a_laggard_that_asks_again_is_answered_at_once(donor: Stage) -> None:
-    """The answer may have been lost, and a peer that delays the repetition costs the lagging replica seconds."""
+    """The first reply may have been lost, and delaying the second would cost the lagging replica seconds."""
     for after in (0, 2, 0, 0):
         assert [e for e in donor.receive(1, FetchBatches(after)) if isinstance(e, effects.Send)]
 
 
 def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_on_disk(donor: Stage) -> None:
-    """Two such replicas made a checkpoint stable with a third that was lost. After a crash no replica had the state."""
+    """Two replicas with unsaved states once made a checkpoint stable together with a third, which was then lost.
+
+    After a crash, no replica had the state.
+    """
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     happened = laggard.wait(1 * SECOND)
-    for effect in happened:  # grows meanwhile
+    for effect in happened:  # the list grows during the loop
         if asked([effect]):
             happened.extend(laggard.receive(effect.to, *sent(donor.receive(1, effect.message), StateChunk)))
     laggard.now = Instant(laggard.now.monotonic_ns, donor.now.wall_ns)
@@ -257,7 +260,7 @@ def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_
 def test_a_replica_that_gets_a_batch_now_and_then_fetches_what_peers_have_executed(
     ahead: tuple[int, ...], fetches: bool
 ) -> None:
-    """Otherwise a faulty primary keeps the next primary a window of expensive batches behind."""
+    """Otherwise a faulty primary could keep its successor lagging by a whole window of expensive batches."""
     laggard = Stage(n=4, me=1, checkpoint_interval=64)
     for seq in range(1, 21):
         laggard.commit_batch(seq)

@@ -1,4 +1,4 @@
-"""A laggard gets the state of distant peers while new checkpoints become stable, beside a faulty peer."""
+"""State transfer from distant peers while new checkpoints keep becoming stable and one peer is faulty."""
 
 from typing import Any
 
@@ -20,11 +20,11 @@ from tests.unit.core.requests import operation, register
 
 LAGGARD = 1
 NEVER = 10**18
-LONG = bytes(600)  # a value with a block of its own
+LONG = bytes(600)  # a value long enough to be stored in its own block
 
 
 class Donor(Stage):
-    """The state that correct peers serve, a new checkpoint every four batches."""
+    """A replica that stands in for all correct peers. It takes a checkpoint every four batches."""
 
     def __init__(self) -> None:
         super().__init__(n=4, me=2)
@@ -41,7 +41,7 @@ class Donor(Stage):
         self._certify()
 
     def answer(self, peer: int, question: FetchState) -> StateChunk:
-        """The answer of a correct peer, which drops an old checkpoint unless the lagging replica is reading there."""
+        """Reply like a correct peer, which drops an old checkpoint unless the lagging replica is reading it."""
         if question.seq < self.stable.seq and peer not in self.leased:
             return StateChunk(question.seq, ())
         reader = LAGGARD if peer == self.me else peer  # each peer has a separate lease for the lagging replica
@@ -61,9 +61,9 @@ class Donor(Stage):
 
 
 def catches_up(faulty: int, behaviour: str, *, round_trip: int, every: int = NEVER, nodes: int) -> bool:
-    """Whether the laggard gets a state within a minute; ``every`` so many nanoseconds a checkpoint becomes stable."""
+    """Return whether the transfer completes within a minute. A checkpoint becomes stable once per ``every`` ns."""
     donor, laggard = Donor(), Stage(n=4, me=LAGGARD, transfer_nodes_max=nodes)
-    on_the_way: list[tuple[int, int, Any]] = []  # the time of arrival, the peer, the message
+    on_the_way: list[tuple[int, int, Any]] = []  # (arrival time, peer, message)
 
     def sends(happened: list[Any]) -> None:
         for effect in happened:
@@ -99,13 +99,13 @@ def catches_up(faulty: int, behaviour: str, *, round_trip: int, every: int = NEV
 
 @pytest.mark.parametrize("liar", [0, 3])
 def test_a_peer_that_sends_single_nodes_is_not_asked_for_all_that_is_missing(liar: int) -> None:
-    """Otherwise the first peer is asked for everything that fits in a query, again after each answer."""
+    """This would fail if, after each reply, the same peer were asked for all missing blocks that fit in a query."""
     assert catches_up(liar, "sends single nodes", round_trip=100 * MS, every=800 * MS, nodes=64)
 
 
 @pytest.mark.parametrize("liar", [0, 3])
 def test_a_peer_that_sends_no_nodes_does_not_drive_a_laggard_from_one_checkpoint_to_the_next(liar: int) -> None:
-    """Otherwise the answers of the correct peers come too late each time."""
+    """If an empty reply made the replica switch checkpoints, the correct peers' replies would always come too late."""
     assert catches_up(liar, "sends no nodes", round_trip=200 * MS, every=800 * MS, nodes=8)
 
 
@@ -117,15 +117,15 @@ def test_a_laggard_uses_answers_that_come_after_the_next_question() -> None:
     assert catches_up(0, "is dead", round_trip=1900 * MS, nodes=8)
 
 
-# --- a laggard that is further away than checkpoints are apart
+# --- round trips that are longer than the time between checkpoints
 
 CHECKPOINT_INTERVAL_NS = 200 * MS
 
 
 def caught_up_by(round_trip: int, *, liar: str = "", seconds: int = 60) -> int:
-    """How far the laggard is after some time of load; all peers but a liar answer as a correct replica does."""
+    """Return the sequence number that the lagging replica reaches under load. All peers but the liar are correct."""
     donor, laggard = Donor(), Stage(n=4, me=LAGGARD)
-    on_the_way: list[tuple[int, int, Any]] = []  # the time of arrival, the peer, the message
+    on_the_way: list[tuple[int, int, Any]] = []  # (arrival time, peer, message)
 
     def sends(happened: list[Any]) -> None:
         arrives = laggard.now.monotonic_ns + round_trip // 2
@@ -171,7 +171,7 @@ def test_a_distant_laggard_gets_a_state_beside_a_peer_that_sends_no_nodes() -> N
 
 
 def states_kept(donor: Donor) -> int:
-    """How many checkpoints the replica still holds the state of."""
+    """Return the number of checkpoints whose state the replica still holds."""
     application: Any = donor.executor.state
     return sum(application.checkpoints.root_at(seq) is not None for seq in range(donor.replica.last_executed + 1))
 
@@ -200,7 +200,7 @@ def test_the_additional_checkpoint_is_dropped_when_no_peer_is_behind_any_more() 
 
 
 def test_a_reader_keeps_a_replaced_checkpoint_for_ten_minutes_and_no_longer() -> None:
-    """Otherwise a faulty peer could keep deleted data on the disk of every correct replica for ever."""
+    """Otherwise a faulty peer could keep deleted data on the disk of every correct replica forever."""
     donor, is_served = Donor(), []
     for _ in range(36):
         (chunk,) = sent(donor.receive(LAGGARD, FetchState(4, (b"",))), StateChunk)
@@ -211,7 +211,7 @@ def test_a_reader_keeps_a_replaced_checkpoint_for_ten_minutes_and_no_longer() ->
 
 
 def test_an_idle_replica_releases_a_replaced_checkpoint_when_its_reader_has_finished() -> None:
-    """Otherwise deleted data stayed on the full disks of an idle cluster, because a peer had just fetched the state."""
+    """Deleted data used to stay on the full disks of an idle cluster if a peer had just fetched the state."""
     honest, donor = Donor(), Donor()
     donor.receive(LAGGARD, FetchState(4, (b"",)))
     honest.four_more()

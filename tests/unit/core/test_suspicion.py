@@ -1,4 +1,4 @@
-"""When a backup stops waiting for the primary, and how long the backup waits for the next primary."""
+"""When a backup gives up on the primary, and how long it waits for the next one."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ def backup() -> Stage:
 
 
 def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
-    """The peers leave for the given view, which begins by proposing the given batches again."""
+    """Let the peers change to the given view, which re-proposes the prepared batches."""
     changes = [stage.view_change(replica, view=view, prepared=prepared) for replica in (0, 1, 2)]
     for change in changes:
         stage.receive(change.message.replica, change)
@@ -38,41 +38,41 @@ def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
 
 def test_a_timeout_does_not_end_the_view_that_begins_in_the_same_round() -> None:
     stage = Stage(n=4, me=0)
-    stage.replica._suspicion.timed_out = ViewChangeCause.EMPTY_BATCH_TIMEOUT  # the only one that waits for `settle`
+    stage.replica._suspicion.timed_out = ViewChangeCause.EMPTY_BATCH_TIMEOUT  # the only cause deferred to `settle`
     changes = [stage.view_change(replica, view=1) for replica in (1, 2, 3)]
     assert left(stage.receive(1, stage.new_view(1, changes))) == []
 
 
 def test_a_backup_does_not_wait_for_a_request_that_its_client_gave_up(backup: Stage) -> None:
-    """``acked`` of a later request covers the relayed request, which the primary refuses as already executed."""
+    """A later request's ``acked`` covers the relayed one, so the primary rejects it as already executed."""
     backup.step(ClientRequest(operation(1), TENANT))
     backup.order(2, operation(2, acked=1))
     assert left(backup.wait(3 * SECOND)) == []
 
 
 def test_a_backup_does_not_wait_for_a_second_registration_with_the_same_nonce(backup: Stage) -> None:
-    """Client and nonce name a registration, regardless of ``session``, so the primary refuses the second."""
+    """A registration is identified by client and nonce, not by ``session``, so the primary rejects the second one."""
     backup.step(ClientRequest(register(2, session=7), TENANT))
     backup.order(2, register(2, session=8))
     assert left(backup.wait(3 * SECOND)) == []
 
 
 def test_a_replica_that_was_paused_does_not_suspect_the_primary(backup: Stage) -> None:
-    """After SIGSTOP or a suspended machine the replica was not listening, and the primary is not at fault."""
+    """A replica receives nothing while it is stopped by SIGSTOP or suspended, which is not the primary's fault."""
     backup.step(ClientRequest(operation(1), TENANT))
     backup.now = Instant(backup.now.monotonic_ns + 60 * SECOND, backup.now.wall_ns + 60 * SECOND)
     assert left(backup.step(Tick())) == []
 
 
 def test_a_restarted_replica_that_is_still_behind_does_not_leave_the_view_alone(backup: Stage) -> None:
-    """Seen on a busy machine: the peers needed no other view, and the replica waited half a minute for the peers."""
+    """Seen on a busy machine: the replica left the view alone, and then waited half a minute for its peers."""
     backup.restart(nonce=7)
     for peer in (0, 2, 3):
         backup.receive(peer, ReplyStable(7, 0, CheckpointCertificate(()), (), ()))
         backup.receive(peer, Status(0, True, 3, 0, 1))
     backup.step(ClientRequest(operation(1), TENANT))
     assert left(backup.wait(29 * SECOND)) == []
-    assert left(backup.wait(4 * SECOND)) == [1]  # now a faulty primary may keep the replica behind
+    assert left(backup.wait(4 * SECOND)) == [1]  # by now a faulty primary may be causing the lag
 
 
 @pytest.mark.parametrize(("batches", "calm_ms", "timeout_s"), [(1, 0, 4), (16, 0, 4), (1, 1000, 4), (1, 3000, 2)])
@@ -98,7 +98,7 @@ def test_a_view_that_times_out_before_it_worked_well_for_a_timeout_doubles_the_t
 def test_a_doubled_timeout_is_halved_when_no_request_waited_long_for_a_whole_timeout(
     calm_s: int, timeout_s: int
 ) -> None:
-    """A cluster with little to do executes few batches, and a timeout now and then would keep waits at 128 s."""
+    """A quiet cluster executes few batches, so an occasional timeout could otherwise keep the wait at 128 s."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(register(), TENANT))
     assert left(stage.wait(2100 * MS)) == [1]
@@ -123,7 +123,7 @@ def test_a_doubled_timeout_stays_while_requests_need_much_of_it() -> None:
 
 
 def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() -> None:
-    """Otherwise a faulty primary resets the timeouts that a slow network needs, and the request waits for ever."""
+    """Otherwise a faulty primary could reset the timeouts that a slow network needs, and starve the request."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(operation(1), TENANT))
     assert left(stage.wait(2100 * MS)) == [1]
@@ -136,7 +136,7 @@ def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() 
 
 
 def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
-    """A liar that asks for view changes (``rejoin_help``) could make the timeout 64 times as long for its own view."""
+    """Otherwise a liar could request view changes (``rejoin_help``) until its own view has 64 times the timeout."""
     stage = Stage(n=4, me=3)
     for view in (1, 2):
         begin_view(stage, view)
@@ -145,7 +145,7 @@ def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
 
 
 def test_a_backlog_that_is_being_worked_off_deposes_no_primary(backup: Stage) -> None:
-    """Clients alone can make a backlog.  A request's time begins with the relay, however long the queue was."""
+    """Any client can cause a backlog, so a request's timer starts at its relay, however long it was queued."""
     requests = {number: operation(number, bytes(50_000)) for number in range(1, 25)}
     happened = [effect for request in requests.values() for effect in backup.step(ClientRequest(request, TENANT))]
     while requests:
@@ -167,7 +167,7 @@ def test_a_primary_that_leaves_a_request_out_is_suspected_though_it_has_others_e
 
 
 def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_end(backup: Stage) -> None:
-    """A flood may keep every round long.  If each counted as a pause, a faulty primary would be safe for ever."""
+    """A flood can make every round slow. If each counted as a pause, a faulty primary would never be suspected."""
     backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for _ in range(60):
@@ -177,7 +177,7 @@ def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_en
 
 
 def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_takes_long(backup: Stage) -> None:
-    """Batches that take a second each must not help the primary, though each looks like a pause of the backup."""
+    """Each batch takes a second, which looks as if the backup had been paused. That must not help the primary."""
     backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for seq in range(2, 60):
@@ -189,7 +189,7 @@ def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_take
 
 
 def test_a_request_that_executes_nothing_doubles_no_timeout() -> None:
-    """A client that names an unknown session could have one pending whenever a liar has the view changed."""
+    """Otherwise a client could keep such a request pending during every view change that a liar causes."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     prepared: list[PreparedCertificate] = []
     for seq, view in enumerate((1, 2, 4), start=1):
@@ -230,7 +230,7 @@ def test_a_primary_that_executes_one_request_a_timeout_is_suspected_in_the_end(b
 
 
 def test_a_laggard_does_not_wait_for_requests_below_the_stable_checkpoint() -> None:
-    """Found by seed 3011: the replica voted in window after window while fetching the state, and executed no batch."""
+    """Found by seed 3011: the replica kept voting for many windows during a state transfer, but executed nothing."""
     laggard = Stage(n=4, me=1, checkpoint_interval=4)
     for seq in range(2, 41):
         batch = Batch(laggard.now.wall_ns, (operation(seq),))
@@ -245,7 +245,7 @@ def test_a_laggard_does_not_wait_for_requests_below_the_stable_checkpoint() -> N
 
 # --- a replica that is slower than the others
 
-SLOW_NS = 800 * MS  # longer than any primary may take, shorter than the timeout
+SLOW_NS = 800 * MS  # slow enough for a complaint, but shorter than the timeout
 
 
 @pytest.fixture
@@ -258,7 +258,7 @@ def slow_backup() -> Stage:
 
 
 def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SLOW_NS, receiving_ns: int = 0) -> None:
-    """A client's request comes, and ``after_ns`` later the proposal, which had been read ``waits_here_ns`` before."""
+    """Deliver a request, and ``after_ns`` later its proposal, which has been queued locally for ``waits_here_ns``."""
     batch = stage.batch(seq)
     stage.step(ClientRequest(batch.requests[0], TENANT))
     stage.wait(after_ns)
@@ -277,14 +277,14 @@ def test_a_proposal_that_waits_at_this_replica_does_not_make_the_primary_slow(sl
 
 
 def test_a_slow_primary_that_also_keeps_this_replica_busy_is_found_slow(slow_backup):
-    """The primary's other messages delay proposals here, which must not make commits seem slow and delays normal."""
+    """The primary can delay its proposals in the backup's queue. That must not raise the delay that is tolerated."""
     for seq in range(17, 49):
         turn_round(slow_backup, seq, waits_here_ns=SLOW_NS // 2, after_ns=3 * SLOW_NS // 2)
     assert sent(slow_backup.effects, Complaint)
 
 
 def test_a_proposal_that_took_long_to_come_in_does_not_make_the_primary_slow(slow_backup):
-    """A full link delays a correct primary's proposals, and not the votes of the other backups."""
+    """A saturated link delays a correct primary's proposals, but not the votes of the other backups."""
     for seq in range(17, 33):
         turn_round(slow_backup, seq, waits_here_ns=0, receiving_ns=SLOW_NS // 2)
     assert not sent(slow_backup.effects, Complaint)
@@ -298,7 +298,7 @@ def test_a_backup_that_alone_finds_the_primary_slow_goes_on_voting(slow_backup):
 
 
 def wait_for_request(stage: Stage, waits_ns: int, *, backlog_ns: int) -> None:
-    """A request is never executed, while messages of correct peers wait unread for ``backlog_ns``."""
+    """Wait for a request that is never executed, while messages from correct peers stay unread for ``backlog_ns``."""
     stage.step(ClientRequest(stage.request(100), TENANT))
     for _ in range(waits_ns // (100 * MS)):
         stage.now = Instant(stage.now.monotonic_ns + 100 * MS, stage.now.wall_ns + 100 * MS)
@@ -317,7 +317,7 @@ def test_a_backlog_at_this_replica_gives_the_primary_just_as_much_more_time(
 
 
 def test_a_replica_that_is_slow_itself_doubles_its_timeouts_when_the_others_do():
-    """Otherwise the replica would leave the next view alone, while the peers still wait there."""
+    """Otherwise the replica would leave the next view alone while its peers are still waiting in it."""
     stage = Stage(n=4, me=3, checkpoint_interval=128, request_timeout_ns=2 * SECOND)
     wait_for_request(stage, 2 * SECOND, backlog_ns=3 * SECOND)
     begin_view(stage, 1)
@@ -355,6 +355,6 @@ def test_a_pause_gives_a_request_more_time_only_once(backup: Stage) -> None:
 
 
 def test_no_request_times_out_during_a_view_change(backup: Stage) -> None:
-    """A backup that left alone would run ahead of the peers, view after view."""
+    """Otherwise a backup that left the view alone would run further and further ahead of its peers."""
     backup.step(ClientRequest(operation(1), TENANT))
     assert left(backup.wait(20 * SECOND)) == [1]

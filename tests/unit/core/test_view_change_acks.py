@@ -1,4 +1,4 @@
-"""A NEW-VIEW travels without the VIEW-CHANGEs that its receiver has acknowledged."""
+"""A NEW-VIEW is sent without the VIEW-CHANGEs that its receiver has acknowledged."""
 
 from typing import Any
 
@@ -40,7 +40,7 @@ class ViewChangeScene:
 
 
 def new_views(happened: list[Any]) -> dict[int, frozenset[bytes]]:
-    """For each receiver of a NEW-VIEW, the omitted VIEW-CHANGEs."""
+    """Return the digests of the omitted VIEW-CHANGEs for each receiver of a NEW-VIEW."""
     assert not any(isinstance(effect, Broadcast) and sent([effect], NewView) for effect in happened)
     return {effect.to: effect.omitted for effect in happened if isinstance(effect, Send) and sent([effect], NewView)}
 
@@ -115,7 +115,7 @@ def test_the_primary_leaves_out_a_view_change_that_only_it_was_shown() -> None:
 
 
 def with_padded_vote() -> ViewChangeScene:
-    """Replica 0's VIEW-CHANGE has 200 certificates, and a quorum holds it and four others, which have none."""
+    """Return a scene in which a quorum holds five VIEW-CHANGEs: four empty ones, and one with 200 certificates."""
     scene = ViewChangeScene(me=1)
     stage = scene.stage
     padding = tuple(stage.prepared(view=0, seq=seq, digest=NULL_DIGEST) for seq in range(1, 201))
@@ -155,7 +155,7 @@ def test_the_primary_does_not_wait_for_peers_that_have_never_connected() -> None
 
 
 def begun(**settings: Any) -> ViewChangeScene:
-    """Replica 1 has begun view 1.  Replica 6 has acknowledged only two of the five VIEW-CHANGEs."""
+    """Return a scene in which view 1 has started, but replica 6 has acknowledged only two of the five VIEW-CHANGEs."""
     scene = ViewChangeScene(me=1, **settings)
     scene.ack(6, 1, 2)
     scene.ack_all(2, 3, 4, 5)
@@ -180,7 +180,7 @@ def test_a_peer_that_never_receives_them_gets_them_from_the_primary_after_an_eig
 
 
 def test_a_peer_that_is_back_in_an_earlier_view_gets_the_whole_new_view() -> None:
-    """It has lost its disk, and with it the VIEW-CHANGEs that it acknowledged."""
+    """The peer has lost its disk, and with it the VIEW-CHANGEs that it acknowledged."""
     assert new_views(begun().status(2, view=0, active=True)) == {2: frozenset()}
 
 

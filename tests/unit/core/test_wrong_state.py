@@ -1,4 +1,4 @@
-"""A replica with a wrong state reveals nothing of that state, fetches the certified state, and goes on from there."""
+"""A replica whose state is wrong stops serving it, fetches the certified state, and continues from there."""
 
 from typing import Any
 
@@ -57,7 +57,7 @@ def test_until_its_state_is_repaired_a_replica_votes_on_the_order_and_does_nothi
 
 
 def test_a_replica_that_reaches_a_checkpoint_after_it_became_stable_compares_its_state_too() -> None:
-    """A replica that is always a little late has the certificate first, and could serve a wrong state for ever."""
+    """A replica that always lags slightly sees each certificate first, and could otherwise stay diverged forever."""
     pair = Pair()
     pair.order(2, 3)
     request = pair.honest.request(4, session=pair._session(pair.honest))
@@ -79,7 +79,7 @@ def test_a_replica_that_reaches_a_checkpoint_after_it_became_stable_compares_its
 
 
 def test_a_repaired_replica_never_votes_for_a_second_root_of_one_checkpoint():
-    """The first vote is out already, so a second vote would be evidence against the replica."""
+    """The first vote has already been sent, so a second one would be evidence against the replica."""
     pair = Pair()
     pair.order(2, 8, wrong_at=4)
     pair.wrong.step(ReleaseCheckpoint(pair.wrong.replica.state_root))  # 8 is the high watermark
@@ -96,7 +96,7 @@ def test_a_repaired_replica_never_votes_for_a_second_root_of_one_checkpoint():
 
 
 def test_batches_that_were_dropped_during_a_state_replacement_are_not_executed_again():
-    """A later checkpoint became stable meanwhile, and the replica does not keep all batches up to that checkpoint."""
+    """A later checkpoint became stable during the repair, and the replica does not keep all the batches below it."""
     pair = Pair(archive_batches_max=2)
     pair.order(2, 8, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))
@@ -111,7 +111,7 @@ def test_batches_that_were_dropped_during_a_state_replacement_are_not_executed_a
 
 
 def test_a_replica_that_is_not_as_far_after_a_repair_as_before_is_not_read_from():
-    """The replica answered clients from the later state, and fast reads need that the answers never go back."""
+    """The replica has already answered from the later state, and fast reads must never go back in time."""
     pair = Pair(archive_batches_max=2)
     pair.order(2, 8, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))
@@ -162,7 +162,7 @@ def test_a_damaged_state_is_repaired_as_a_diverged_one_is():
 
 
 def test_checkpoint_votes_that_a_repair_confirmed_are_repeated():
-    """The votes were withdrawn when the state was found damaged, and the peers may wait for a vote that was lost."""
+    """The votes were withdrawn when the damage was found, but the peers may still be waiting for one that was lost."""
     pair = Pair()
     pair.order(2, 8)
     pair.honest.receive(0, pair.certificate(4))

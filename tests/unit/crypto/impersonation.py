@@ -21,7 +21,7 @@ NOW_NS = int(datetime.now(UTC).timestamp()) * 10**9
 
 
 class Forge:
-    """Certificates that the CA never issues, yet signed by the CA's key; each part can be replaced or left out."""
+    """Builds certificates that the CA would never issue, signed with its key; any part can be replaced or omitted."""
 
     def __init__(self, authority):
         self.authority = authority
@@ -80,7 +80,7 @@ CLAIMS = [(), ("name",), ("key",), ("name", "key")]
 def impersonation(forger, victim, public, claims=()):
     """A certificate for the victim's client alice, signed by the forger's CA.
 
-    `claims` says whether the certificate gives the "name" or the "key" identifier of the victim's CA as its issuer's.
+    `claims` selects which issuer fields are copied from the victim's CA: its "name", its "key" identifier, or both.
     """
     subject = Subject.of(victim.member, Role.CLIENT, "alice")
     claimed = Ed25519PublicKey.from_public_bytes((victim if "key" in claims else forger).public.public_raw)

@@ -1,4 +1,4 @@
-"""The CA's certificates and the verdict on a certificate: holder, role, member and time."""
+"""Issuing certificates and verifying their holder, role, member and validity period."""
 
 import itertools
 from collections.abc import Iterator
@@ -50,7 +50,7 @@ def check(authority, pem, *, at=NOW_NS):
 
 @contextmanager
 def travel(days: int) -> Iterator[None]:
-    """Let the CA's clock be wrong by so many days."""
+    """Shift the CA's clock by `days`."""
 
     class Elsewhen(datetime):
         @classmethod
@@ -63,7 +63,7 @@ def travel(days: int) -> Iterator[None]:
 
 
 def refusal_of(function, *args, **kwargs) -> str:
-    """The message with which InvalidCertificate is raised, or nothing; any other exception fails the test."""
+    """Return the InvalidCertificate message, or "" if none is raised; any other exception fails the test."""
     try:
         function(*args, **kwargs)
     except InvalidCertificate as refusal:
@@ -410,7 +410,7 @@ class TestAuthority:
         assert bool(refusal_of(read_authority, forged.public_bytes(Encoding.DER))) == (path_length != 0 or not is_own)
 
     def test_a_certificate_whose_dates_reach_beyond_2049_is_accepted(self, tmp_path):
-        """X.509 writes later years in another form."""
+        """X.509 uses a different encoding for later years."""
         days = (datetime(2049, 6, 1, tzinfo=UTC) - datetime.now(UTC)).days
         with travel(days):
             late = CertificateAuthority.create(tmp_path, MEMBER)
@@ -428,7 +428,7 @@ class TestAuthority:
 
 
 class TestHostileBytes:
-    """Whatever the bytes, the answer is InvalidCertificate (or a certificate), never another exception."""
+    """Any input yields either a certificate or InvalidCertificate, never another exception."""
 
     @staticmethod
     def read(der, authority):

@@ -1,4 +1,4 @@
-"""A bounded list revokes any number of certificates, and no valid one that is meant to stay."""
+"""A bounded list can revoke any number of certificates without affecting those that should stay valid."""
 
 from dataclasses import dataclass, field
 

@@ -39,7 +39,7 @@ def script(monkeypatch):
 
 @pytest.fixture
 def typed(monkeypatch):
-    """A terminal; each prompt takes the first line of the list."""
+    """A fake terminal; each prompt consumes the first line of the list."""
     lines: list[str] = []
     monkeypatch.setattr(os, "isatty", lambda _: True)
     monkeypatch.setattr(passphrases, "getpass", lambda _: lines.pop(0))
@@ -107,7 +107,7 @@ def take_public_key(path, other):
     path.write_text(other.read_text().partition(END_PUBLIC)[0] + END_PUBLIC + path.read_text().partition(END_PUBLIC)[2])
 
 
-# --- every form
+# --- every kind of protection
 
 
 def test_an_opened_key_is_the_created_key_and_signs(path, protection):

@@ -87,7 +87,7 @@ def test_a_non_canonical_key_is_refused(offset, sign):
 
 def test_bytes_that_are_no_point_are_refused():
     with pytest.raises(InvalidKey, match="not a point"):
-        PublicKey(encoded(2))  # (y² - 1) / (dy² + 1) is no square for y = 2
+        PublicKey(encoded(2))  # (y² - 1) / (dy² + 1) is not a square for y = 2
 
 
 def test_a_point_outside_the_prime_order_subgroup_is_refused():
@@ -210,7 +210,7 @@ def test_a_key_file_open_to_others_is_refused_with_advice(tmp_path, mode):
     ],
 )
 def test_the_group_may_read_only_a_key_that_root_provides(tmp_path, monkeypatch, owner, process, mode, is_safe):
-    """As Kubernetes mounts a Secret for a pod with an `fsGroup`."""
+    """This is how Kubernetes mounts a Secret for a pod with an `fsGroup`."""
     PrivateKey.generate().save(tmp_path / "k")
     (tmp_path / "k").chmod(mode)
     (tmp_path / "link").symlink_to("k")

@@ -17,7 +17,7 @@ def leaves_of(count: int) -> list[bytes]:
 
 
 def rfc_root(leaves: list[bytes]) -> bytes:
-    """MTH of RFC 9162 §2.1.1, top-down as the text has it."""
+    """MTH of RFC 9162 §2.1.1, computed top-down as in the RFC."""
     if len(leaves) == 0:
         return sha256().digest()
     if len(leaves) == 1:

@@ -1,4 +1,4 @@
-"""Lists of revoked certificates: believed only with the CA's signature, and read alike everywhere."""
+"""Revocation lists require the CA's signature, and every replica interprets them the same way."""
 
 import signal
 import subprocess
@@ -77,7 +77,7 @@ def test_a_directory_that_is_an_old_copy_takes_over_what_the_cluster_holds(empty
 
 @pytest.mark.parametrize("before", [[], [1], [1, 2]])
 def test_a_copy_that_knows_no_more_than_the_cluster_takes_its_list_as_it_is(empty, before):
-    """Otherwise two copies would sign new lists in turn, and `bft doctor` would find that each lacks the other's."""
+    """Otherwise two copies would keep signing new lists, and `bft doctor` would report each as out of date."""
     empty.revoke([1])
     held = empty.revoke([2])
     (empty._directory / "revoked.crl").unlink()
@@ -139,7 +139,7 @@ def test_a_list_of_any_date_says_the_same(authority, monkeypatch):
 
 @given(st.data())
 def test_any_changed_byte_makes_it_invalid(authority, data):
-    """The signature does not cover the outer encoding: there must be one encoding of a list all the same."""
+    """The signature does not cover the outer encoding, but a list must still have only one valid encoding."""
     signed = forge(authority, (x509.CRLNumber(1), False))
     at = data.draw(st.integers(0, len(signed) - 1))
     changed = bytearray(signed)
@@ -161,7 +161,7 @@ def test_the_ca_keeps_every_certificate_that_it_issued(empty):
 
 
 def test_who_is_killed_while_it_issues_leaves_no_half_certificate(empty):
-    """One that cannot be read would stand in the way of every revocation."""
+    """An unreadable certificate would block every revocation."""
     code = (
         "import os, sys; from pathlib import Path; from bft_crypto.ca import CertificateAuthority; "
         "from bft_crypto.keys import PrivateKey; authority = CertificateAuthority.load(Path(sys.argv[1])); "

@@ -1,4 +1,4 @@
-"""Domain separation: a signature is worth something in one cluster, epoch and kind only."""
+"""Domain separation: a signature is valid for only one cluster, epoch and message kind."""
 
 import pytest
 from hypothesis import given

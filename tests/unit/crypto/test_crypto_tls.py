@@ -1,7 +1,7 @@
-"""Real TLS handshakes over loopback: what passes, and above all that nothing passes without a certificate.
+"""Real TLS handshakes over loopback; above all, no data is exchanged without a certificate.
 
-In TLS 1.3 a client's handshake may end before the server refused it, so these tests ask what the server's
-application got to read and to write, not whether connecting failed.
+In TLS 1.3 a client may finish its handshake before the server rejects it, so these tests check what the server's
+application could read and write, rather than whether connecting failed.
 """
 
 import asyncio
@@ -114,7 +114,7 @@ async def assert_nothing_passes(server, client):
     async with serving(server) as (port, seen):
         try:
             read, _ = await talk(port, client)
-        except OSError:  # ssl.SSLError is one
+        except OSError:  # includes ssl.SSLError
             read = b""
     assert read == b""
     assert seen == Seen()
@@ -152,7 +152,7 @@ def negotiated_group(server: ssl.SSLContext, client: ssl.SSLContext) -> int:
 
 
 def knows_x25519_by_name() -> bool:
-    """Python 3.11.2 does not, and then leaves the choice of the group to OpenSSL's configuration."""
+    """Whether Python can select X25519 by name; 3.11.2 cannot, and leaves the group to OpenSSL's configuration."""
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ecdh_curve("X25519")
     except ssl.SSLError:

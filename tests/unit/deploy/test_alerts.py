@@ -92,7 +92,7 @@ def quiet() -> Scene:
     return Scene()
 
 
-CLAIMS: dict[str, Series] = {  # about the cluster
+CLAIMS: dict[str, Series] = {  # reports about the cluster
     "BftNoQuorum": {"bft_voting_replicas": 2},
     "BftNoProgress": {"bft_last_executed": 7},
     "BftNoFaultTolerance": {"bft_voting_replicas": 3},
@@ -104,7 +104,7 @@ CLAIMS: dict[str, Series] = {  # about the cluster
     "BftCertificateExpiresSoon": {'bft_certificate_expiry_timestamp_seconds{holder="alice"}': 20 * DAY_S},
     "BftServiceFails": {'bft_service_failures_total{occasion="call"}': f"0+1x{MINUTES}"},
 }
-OWN_CLAIMS: dict[str, Series] = {  # about the replica itself
+OWN_CLAIMS: dict[str, Series] = {  # reports about the replica itself
     "BftReplicaNotReady": {"bft_ready": 0},
     "BftImageNotRolledOut": {"bft_image_outdated": 1},
     "BftClockSkew": {"bft_time_seconds": f"-20+60x{MINUTES}"},
@@ -205,7 +205,7 @@ def test_exactly_the_expected_alerts_fire_in_each_scene(tmp_path):
         }
         tests.append({"name": name, "interval": "1m", "input_series": scene.series, "promql_expr_test": [check]})
     file = tmp_path / "scenes.json"
-    # Between the samples, as in a server: findings/promtool-passes-silent-alert.sh
+    # Evaluate between the samples, as a real server does: findings/promtool-passes-silent-alert.sh
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "53s", "tests": tests}))
     done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

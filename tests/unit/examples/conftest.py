@@ -1,4 +1,4 @@
-"""The worked examples are found as their user finds them: by their directory on the path."""
+"""Makes the worked examples importable as a user would: by adding their directory to the path."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The code that the pages on services and docs/reference/behaviours.md print does what they say."""
+"""The code in the pages on services and in docs/reference/behaviours.md works as documented."""
 
 import json
 import re
@@ -16,7 +16,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 
 def snippet(page: str, part: str) -> str:
-    """The one Python snippet of this page that has `part`."""
+    """Return the only Python snippet on the page that contains `part`."""
     snippets = re.findall(r"^```python\n(.*?)^```$", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
     (found,) = (text for text in snippets if part in text)
     return str(found)
@@ -28,7 +28,7 @@ def run(code: str, names: dict[str, Any]) -> dict[str, Any]:
 
 
 def defined(page: str, *parts: str) -> dict[str, Any]:
-    """What these snippets define, after the imports that the page leaves out."""
+    """Run these snippets, after the imports that the page omits, and return the names they define."""
     names = run("from typing import Annotated\nfrom bft.service import *", {"__name__": __name__})
     for part in parts:
         run(snippet(f"coding/{page}.md", part), names)
@@ -76,7 +76,7 @@ def test_the_description_in_the_reference_is_that_of_the_counter():
 
 @pytest.fixture
 def liars(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The module that docs/reference/behaviours.md has its reader write."""
+    """The module that docs/reference/behaviours.md asks the reader to write."""
     (tmp_path / "liars.py").write_text(snippet("reference/behaviours.md", "class OneCommit"))
     monkeypatch.syspath_prepend(tmp_path)
 

@@ -10,7 +10,7 @@ from bft.testing.harness import SECOND
 
 
 def refusal(harness: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
-    """The code of the error that the operation gets."""
+    """Return the code of the error that the operation raises."""
     with pytest.raises(ApplicationError) as caught:
         harness.call(operation, client=client)
     return caught.value.code

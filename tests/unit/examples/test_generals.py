@@ -10,7 +10,7 @@ def test_four_generals_hold_whatever_one_traitor_says() -> None:
 
 
 def test_three_generals_fail_under_every_rule() -> None:
-    """Not only the majority rule: whatever the two lieutenants make of what they saw, one battle breaks it."""
+    """Not only the majority rule fails: every decision rule for the two lieutenants fails in some battle."""
     assert not any(generals.holds(3, rule) for rule in generals.rules_of_three())
 
 

@@ -24,7 +24,7 @@ def register(nonce: int, client: bytes = CLIENT) -> Request:
 def opened(
     sessions: Sessions, *, nonce: int = 1, client: bytes = CLIENT, name: str = "", position: int = 1 << 16
 ) -> Session:
-    """`name`: by default each key has its own."""
+    """Open a session. Unless `name` is given, each key has its own client name."""
     session = sessions.open(
         register(nonce, client), CERTIFIED._replace(name=name or client.hex()), position=position, time_ns=0
     )

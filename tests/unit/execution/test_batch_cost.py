@@ -1,4 +1,4 @@
-"""Beyond ``batch_cost_max`` a batch executes one small request's cost for each tenant, and leaves out the rest."""
+"""Beyond ``batch_cost_max``, a batch allows each tenant the cost of one small request and skips the rest."""
 
 from contextlib import suppress
 
@@ -36,7 +36,7 @@ class Worker(StateMachine):
 
 
 class Replica:
-    """All clients have a session, and one request to work uses up a batch."""
+    """Every client has a session, and a single `work` request exhausts the budget of a batch."""
 
     def __init__(self) -> None:
         parameters = Parameters(n=4, batch_cost_max=2 * SMALL)
@@ -76,13 +76,13 @@ def test_requests_without_a_session_count_as_one_tenant_however_many_keys_they_h
 
 @pytest.mark.parametrize("expensive", NOT_SMALL)
 def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(expensive: bytes) -> None:
-    """No write stays, no offset is consumed, and the request's number is still free."""
+    """The writes are rolled back, no offset is consumed, and the request number is still unused."""
     tried, spared = Replica(), Replica()  # the second leaves a request out without trying it
     executed = tried.execute(EXPENSIVE, call(ADA, 1, expensive, b"a"), call(BOB, 1, b"b"))
     spared.execute(EXPENSIVE, call(ADA, 1, bytes(100_000)), call(BOB, 1, b"b"))
     assert executed.requests == (EXPENSIVE, call(BOB, 1, b"b"))
     assert decode_result(executed.outcomes[1].results[0]) == Ok(b"2")
-    tried.executor.journal = spared.executor.journal  # which has the request, and so differs
+    tried.executor.journal = spared.executor.journal  # the journals differ because they contain the requests
     assert tried.executor.root() == spared.executor.root()
 
 

@@ -1,4 +1,4 @@
-"""`ctx.now` is the greatest wall clock of any batch, and timers can wait for it."""
+"""`ctx.now` is the latest wall-clock time of any batch so far, and timers can be scheduled against it."""
 
 from datetime import datetime
 

@@ -1,4 +1,4 @@
-"""A service runs out of depth at the same input, wherever it is called from and whatever the store has cached."""
+"""A service hits the recursion limit on the same input, regardless of the caller's stack and the store's cache."""
 
 import json
 import sys
@@ -55,7 +55,7 @@ def apply(state: ReplicatedState, operation: bytes) -> bytes:
 
 
 def boundary(kind: bytes, execute: Callable[[bytes], bytes]) -> int:
-    """The least depth that is refused."""
+    """Return the smallest depth that is refused."""
     return bisect_left(
         range(2 * CALL_DEPTH_MAX), True, 1, key=lambda depth: is_refused(execute(b"%s %d" % (kind, depth)))
     )

@@ -125,7 +125,7 @@ def test_a_primary_puts_a_proof_on_record_at_once_and_only_once() -> None:
 
 
 def test_evidence_re_proposed_in_a_new_view_keeps_its_place(backup: Stage) -> None:
-    """A later primary does not propose evidence a second time that it finds proposed."""
+    """A new primary does not propose evidence that has already been proposed."""
     batch = Batch(backup.now.wall_ns, (), (proof(backup),))
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     prepared = (backup.prepared(view=0, seq=1, digest=batch.digest),)
@@ -143,7 +143,7 @@ def test_evidence_re_proposed_in_a_new_view_keeps_its_place(backup: Stage) -> No
 
 
 def test_a_forged_view_change_beside_a_true_one_convicts_nobody(backup: Stage) -> None:
-    """The others would refuse the proof and every batch with it, so a primary that put it on record would be stuck."""
+    """The backups would reject any batch containing such evidence, so a primary that proposed it would be stuck."""
     true = backup.prepared(view=0, seq=1, digest=b"d" * 32)
     forged = PreparedCertificate(true.header, (true.prepares[0],) * len(true.prepares))
     backup.receive(3, backup.view_change(3, view=2, prepared=(true,)))
@@ -153,7 +153,7 @@ def test_a_forged_view_change_beside_a_true_one_convicts_nobody(backup: Stage) -
 
 
 def test_a_primary_that_crashed_before_it_had_a_re_proposed_batch_puts_nothing_on_record() -> None:
-    """The batch that it lacks may hold the same proof, and backups that executed it would refuse a second one."""
+    """The missing batch may contain the same evidence, and backups that executed it would reject a duplicate."""
     stage = Stage(n=4, me=1, is_first_batch_alone=False)
     batch = stage.batch()
     stage.receive(0, stage.proposal(seq=1, batch=batch))

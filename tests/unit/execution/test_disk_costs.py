@@ -1,4 +1,4 @@
-"""A dry run tells how much a request puts on the disk, and execution tells the same."""
+"""A dry run predicts the disk cost of a request, and execution reports the same cost."""
 
 import pytest
 
@@ -31,7 +31,7 @@ class Bench:
         self.executor.execute(Batch(BEGIN_NS, (operation(1, certificate, kind=RequestKind.REGISTER, session=0),)))
 
     def run(self, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION) -> tuple[DiskCost, DiskCost]:
-        """The disk cost of a request as foreseen, and as executed."""
+        """Return the predicted and the actual disk cost of a request."""
         self.number += 1
         request, root = operation(self.number, *operations, kind=kind, acked=self.number - 1), self.executor.root()
         disk_estimate = self.executor.estimate_disk_cost(request)
@@ -136,7 +136,7 @@ def test_the_credit_for_deleted_keys_pays_for_no_large_value(bench):
 
 
 def test_a_dry_run_does_not_look_at_every_written_key_for_each_range():
-    """With a thousand puts before 14,000 empty ranges, it took twelve times as long as the execution."""
+    """With 1,000 puts before 14,000 empty ranges, the dry run used to take twelve times as long as execution."""
     comparisons = 0
 
     class Counted(bytes):

@@ -1,4 +1,4 @@
-"""A dry run tells the first outcomes of the execution, and leaves no trace."""
+"""A dry run predicts the first outcomes of a batch and leaves no trace."""
 
 from typing import Any
 
@@ -55,7 +55,7 @@ OPERATIONS = st.one_of(
         ]
     ),
 )
-# A request: how far its number lies above the previous number, whether it acknowledges all before, its operations.
+# A request is (increment of the request number, whether it acknowledges all earlier requests, operations).
 STEPS = st.sampled_from([1, 1, 1, 1, 1, 1, 0, -1, 2, 9])
 REQUESTS = st.tuples(STEPS, st.sampled_from([True, True, False]), st.lists(OPERATIONS, min_size=1, max_size=3))
 BATCHES = st.lists(st.tuples(st.sampled_from([0, 0, 0, 3]), st.lists(REQUESTS, min_size=1, max_size=4)), max_size=6)
@@ -64,7 +64,7 @@ LIMITS = st.sampled_from([{}, {}, {"batch_cost_max": 1 << 14}, {"result_bytes_ma
 
 
 def executor_with(rules: tuple[Any, ...] = (), **limits: Any) -> BatchExecutor:
-    """The client has a session, and `MANY` are written."""
+    """Return an executor in which the client has a session and the keys in `MANY` exist."""
     state = ReplicatedState(kv.KeyValue())
     executor = BatchExecutor(Parameters(n=4, session_window=4, **limits), SymbolicMemberKeys(), state)
     executor.execute(Batch(BEGIN_NS, (register(),), (), BEGIN_NS))
@@ -109,7 +109,7 @@ def test_a_dry_run_tells_the_first_outcomes_and_changes_nothing(batches, rules, 
 
 
 def predicted_count(*operations: bytes) -> int:
-    """How many requests a dry run answers, of a batch with one request for each operation."""
+    """Put each operation in its own request, and return how many of them a dry run answers."""
     requests = [operation(number, each, acked=number - 1) for number, each in enumerate(operations, start=1)]
     return len(executor_with().dry_run(Batch(BEGIN_NS, tuple(requests), (), BEGIN_NS)))
 

@@ -16,7 +16,7 @@ from bft.testing import ServiceHarness
 from bft.testing.harness import SECOND
 from tests.emitter import KEPT_S, Emitter
 
-TWO_EVENTS = 1100  # bytes for two small events, and not for three
+TWO_EVENTS = 1100  # enough bytes for two small events, but not for three
 
 
 def run(state: ReplicatedState | Operations, *operations: bytes) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Among long keys an operation pays for the nodes on its paths, alike at every replica, and its neighbours go on."""
+"""Among long keys, operations are charged deterministically for the tree nodes they visit; nearby keys stay usable."""
 
 import random
 from collections.abc import Callable
@@ -36,7 +36,7 @@ def filled(padding: int, **options: int) -> Client:
 
 
 def restarted(client: Client) -> Client:
-    """Another replica, which has nothing in memory."""
+    """Return another replica with the same state and empty caches."""
     other = Client(**client.options)
     other.seq, other.time_ns = client.seq, client.time_ns
     other.state.checkpoints.restore(client.seq, blocks_at(client.state, client.seq))

@@ -52,12 +52,12 @@ def query(number: int, *operations: bytes) -> Authenticated[Request]:
 
 
 def sent(executed: BatchOutcomes) -> tuple[Outcome, ...]:
-    """What the clients get."""
+    """Return the outcomes that are sent to the clients."""
     return tuple([executed.answers.get((o.client, o.session, o.number)) or o for o in executed.outcomes])
 
 
 def told(executor: BatchExecutor, *requests: Authenticated[Request]) -> list[bytes | str]:
-    """Of each operation: the value, or the code of the refusal."""
+    """Return the value or the error code of each operation."""
     outcomes = sent(executor.execute(batch(*requests)))
     results = [decode_result(each) for outcome in outcomes for each in outcome.results]
     return [result.value if isinstance(result, Ok) else result.code for result in results]

@@ -32,12 +32,12 @@ from tests.checkpoints import blocks_at, content_at
 from tests.restored import snapshot_of
 
 CLIENT = b"\x07" * 32
-LONG = b"long" * 200  # a value with a block of its own
+LONG = b"long" * 200  # large enough to be stored in its own block
 INTERNAL = NotOk("internal", SENTENCES[RefusalKind.INTERNAL])
 
 
 class Scripted(StoreHooks, StateMachine):
-    """Runs what a test hands it: `operation` names a function of the context."""
+    """Runs functions supplied by the test: `operation` is the name of a function that receives the context."""
 
     def __init__(self) -> None:
         self.functions: dict[bytes, Callable[[Any], Any]] = {}
@@ -196,12 +196,12 @@ def test_a_bug_of_the_service_is_told_to_the_replica_and_leaves_no_word_of_pytho
 
 
 class Panic(BaseException):
-    """As an extension written in Rust raises."""
+    """Like the exception that a Rust extension raises when it panics."""
 
 
 @pytest.mark.parametrize("error", [Panic, SystemExit, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError])
 def test_whatever_a_service_raises_is_rolled_back_and_does_not_end_the_replica(bench, error):
-    """argparse exits for text that it does not understand; ordered, that would end every replica at every start."""
+    """argparse exits on invalid input. In an ordered request, that would stop every replica on every start."""
 
     def leave(ctx):
         ctx.store.put(b"k", b"v")
@@ -272,7 +272,7 @@ def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_some
 
 
 def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch):
-    """Clients send the key: one that is no text must not end the replicas."""
+    """The key comes from a client, so invalid UTF-8 must not stop the replicas."""
     monkeypatch.setattr(bench.service, "provable", lambda key: key.decode().startswith("public/"))
     assert bench.state.reads.provable(b"public/a", client_name="ada")
     assert not bench.state.reads.provable(b"\xff", client_name="ada")
@@ -280,7 +280,7 @@ def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch)
 
 @pytest.mark.parametrize("method", WRITES)
 def test_a_lack_of_memory_stops_the_replica(method):
-    """Other replicas may have had enough."""
+    """The error cannot become a result, because other replicas may have had enough memory."""
     with pytest.raises(MemoryError):
         write(with_method(method, raising(MemoryError())))
 
@@ -389,7 +389,7 @@ def test_a_write_at_the_limits_is_taken(bench):
 
 
 def test_a_range_within_an_operation_that_fails_leaves_no_trace(bench):
-    """The range brings writes into the index that the rollback takes back."""
+    """The range adds pending writes to the index, and the rollback must remove them."""
     bench.put(b"a", b"1")
     bench.put(b"d", b"1")
 
@@ -723,7 +723,7 @@ def written_blocks(state: ReplicatedState, monkeypatch) -> list[bytes]:
 
 
 def test_few_large_values_do_not_all_wait_for_the_checkpoint(monkeypatch):
-    """128 of 900 kB made every client wait six times as long at each checkpoint."""
+    """128 values of 900 kB used to make every client wait six times as long at each checkpoint."""
     state = ReplicatedState(KeyValue())
     for number in range(20):
         state.apply(encode_put(b"%d" % number, bytes(1 << 20)), client=b"", client_name="", seq=1, time_ns=1)

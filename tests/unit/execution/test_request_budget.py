@@ -32,7 +32,7 @@ HEAVIEST = OPERATION_WORK_MAX - (1 << 16)
 
 
 class Worker(StateMachine):
-    """An operation is the work to do, in digits."""
+    """Each operation is a decimal number: the amount of work to charge."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"last", operation)

@@ -1,4 +1,4 @@
-"""A cluster that was restored from a backup gives no revision of the old cluster a second meaning."""
+"""A cluster restored from a backup never reuses a revision of the old cluster."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def restored(client: Client, *, now_ns: int = NOW_NS) -> Client:
 
 @pytest.fixture
 def old() -> Client:
-    """Five writes; then came the backup, and five writes that it lacks."""
+    """The five writes in the backup. The tests assume five later writes, which are lost."""
     client = Client()
     for number in range(5):
         client.put(b"k", b"%d" % number)

@@ -1,4 +1,4 @@
-"""How large a client can make results and the replicated state, and who is told a result again."""
+"""Clients cannot inflate results or the replicated state, and a result is resent only when its client asks."""
 
 from typing import Any
 
@@ -52,7 +52,7 @@ def test_a_request_after_a_long_search_waits_for_the_next_batch() -> None:
 
 
 def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
-    """Otherwise the cached results of one client could keep a laggard from transferring the state for ever."""
+    """Otherwise one client's cached results could block a lagging replica's state transfer forever."""
     stage, _ = results_of_a_bundle_of_gets(8)
     limit = Limits.of(stage.parameters).peer[MessageType.STATE_CHUNK]
     records = [record for kind in SystemRecord for record in stage.executor.state.records.items(kind)]
@@ -81,7 +81,7 @@ def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_budget_for() 
 
 
 def agree(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
-    """The primary hears of these in one round and proposes them, and all vote; the effects of the last vote."""
+    """Have the primary propose the requests in one batch, deliver the votes, and return the last vote's effects."""
     for request in requests:
         stage.replica.absorb(ClientRequest(request, TENANT), stage.now)
     (proposal,) = sent(stage.replica.settle(stage.now), Proposal)
@@ -94,7 +94,7 @@ def agree(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
 
 
 def test_only_a_client_that_asks_itself_gets_its_result_again() -> None:
-    """Otherwise a liar that relays an old request of 100 bytes makes every replica send a megabyte each time."""
+    """Otherwise a faulty replica could relay an old 100-byte request to make every replica resend a megabyte."""
     stage, _ = results_of_a_bundle_of_gets(1)
     again = operation(2, encode_get(b"k"))
     assert not [e for e in stage.receive(3, again) if isinstance(e, SendReply)]
@@ -102,7 +102,7 @@ def test_only_a_client_that_asks_itself_gets_its_result_again() -> None:
 
 
 def test_a_client_that_asks_for_a_discarded_result_is_told_so():
-    """Otherwise it would ask for ever, and its session's window would fill."""
+    """Otherwise the client would retry forever, and its session window would fill up."""
     stage = Stage(n=4, me=1, session_reply_bytes_max=0)
     stage.commit_batch(1)
     happened = stage.step(ClientRequest(stage.request(1), TENANT))

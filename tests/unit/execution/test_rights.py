@@ -1,4 +1,4 @@
-"""A replica tells the clients that may do something from those that can only be refused."""
+"""A replica distinguishes clients that have some right from clients whose requests can only be refused."""
 
 import pytest
 

@@ -151,7 +151,7 @@ def test_an_old_registration_evicts_none_of_the_clients_newer_sessions() -> None
 
 
 def test_a_session_in_use_outlives_all_others_that_come_and_go_under_its_name() -> None:
-    """An application lost its session, with its requests under way, to every 64th `bft kv` of a script."""
+    """Every 64th `bft kv` call of a script used to evict an application's session, with requests in flight."""
     sessions = table(sessions_per_client_max=2)
     busy = opened(sessions, nonce=1)
     for number in range(1, 10):
@@ -173,7 +173,7 @@ def test_no_replayed_registration_takes_the_place_of_a_session_in_use() -> None:
 
 
 def test_a_client_whose_clock_was_ahead_blocks_no_later_one_of_its_name() -> None:
-    """The later ones were refused until the agreed time had passed the nonce of the closed session."""
+    """Later registrations used to be refused until the agreed time had passed the nonce of the closed session."""
     sessions = table(sessions_per_client_max=3)
     opened(sessions, nonce=1_000)
     for nonce in range(100, 120):
@@ -181,7 +181,7 @@ def test_a_client_whose_clock_was_ahead_blocks_no_later_one_of_its_name() -> Non
 
 
 def test_in_a_full_table_replayed_registrations_do_not_evict_a_session_in_use() -> None:
-    """Closed sessions came back by replay, each in the place of another, and in the end in that of the one in use."""
+    """Replays used to reopen closed sessions, each evicting another session and eventually the active one."""
     sessions = table(sessions_max=4)
     busy, *_ = [opened(sessions, nonce=nonce, position=nonce << 16) for nonce in (1, 2, 3)]
     execute(sessions, busy, request(busy, 1), position=4 << 16)
@@ -319,7 +319,7 @@ def test_the_table_comes_out_of_the_replicated_state_as_it_went_in(numbers: list
 
 
 def test_cached_results_are_bounded_in_number() -> None:
-    """Each costs several times its bytes, so a client that acknowledges none must not have more of them than others."""
+    """Each result uses several times its size in memory, so a client must not pile them up by never acknowledging."""
     sessions = table(session_window=8)
     session = opened(sessions)
     for number in range(1, 40):
@@ -328,7 +328,7 @@ def test_cached_results_are_bounded_in_number() -> None:
 
 
 def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None:
-    """Otherwise one client that acknowledges nothing could keep every laggard from catching up."""
+    """Otherwise a client that never acknowledges results could keep lagging replicas from catching up."""
     parameters = Parameters(n=4)
     sessions = Sessions(parameters)
     session = opened(sessions)
@@ -423,7 +423,7 @@ def test_replayed_registrations_do_not_evict_the_session_in_use() -> None:
 
 
 def test_a_client_whose_session_was_closed_before_it_heard_of_it_is_told_to_register_anew() -> None:
-    """It repeats its registration.  A refusal would be final for it; after ``RESULT_DISCARDED`` it registers anew."""
+    """A client that missed the reply retries. A refusal is final, but ``RESULT_DISCARDED`` makes it start over."""
     stage = Stage(n=4, me=1, checkpoint_interval=64, sessions_per_client_max=1)
     first, second = requests.register(1), requests.register(2)
     found = [requests.outcomes(stage.order(seq, each)) for seq, each in enumerate((first, second), start=1)]

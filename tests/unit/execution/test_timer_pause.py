@@ -1,4 +1,4 @@
-"""A timer that fails is tried again after a growing pause, at every replica alike."""
+"""A failing timer is retried with a growing backoff, which is the same at every replica."""
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import SECOND

@@ -1,4 +1,4 @@
-"""A batch's trace shows which request returned or wrote something else."""
+"""A batch's trace shows which request had a different result or different writes."""
 
 import pytest
 
@@ -42,7 +42,7 @@ def test_the_request_that_differs_is_found(other: Scribe) -> None:
 
 
 def test_the_order_of_an_operations_writes_makes_no_difference() -> None:
-    """It makes none to the state."""
+    """The order does not affect the state either."""
     assert trace_of(Scribe({b"a": b"1", b"b": b"2"})) == trace_of(Scribe({b"b": b"2", b"a": b"1"}))
 
 

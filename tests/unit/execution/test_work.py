@@ -55,7 +55,7 @@ class Replica:
         return results
 
     def calls(self, operations: list[bytes]) -> int:
-        """How many functions, built-in ones too, one request and the checkpoint after it call."""
+        """Count the function calls, including built-ins, made by one request and the following checkpoint."""
         with cProfile.Profile() as profile:
             self.execute(operations)
             self.state.checkpoints.take(self.seq)
@@ -63,7 +63,7 @@ class Replica:
 
 
 def filled(operations: Iterator[bytes]) -> list[bytes]:
-    """As many as fit into one request."""
+    """Return as many of the operations as fit into one request."""
     request: list[bytes] = []
     size = 0
     for operation in operations:
@@ -139,7 +139,7 @@ def test_no_request_calls_ten_times_as_many_functions_as_1024_small_puts(name, o
 
 
 def test_a_put_with_half_a_million_arrays_for_a_key_is_not_read_to_its_end():
-    """They took 30 MB and up to half a second."""
+    """Decoding the half million arrays used to take 30 MB and up to half a second."""
     operation = b"\x93\x01\xdd" + (500_000).to_bytes(4) + b"\x91\x01" * 500_000 + b"\x01"
     replica = Replica(KeyValue())
     tracemalloc.start()
@@ -169,7 +169,7 @@ def test_small_values_are_replaced_in_one_request_as_long_as_they_are_no_more_wo
 
 
 class Service(StateMachine):
-    """Does what the test says."""
+    """Runs a function supplied by the test."""
 
     def __init__(self, do: Callable[[Context], object]) -> None:
         self.do = do
@@ -225,7 +225,7 @@ def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_f
 
 
 def test_puts_that_are_executed_together_stop_where_the_results_of_their_request_are_full():
-    """After two reads the budget was 58 bytes, hence for 29 puts, and 900 were executed."""
+    """Two reads leave a budget of 58 bytes, enough for 29 puts, but all 900 used to be executed."""
     reads = {b"a": 1_000_000, b"b": 48_500}
     operations = [*map(kv.encode_get, reads), *PUTS[:900]]
     replica = Replica(KeyValue(), [kv.encode_put(key, bytes(size)) for key, size in reads.items()])
@@ -242,7 +242,7 @@ def test_a_service_that_gives_more_results_than_there_are_operations_gets_them_o
 
 
 class Together(StoreHooks, Service):
-    """Executes two operations in one call, with the work that the test says."""
+    """Executes two operations in one call and charges the given work."""
 
     def __init__(self, work: int) -> None:
         super().__init__(lambda ctx: None)
@@ -291,7 +291,7 @@ def test_a_query_sees_its_own_work():
 
 
 def test_keys_expire_after_an_operation_that_did_too_much():
-    """Replicas answer different queries, so nothing that was counted before may decide when a key expires."""
+    """Replicas answer different queries, so previously counted work must not affect when a key expires."""
 
     class Greedy(KeyValue):
         def apply(self, ctx: Context, operation: bytes) -> bytes:
@@ -324,7 +324,7 @@ def test_the_framework_may_always_read_its_own_records():
 
 
 def test_the_largest_transaction_on_large_values_is_within_the_limit():
-    """Its compares and writes look at a few bytes of each value, so those may be as large as values can be."""
+    """Comparisons and writes read only a few bytes of each value, so the values may have the maximum size."""
     keys = [b"%d" % i for i in range(16)]
     replica = Replica(KeyValue(), [kv.encode_put(key, bytes(1_000_000)) for key in keys])
     compares = [kv.Compare.version(keys[i % 16], ">", 0) for i in range(128)]

@@ -1,4 +1,4 @@
-"""The end of a client's input."""
+"""How a connection handles EOF from the client."""
 
 import asyncio
 from unittest.mock import Mock

@@ -1,4 +1,4 @@
-"""A gateway's memory follows what is open, not what has come and gone."""
+"""A gateway's memory use depends on its open connections, not on those that have closed."""
 
 import gc
 import subprocess

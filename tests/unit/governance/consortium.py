@@ -65,7 +65,7 @@ def _authority(member: str, generation: int) -> CertificateAuthority:
 
 
 def certificate(name: str, generation: int = 0) -> bytes:
-    """`admin` and `north/admin` get admin certificates, and the certificate of `expired` is over."""
+    """`admin` and `north/admin` get admin certificates, and `expired` gets an expired certificate."""
     return _certificate(name, generation)
 
 
@@ -81,7 +81,7 @@ def serial_of(name: str) -> int:
 
 
 def revocations(member: str, number: int, serials: Iterable[int], generation: int = 0) -> bytes:
-    """Any list that a holder of the CA's key can sign."""
+    """Return an arbitrary revocation list, signed with the CA's key."""
     now = datetime.now(UTC)
     entries = [x509.RevokedCertificateBuilder().serial_number(each).revocation_date(now).build() for each in serials]
     return authority(member, generation)._sign_revocations(number, entries, now)
@@ -139,7 +139,7 @@ def code(result: Ok | NotOk | PendingCommand) -> str:
 
 
 class Cluster:
-    """By default the members `FOUR`, of whom three decide.  A client registers before its first request."""
+    """By default, the members are `FOUR` and the threshold is three. Clients register automatically."""
 
     def __init__(self, config: ClusterConfig | None = None, service: Callable[[], StateMachine] = KeyValue) -> None:
         self.config = config or founded(*FOUR, threshold=3)
@@ -213,7 +213,7 @@ class Cluster:
         return PendingCommand(member, self.now_ns, self.now_ns + DAY_NS, kind, command)
 
     def proposing(self, draft: PendingCommand, key: str | None = None) -> tuple[str | bytes | int, ...]:
-        """The words that propose the draft."""
+        """Return the arguments of the request that proposes the draft."""
         return draft.proposing(approval(key or draft.proposer, draft, self.config.domain))
 
     def submit(self, draft: PendingCommand, key: str | None = None) -> PendingCommand | NotOk:
@@ -231,7 +231,7 @@ class Cluster:
         return self.decide(member, "reject", proposal.digest, withdrawal(key or member, proposal, self.config.domain))
 
     def agree(self, kind: CommandKind, command: bytes, *, by: str = "") -> PendingCommand | NotOk:
-        """The member `by` and the first members by name propose and approve, as many as the threshold demands."""
+        """Propose and approve until the threshold is reached: first `by`, then the others in order of name."""
         names = sorted([member.name for member in self.config.members], key=lambda name: name != by)
         first, *others = names[: self.config.threshold]
         proposal = self.submit(self.draft(first, kind, command))
@@ -263,7 +263,7 @@ class Cluster:
         assert code(self.agree(CommandKind.POLICY, self.policy_change(*added, removed=removed))) == ""
 
     def change_members(self, change: MemberChange, *, by: str = "") -> None:
-        """Agree on the change, and go on in the next epoch."""
+        """Agree on the change and continue in the next epoch."""
         assert code(self.agree(CommandKind.MEMBERS, change.encode(), by=by)) == ""
         self.next_epoch()
 
@@ -291,7 +291,7 @@ class Cluster:
         self.twin = self._loaded(seq, blocks_at(self.state, seq))
 
     def restart(self, *, from_backup: bool = False) -> None:
-        """Go on with a replica that has only the blocks of a checkpoint."""
+        """Continue with a replica that has only the blocks of a checkpoint."""
         self.executor.checkpoint()
         seq = self.executor.last_executed
         blocks = blocks_at(self.state, seq)

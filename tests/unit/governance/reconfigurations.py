@@ -28,7 +28,7 @@ def put(number: int) -> Authenticated[Request]:
 
 
 def over(stage: Stage) -> Stage:
-    """The epoch's last batch is executed."""
+    """Execute up to the last batch of the epoch."""
     stage.order(2, put(1), change(2))
     stage.order(3, put(3))
     stage.order(4, put(4))

@@ -23,7 +23,7 @@ def certified(config: ClusterConfig, root: bytes, signers: int, seq: int) -> Che
 
 
 def replaced(epochs: Epochs, replica: int, *, end: int = 128, signers: int = 3) -> Epochs:
-    """The epochs, and one more in which the replica has another key."""
+    """Return the epochs, extended by one in which the replica has a new key."""
     config = epochs.current
     change = approved(MemberChange(3, 2, card=card(*REPLACEMENTS[replica])).encode(), config.domain, *FOUR)
     state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.signed_record()})

@@ -21,10 +21,10 @@ RULES: tuple[Rule, ...] = (
     ("grant", "reader", "read"),
     ("permit", "write", "write", b"order/", b"order0"),
     ("grant", "writer", "write"),
-    ("permit", "clerk", "readwrite", b"order/m", b"order0"),  # one range in two permissions that touch
+    ("permit", "clerk", "readwrite", b"order/m", b"order0"),  # one range, split into two adjacent permissions
     ("permit", "clerk", "readwrite", b"order/", b"order/m"),
     *[("grant", name, "clerk") for name in ("owner", "expired", "revoked", "barred")],
-    ("permit", "other", "readwrite", b"orders", b"ordert"),  # both sides of the keys that are asked for
+    ("permit", "other", "readwrite", b"orders", b"ordert"),  # on both sides of the requested keys
     ("permit", "other", "readwrite", b"a", b"b"),
     ("grant", "neighbour", "other"),
     ("grant", "admin", "root"),

@@ -1,6 +1,6 @@
-"""Rights are refused or granted as docs/operating/rights.md says, alike at every replica, on every way to the data.
+"""Every replica enforces rights on every access path as docs/operating/rights.md describes.
 
-Each request is executed by a replica that was there from the beginning, and by one that got its state from that one.
+Each request is executed by an original replica and by a second replica that received its state from the first.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Till(StateMachine):
 def is_answered(
     cluster: Cluster, name: str, question: Callable[[ReplicatedState, dict[str, Any]], bytes | bool]
 ) -> bool:
-    """For a question that is not ordered.  The clients' port first verifies the certificate, as here."""
+    """Return whether an unordered read succeeds. Like the client port, verify the certificate first."""
     try:
         found = verify_certificate(certificate(name), cluster.config.authorities, at_time_ns=cluster.now_ns)
     except InvalidCertificate:
@@ -89,7 +89,7 @@ def till() -> Cluster:
 
 
 MINE = b"order/1"
-LEASE, FREE = 77, 78  # one with a key below `order/`, and none
+LEASE, FREE = 77, 78  # a lease with a key under `order/`, and an unused lease ID
 PUT = encode_put(MINE, b"v")
 OVER_THE_EDGE = encode_range(b"order/", b"order1")
 FORBIDDEN_PART = encode_txn([Compare.exists(MINE)], [Get(MINE)], [Put(b"salary", b"")])
@@ -185,7 +185,7 @@ def test_a_watch_that_waits_ends_when_its_right_is_taken() -> None:
 
 
 def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:
-    """For a range too, and no longer than an error may be."""
+    """This also holds for ranges, and the message stays within the length limit for errors."""
     for operation, missing in (
         (encode_put(MINE, b""), "write 'order/1'"),
         (encode_get(b"\xffx"), "read '\\xffx'"),
@@ -209,7 +209,7 @@ def test_puts_that_are_executed_together_are_judged_one_by_one(cluster: Cluster)
 
 
 def test_a_lease_with_keys_belongs_to_the_client_that_began_it(cluster: Cluster) -> None:
-    """A key of somebody else in the lease would keep its holder from renewing it."""
+    """Another client's key in the lease would prevent the holder from renewing it."""
     assert isinstance(cluster.call("neighbour", encode_lease_grant(7, 60)), Ok)
     assert isinstance(cluster.call("neighbour", encode_put(b"orders/lock", b"", lease=7)), Ok)
     put = encode_put(MINE, b"", lease=7)
@@ -227,7 +227,7 @@ def test_a_lease_with_keys_belongs_to_the_client_that_began_it(cluster: Cluster)
 
 
 def test_a_lease_without_keys_belongs_to_the_client_that_began_it(cluster: Cluster) -> None:
-    """A stranger who put a key there could keep its holder from renewing it, and so end it early."""
+    """Otherwise another client could attach a key, prevent the holder from renewing, and so end the lease early."""
     assert code(cluster.call("owner", encode_lease_grant(8, 60))) == ""
     for refused in (
         encode_put(b"orders/mine", b"", lease=8),
@@ -286,7 +286,7 @@ def test_a_role_is_nobodys_while_access_control_is_disabled() -> None:
 
 
 class Inspector(StateMachine):
-    """Notes whether two names may write an order, whenever time passes."""
+    """Records whether two clients may write an order each time its timer fires."""
 
     def __init__(self) -> None:
         self.seen: list[object] = []

@@ -1,4 +1,4 @@
-"""A lease belongs to the name that granted the lease.  A tenant has so many leases, whatever others have."""
+"""A lease belongs to the client that created it, and each tenant has its own limit on leases."""
 
 import pytest
 
@@ -90,7 +90,7 @@ def test_the_leases_of_one_name_take_no_place_from_another():
         client.name = name
         result = client.call(kv.encode_lease_grant(lease, 100))
         assert isinstance(result, Ok) == (lease == 2)
-    client.revoke(1)  # of ada
+    client.revoke(1)  # ada's lease
     assert client.code(kv.encode_lease_grant(3, 100)) == "too_many_leases"
 
 

@@ -1,4 +1,4 @@
-"""A quota bounds what is stored under a prefix, whoever writes there, and refuses nothing else."""
+"""A quota limits the data under a prefix, regardless of the writer, and refuses nothing else."""
 
 import random
 
@@ -10,7 +10,7 @@ from bft.service.results import NotOk, Ok, decode_result
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
-KEY_COSTS = 512 + 2  # beside key and value: memory, and the prefixes of space and table
+KEY_COSTS = 512 + 2  # overhead per key: memory, and the key space and table prefixes
 
 
 def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None) -> None:
@@ -19,7 +19,7 @@ def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None)
 
 @pytest.fixture
 def client() -> Client:
-    """The quota of north/ is three keys, and the bytes of four with ten bytes of value each; it holds one of these."""
+    """north/ holds one key with a 10-byte value. Its quota is three keys and the size of four such entries."""
     client = Client()
     client.put(b"north/1", bytes(10))
     set_quota(client, b"north/", 4 * (KEY_COSTS + 17), 3)
@@ -85,7 +85,7 @@ def test_a_key_that_is_a_prefix_itself_counts_once(client):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
-    """Also after refused and undone operations."""
+    """This also holds after operations that were refused and rolled back."""
     chance = random.Random(seed)
     client = Client()
     for prefix in (b"", b"a", b"ab", b"abcd", b"b"):

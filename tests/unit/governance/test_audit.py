@@ -28,7 +28,7 @@ NEXT_EPOCH = cluster_of(Parameters(n=4), epoch=1)
 
 
 class Trail:
-    """A cluster's audit trail, and somebody who saves it."""
+    """A cluster's audit trail, which can be saved as receipts."""
 
     def __init__(self) -> None:
         self.trail = AuditTrail()
@@ -82,7 +82,7 @@ def test_the_latest_receipt_vouches_for_lines_of_earlier_epochs(trail, saved):
 
 
 def forged(trail: Trail, saved: list[Receipt]) -> list[Receipt]:
-    """Line 5 as one replica alone would like it."""
+    """Forge line 5, signed by only one replica."""
     other = Trail()
     other.change(b"a", b"b", b"c", b"d", b"invented")
     lie = other.save(4, replicas=(0, 2))
@@ -90,14 +90,14 @@ def forged(trail: Trail, saved: list[Receipt]) -> list[Receipt]:
 
 
 def changed(trail: Trail, saved: list[Receipt]) -> list[Receipt]:
-    """A line in the middle."""
+    """Change a line in the middle."""
     result = saved[1].results[0]
     assert result.count(b"\xc4\x01c") == 1
     return [saved[0], replace(saved[1], results=(result.replace(b"\xc4\x01c", b"\xc4\x01x"),)), saved[2]]
 
 
 def rewritten(trail: Trail, saved: list[Receipt]) -> list[Receipt]:
-    """A whole receipt in the middle, whose lines follow one another."""
+    """Replace the middle receipt with one whose lines are consistent with each other."""
     other = Trail()
     other.change(b"a", b"b", b"x", b"d")
     return [saved[0], replace(other.save(2), vouchers=saved[1].vouchers), saved[2]]

@@ -36,7 +36,7 @@ from tests.unit.governance.consortium import (
 POLICY, UPGRADE, MEMBERS = CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS
 ADD_ROLE = PolicyChange(0, (), (("role", "clerk"),)).encode()
 LARGE = PolicyChange(0, (), tuple([("quota", b"%02d" % i + bytes(4000), 1, 1) for i in range(30)])).encode()
-NOTHING_NEW = MemberChange(3)  # ends the epoch all the same
+NOTHING_NEW = MemberChange(3)  # still ends the epoch
 
 
 @pytest.fixture
@@ -276,7 +276,7 @@ def test_a_proposal_that_the_end_of_its_epoch_removed_does_not_come_back_by_a_re
 
 
 def test_an_id_that_somebody_reviewed_does_not_return_in_a_later_epoch_with_other_effects(cluster):
-    """When west's proposal was reviewed, the proposal left the threshold as it was."""
+    """At the time of its review, west's proposal would not have changed the threshold."""
     reviewed = cluster.propose("west", MEMBERS, NOTHING_NEW.encode())
     cluster.withdraw("west", reviewed)
     for threshold in (2, 4):
@@ -395,7 +395,7 @@ def test_a_batch_executes_only_one_of_the_longest_lists(cluster):
 
 
 def test_a_batch_executes_only_two_of_the_longest_cards(cluster):
-    """Each has hundreds of keys to check."""
+    """Each card has hundreds of keys to check."""
     decision = encode_decision(*cluster.proposing(cluster.draft("north", MEMBERS, bytes(24 << 10))))
     cards = [cluster.request("north/admin", decision, kind=RequestKind.PROPOSAL) for _ in range(3)]
     assert len(cluster.execute(*cards).outcomes) <= 2
@@ -463,7 +463,7 @@ def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_
 
 
 def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster):
-    """Replicas had gone back to the old code, and the approval stopped all of them at once."""
+    """After the replicas were rolled back to the old code, such an approval used to stop all of them."""
     cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     words = "approve", cluster.propose("north", UPGRADE, b"%d.2" % NEWEST).digest, b""
     assert verdict(cluster, "south/admin", *words) is Upgrade.PERMITTED

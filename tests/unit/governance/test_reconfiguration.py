@@ -1,4 +1,4 @@
-"""One replica changes, and the others go on: with one history, one last batch, the same state and the same sessions."""
+"""Across a reconfiguration, replicas agree on the history and the last batch, and keep their state and sessions."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_an_epoch_ends_with_the_checkpoint_after_the_command_and_nothing_waits_f
 
 
 def test_nothing_is_executed_after_the_last_batch_even_if_it_committed(stage: Stage) -> None:
-    """The replicas that went on execute something else there."""
+    """Replicas in the next epoch execute a different batch at that sequence number."""
     over(stage)
     assert not executed(stage.order(5, put(5)))
     stage.restart()
@@ -86,7 +86,7 @@ def test_a_batch_that_committed_before_the_command_was_known_is_not_executed_eit
 
 
 def test_a_replica_at_the_end_answers_no_fast_read(stage: Stage) -> None:
-    """Replicas that went on may have executed writes that it will never see."""
+    """Replicas in the next epoch may have executed writes that this replica will never see."""
     stage.order(2, change())
     assert stage.replica.readable
     stage.order(3, put(2))

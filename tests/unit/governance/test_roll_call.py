@@ -1,4 +1,4 @@
-"""An approved change of members takes effect only when a quorum of the next epoch is ready, all at about one time."""
+"""An approved member change takes effect only when a quorum of the next epoch is ready at about the same time."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""All replicas change the rules of execution at one place of the total order, and none goes on by rules it lacks."""
+"""All replicas switch execution versions at the same batch, and a replica stops if it does not know the version."""
 
 import pytest
 from msgspec import structs
@@ -51,7 +51,7 @@ class Teller(StateMachine):
 
 
 def stage_at(versions: Versions) -> Stage:
-    """Replica 1 of 4, with one client, in a cluster that executes by these versions."""
+    """Return replica 1 of 4, with one client, in a cluster that runs these versions."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
     state_of(stage).set_initial_versions(versions)
     stage.order(1, register())
@@ -80,7 +80,7 @@ def upgrade(number: int, to: Versions | bytes, session: int = SESSION) -> Authen
 
 
 def codes(found: list[Outcome]) -> list[str]:
-    """Of proposals."""
+    """Return the result code of each proposal."""
     return [code(PendingCommand.decode(each.value) if isinstance(each, Ok) else each) for each in results(found)]
 
 
@@ -117,7 +117,7 @@ def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) ->
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on(beyond: Versions) -> None:
-    """It did not vote for that, but a quorum did, and shows it the batch."""
+    """The replica did not vote for the upgrade, but a quorum did, and a peer sends it the certified batch."""
     stage = stage_at(KNOWN)
     batch = Batch(stage.now.wall_ns, (upgrade(1, beyond),))
     certified = CertifiedBatch(batch, tuple(stage.commit(other, seq=2, digest=batch.digest) for other in (0, 2, 3)))
@@ -139,7 +139,7 @@ def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -
 
 @pytest.mark.parametrize("versions", [FIRST, NEXT, BEYOND], ids=["in force", "next", "unknown"])
 def test_no_upgrade_costs_a_view_while_all_replicas_have_the_same_code(versions: Versions) -> None:
-    """A backup waits only for a request that the primary takes, and that the backup votes for."""
+    """A backup waits only for requests that the primary accepts and that the backup itself votes for."""
     backup = stage_at(FIRST)
     state_of(backup).in_force.known_versions = NEXT
     if not rejections(backup.step(ClientRequest(upgrade(1, versions), TENANT))):
@@ -185,7 +185,7 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
 
 
 def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:
-    """Execution judges sessions and rights.  Otherwise one administrator could have correct primaries deposed."""
+    """Sessions and rights are checked at execution. Otherwise one administrator could depose correct primaries."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8, is_first_batch_alone=False)
     state_of(stage).in_force.versions = FIRST
     proposal = stage.proposal(seq=2, batch=Batch(stage.now.wall_ns, (upgrade(1, NEXT),)))
@@ -196,7 +196,7 @@ def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_a
 def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_next_version(
     versions: Versions, following: Versions
 ) -> None:
-    """In the middle of an upgrade any client could have the view changed, again and again."""
+    """Otherwise any client could force repeated view changes during a rolling upgrade."""
     stage = stage_at(versions)
     state_of(stage).in_force.known_versions = Versions(NEWEST, 3)
     stranger = upgrade(1, following, session=SESSION + 1)

@@ -1,4 +1,4 @@
-"""A replica keeps enough hashes for ever to prove any two checkpoints consistent, and heals them from its peers."""
+"""A replica permanently keeps the hashes that prove any two checkpoints consistent, and repairs them from peers."""
 
 from collections.abc import Callable
 from itertools import combinations

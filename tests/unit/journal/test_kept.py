@@ -1,4 +1,4 @@
-"""A replica keeps the newest certified segments, proves from them, and has the lowest priority."""
+"""A replica keeps the newest certified segments, builds proofs from them, and drops them when the disk runs low."""
 
 import errno
 

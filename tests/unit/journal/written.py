@@ -19,7 +19,7 @@ INTERVAL = 4
 
 
 class Written:
-    """An executor with its kept journal.  The first batch registers a client; each checkpoint is stable at once."""
+    """An executor with its journal. The first batch registers a client, and checkpoints are stable immediately."""
 
     def __init__(self, *, bytes_max: int = 1 << 30, files: Any = None, **parameters: Any) -> None:
         self.parameters = Parameters(n=4, checkpoint_interval=INTERVAL, **parameters)

@@ -1,4 +1,4 @@
-"""A key-value service with hands: operations in the encodings that clients use, time moved by the test."""
+"""A test client for the key-value service. It uses the real encodings and lets the test control time."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -31,11 +31,11 @@ class Client:
         )
 
     def pass_time(self, seconds: float) -> None:
-        """The next batch is that much later, and by the error of the agreed clock."""
+        """Advance the time of the next batch by `seconds` plus the error of the agreed clock."""
         self.time_ns += round(seconds * SECOND) + CLOCK_ERROR_NS
 
     def wait(self, seconds: float) -> None:
-        """Let exactly that much time pass, with the empty batches that an idle cluster orders for what is due."""
+        """Advance time by exactly `seconds`, running the empty batches that an idle cluster orders for due timers."""
         end_ns = self.time_ns + round(seconds * SECOND)
         for _ in range(1000):
             due_ns = self.state.timers.due_ns
@@ -73,7 +73,7 @@ class Client:
         return [decode_result(result) for result in results], work
 
     def work(self, operations: Sequence[bytes], name: str | None = None) -> int:
-        """As `batch`, for operations that have to succeed; return the work."""
+        """Like `batch`, but the operations must succeed. Return the work."""
         results, work = self.batch(operations, name)
         assert [result for result in results if isinstance(result, NotOk)] == []
         return work
@@ -95,7 +95,7 @@ class Client:
             )
 
     def records(self) -> dict[bytes, bytes]:
-        """All that the service has in the store (`bft.kv.records`)."""
+        """Return all of the service's records in the store (`bft.kv.records`)."""
         self.state.checkpoints.take(self.seq)
         prefix, content = application_key(b""), content_at(self.state, self.seq)
         return {key.removeprefix(prefix): value for key, value in content.items() if key.startswith(prefix)}
@@ -114,7 +114,7 @@ class Client:
         return decode_result(self.state.reads.query(operation, client=bytes(32), client_name=self.name))
 
     def answer(self, operation: bytes) -> bytes:
-        """The answer to a query, which has to succeed.  Unlike an operation, a query lets nothing expire."""
+        """Return the result of a query, which must succeed. Unlike an operation, a query does not trigger expiry."""
         result = self.query(operation)
         assert isinstance(result, Ok), result
         return result.value
@@ -155,7 +155,7 @@ class Client:
     def events(
         self, since: int = 1, start: bytes = b"", end: bytes | None = None, *, previous: bool = False
     ) -> list[kv.Event]:
-        """All of them, as a client asks for them: answer by answer."""
+        """Return all events, fetched page by page as a client would."""
         found: list[kv.Event] = []
         while True:
             events = kv.decode_events(self.answer(kv.encode_events(since, start, end, previous=previous)))

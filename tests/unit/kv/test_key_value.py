@@ -264,7 +264,7 @@ HOSTILE: list[object] = [*NUMBERS, None, True, 0.5, "text", b"", b"\xff" * (kv.K
 
 
 def spoiled(fields: list[object]) -> Iterator[list[object]]:
-    """Yield the fields with one more, with one less, and with each hostile value in each place."""
+    """Yield the fields with one added, with one removed, and with each hostile value in each position."""
     yield from ([*fields, 0], fields[:-1])
     for at, field in enumerate(fields):
         for other in [*HOSTILE, *(spoiled(field) if isinstance(field, list) else ())]:
@@ -285,7 +285,7 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
                 client.work([kv.encode_lease_grant(7, 5), *[kv.encode_put(b"k", bytes(500), lease=7)] * 2])
         client.query(msgpack.packb(fields))
         if not isinstance(client.call(msgpack.packb(fields)), NotOk):
-            client.wait(400)  # what was taken has to expire and age without a failure too
+            client.wait(400)  # accepted data must also expire and age without a failure
             client = None
         assert bugs == [], fields
 
@@ -295,7 +295,7 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
     [
         lambda text: kv.encode_put(text, text),
         lambda text: kv.encode_cas(text, text, text),
-        lambda text: kv.encode_range(text * 3000, text * 3000),  # a bound is cut after so many bytes, not characters
+        lambda text: kv.encode_range(text * 3000, text * 3000),  # bounds are truncated by bytes, not characters
         lambda text: kv.encode_txn([kv.Compare.value(text, "==", text), kv.Compare.exists(text).as_prefix()]),
         lambda text: kv.encode_txn([], [kv.Put(text, text), kv.Get(text)], [kv.Txn(then=[kv.DeleteRange(text, text)])]),
     ],

@@ -1,4 +1,4 @@
-"""Keys expire by the agreed clock, a bounded number with each batch, and also when nobody asks for anything."""
+"""Keys expire by the agreed clock, a limited number per batch, even when the cluster is idle."""
 
 import pytest
 
@@ -41,7 +41,7 @@ def test_nothing_expires_early_even_if_the_agreed_clock_lagged_at_the_write(clie
 
 def test_a_query_sees_no_key_that_has_expired_by_the_last_agreed_time(client):
     client.put(b"k", b"v", 1)
-    client.pass_time(1 - 1e-9)  # the next call comes at the very instant
+    client.pass_time(1 - 1e-9)  # the next call comes exactly at the expiry time
     client.call(b"not an operation")
     assert client.query(kv.encode_get(b"k")) == client.query(kv.encode_get(b"none"))
 

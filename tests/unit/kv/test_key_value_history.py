@@ -1,4 +1,4 @@
-"""The history of the key-value service: complete since a revision, or said not to be."""
+"""The key-value history since a revision is either complete or reported as incomplete."""
 
 import msgpack
 import pytest
@@ -117,7 +117,7 @@ def test_a_batch_writes_one_record_for_all_kinds_of_writes_of_all_clients(client
     with client.open_batch():
         client.request([kv.encode_put(b"a", b"")], "ada")
         client.request([kv.encode_cas(b"a", b"", b"1")], "bob")
-        client.request([kv.encode_txn([], [Put(b"b", b""), kv.Range(revision=1 << 40)])], "eve")  # is undone
+        client.request([kv.encode_txn([], [Put(b"b", b""), kv.Range(revision=1 << 40)])], "eve")  # rolled back
         client.request([kv.encode_delete(b"old")], "eve")
     assert sorted(key[:1] for key in client.records().keys() - before.keys()) == [b"d", b"h", b"k"]
     assert [(event.revision, event.key) for event in client.events(3)] == [(3, b"a"), (4, b"a"), (5, b"old")]
@@ -219,14 +219,14 @@ def test_a_question_for_events_that_makes_no_sense_is_refused(client, arguments)
 
 @pytest.mark.parametrize("event", [[1, EventKind.DELETE, b"", None], [], {}])
 def test_an_answer_with_more_events_than_any_has_is_refused_early(event):
-    """A liar's 4 MiB of them held up a client that watches for seconds, again and again."""
+    """4 MiB of events from a faulty replica used to stall a watching client for seconds at a time."""
     with pytest.raises(ValueError, match="not events") as refused:
         kv.decode_events(msgpack.packb([[event] * 100_000, 2]))
     assert "length <=" in str(refused.value.__cause__)
 
 
 def test_the_longest_answers_are_taken(client):
-    client.state.set_initial_versions(Versions(1, 1))  # where an operation may write the most
+    client.state.set_initial_versions(Versions(1, 1))  # the version that allows the most writes per operation
     count = 3 * REVISION_EVENTS_MAX // 4
     for first in range(3):
         client.work([kv.encode_put(b"%d.%d" % (first, number), b"") for number in range(count // 3)])
@@ -270,7 +270,7 @@ def test_every_event_can_be_undone_however_little_is_left_of_the_history(client)
 
 
 def test_an_operation_that_replaces_more_than_an_answer_holds_says_that_it_does_not_know(client):
-    """Its events must come all the same.  A version above 1 shows that something was there."""
+    """The events must still arrive. A version above 1 shows that the key existed before."""
     large = bytes(kv.VALUE_BYTES_MAX)
     client.put(b"a", large)
     client.put(b"a", large)

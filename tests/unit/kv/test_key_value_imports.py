@@ -1,4 +1,4 @@
-"""Another store's keys are taken over with their revisions, versions and leases, and no client sees a part of them."""
+"""An import preserves another store's revisions, versions and leases, and clients never see a partial import."""
 
 import pytest
 

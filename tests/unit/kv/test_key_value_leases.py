@@ -1,4 +1,4 @@
-"""Leases: keys that end together, never early, and with bounded work."""
+"""The keys of a lease expire together, never early, and with bounded work."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from tests.unit.kv.kv_client import EXPIRED_A_BATCH, SECOND, Client
 
 @pytest.fixture
 def client() -> Client:
-    """With lease 7 of ten seconds."""
+    """A client that holds lease 7, with a TTL of ten seconds."""
     client = Client()
     client.grant(7, 10)
     return client
@@ -133,7 +133,7 @@ def test_many_keys_of_a_lease_that_is_over_are_removed_little_by_little(client):
 
 @pytest.mark.parametrize("is_repeated", [False, True])
 def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_once(client, is_repeated):
-    """The other keys go when the client repeats the revocation, and also if the client does not."""
+    """The remaining keys are removed whether or not the client repeats the revocation."""
     count = 700
     client.work([kv.encode_put(b"%04d" % number + bytes(3990), b"", lease=7) for number in range(count)])
     last = client.put(b"x")

@@ -1,4 +1,4 @@
-"""A member's names share one tenant's limits in the key-value service, and each name keeps its own rights."""
+"""A member's clients share one tenant's limits in the key-value service, but each keeps its own rights."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def key_of(name: str) -> bytes:
 
 @pytest.fixture
 def client() -> Client:
-    """Each name may use only the keys that begin with the name."""
+    """Each client may use only the keys that begin with its name."""
     client = Client(history_bytes=HISTORY_BYTES, leases_per_tenant=3)
     client.admit(**{name: name.encode() for name in (*NORTH, SOUTH)})
     client.name = SOUTH
@@ -105,7 +105,7 @@ def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another
 
 
 def test_the_compactions_of_many_names_leave_one_record_and_refuse_no_read_of_another_member(client):
-    """Each removal of old history reads all such records, so a record for each name could stop expiry for all."""
+    """Trimming the history reads all compaction records, so one record per client could stall expiry for everyone."""
     first = client.put(key_of(SOUTH))
     revisions = [client.put(key_of(SOUTH)) for _ in NORTH]
     before = len(client.records())

@@ -1,4 +1,4 @@
-"""Connections over real TLS on loopback: who is admitted, and what the bytes below a frame can cost."""
+"""Connections over real TLS on loopback: who is admitted, and resource limits below the framing layer."""
 
 import asyncio
 import select
@@ -64,7 +64,7 @@ async def node(directory) -> AsyncIterator[Node]:
 
 
 def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:
-    """For any certificate, also one that a client would refuse to use."""
+    """A TLS context for any certificate, even one that a real client would refuse to use."""
     home = directory / "clients" / name
     return tls.client_context(certificate=home / "client.crt", key=home / "client.key", protocols=alpn_protocols())
 
@@ -113,7 +113,7 @@ async def test_a_connection_comes_back_after_it_broke(directory, node):
 
 
 async def test_a_call_that_a_member_forwards_to_another_replica_cuts_no_connection(directory, node):
-    """One member of four stopped the cluster so, and a misdirected load balancer could have."""
+    """Regression: one member of four stopped the cluster this way; a misconfigured load balancer could have too."""
     async with running(replica_config(directory, 2)) as south:
         await until(lambda: south.rounds.connections.is_connected(0))
         true = south.rounds.connections.inbound[0]
@@ -202,12 +202,12 @@ async def test_a_listener_of_an_unknown_ca_is_greeted_and_heard_only_for_the_pro
     async with await asyncio.start_server(listen, "127.0.0.1", 0, ssl=stranger.server_context()) as server:
         address = Address(*server.sockets[0].getsockname())
         await (await TlsConnection.dial(address, 0, own.context, settings, handler)).lost
-        assert await heard in ((HELLO, b"") if (cluster, epoch) == (CLUSTER, 1) else (b"",))  # a reset may eat it
+        assert await heard in ((HELLO, b"") if (cluster, epoch) == (CLUSTER, 1) else (b"",))  # may be lost in a reset
     assert (handler.mock_calls, proofs) == ([], followed)
 
 
 async def test_a_listener_that_claims_a_later_epoch_may_send_no_more_than_its_proofs_need(directory):
-    """Anybody can make that claim, and the longest frame between replicas has eleven megabytes."""
+    """Anybody can make that claim, and the largest frame between replicas is eleven megabytes."""
     config, own = replica_config(directory, 0).cluster, replica_identity(directory, 0)
     limits, held = Limits.of(config.parameters), list[int]()
     longest = max(limits.peer, key=limits.peer.__getitem__)
@@ -308,11 +308,11 @@ async def test_an_unexpected_exception_while_a_connection_opens_ends_only_that_c
         await until(lambda: node.rounds.gate.received)
 
 
-# --- strangers
+# --- unauthenticated connections
 
 
 async def test_a_connection_that_is_not_open_may_send_little(directory, node):
-    """Otherwise each could hold the longest frame, of ten megabytes."""
+    """Otherwise each connection could buffer the largest frame, which is ten megabytes."""
     bounds = Limits.of(node.config.cluster.parameters).peer
     longest = max(bounds, key=bounds.__getitem__)
     frame = bounds[longest].to_bytes(4) + bytes((FIRST_WIRE_VERSION, longest)) + bytes(1 << 20)
@@ -335,7 +335,7 @@ async def test_a_handshake_that_does_not_end_is_cut_off(node, monkeypatch, trick
 
 @pytest.mark.parametrize("port", ["peer", "client"])
 async def test_silent_sockets_from_many_addresses_keep_no_client_out(directory, node, port):
-    """128 of them, which one IPv6 network has, closed a port for five seconds."""
+    """Regression: 128 addresses, all available in one IPv6 network, blocked a port for five seconds."""
     address, places = getattr(node.config, f"listen_{port}"), STRANGERS_BYTES_MAX // STRANGER_BYTES
     async with AsyncExitStack() as stack:
         for number in range(places + 10):
@@ -380,12 +380,12 @@ async def test_a_port_in_use_is_said_with_what_to_do(directory):
         await node.close()
 
 
-# --- below the frame
+# --- below the framing layer
 
 
 @asynccontextmanager
 async def accepted(directory: Path) -> AsyncIterator[tuple[TlsConnection, RawTls]]:
-    """An open connection that nobody reads unless the test does, and the client's end."""
+    """Yield an open connection that only the test reads from, and the client's end of it."""
     identity, config = replica_identity(directory, 0), replica_config(directory, 0).cluster
     limits = Limits.of(config.parameters)
     settings = ConnectionSettings(config, identity.subject, limits, limits.client, piece_bytes=RECORD_BYTES)
@@ -440,7 +440,7 @@ async def test_a_closed_connection_does_not_become_readable_again(directory):
 @pytest.mark.parametrize("ending", ["close_notify", "a damaged record"])
 @pytest.mark.parametrize("last_frames", [b"", QUERY, QUERY[:-1]], ids=["no frame", "a frame", "part of a frame"])
 async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending, last_frames):
-    """After close_notify every further byte stayed in memory, and no account counted it."""
+    """Regression: every byte after close_notify stayed in memory without being accounted for."""
     async with accepted(directory) as (connection, client):
         records = client.encrypt(last_frames) if last_frames else b""
         end = client.close_notify() if ending == "close_notify" else client.encrypt(QUERY)[:-16] + bytes(16)
@@ -465,7 +465,7 @@ async def test_what_the_kernel_does_not_take_stays_unencrypted_and_counted(direc
 
 
 async def test_a_connection_with_unread_input_is_given_up_if_the_other_end_takes_nothing(directory, monkeypatch):
-    """The replica does not read what it cannot answer, so a stopped process would hold its tenant's room for ever."""
+    """The replica stops reading when it cannot answer, so a suspended client would hold its tenant's share forever."""
     monkeypatch.setattr(connections, "TICK_S", 0.02)
     async with accepted(directory) as (connection, client):
         await client.write(client.encrypt(QUERY))

@@ -1,4 +1,4 @@
-"""Dialling peers that do not behave."""
+"""Dialling peers that misbehave."""
 
 import asyncio
 from pathlib import Path
@@ -15,7 +15,7 @@ from tests.unit.net.hellos import hello_of
 
 
 def dialer_of(directory: Path) -> Dialer:
-    """Of replica 0, for replica 1."""
+    """Replica 0's dialer for replica 1."""
     cluster, own = replica_config(directory, 0).cluster, replica_identity(directory, 0)
     limits = Limits.of(cluster.parameters)
     settings = ConnectionSettings(cluster, own.subject, limits, limits.peer)
@@ -44,7 +44,7 @@ async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer
     """`asyncio.wait_for` of Python 3.11 swallowed this cancellation, and the replica never stopped."""
     make_cluster(tmp_path)
     dialer = dialer_of(tmp_path)
-    dialer._backoff_s = 100.0  # once it was refused
+    dialer._backoff_s = 100.0  # applies after the first attempt is refused
     dialling = asyncio.create_task(dialer.run())
     await asyncio.sleep(0.5)
     dialer.hurry()
@@ -79,7 +79,7 @@ async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(
 
 
 async def test_a_host_that_the_resolver_cannot_encode_does_not_end_the_dialling(tmp_path):
-    """A reconfiguration can name such a host, and every replica would dial the host."""
+    """A reconfiguration can specify such a host, and every replica would dial it."""
     make_cluster(tmp_path)
     dialer = dialer_of(tmp_path)
     dialer._address = Address("a..b", 1)

@@ -1,4 +1,4 @@
-"""The HTTP server of administrators, asked by real connections."""
+"""The admin HTTP server, tested over real connections."""
 
 import asyncio
 import socket
@@ -116,7 +116,7 @@ async def test_a_thread_says_why_the_event_loop_does_not_answer(monkeypatch):
 
 
 async def test_a_request_with_long_headers_is_refused_after_a_few_kilobytes():
-    """Thirty requests with 6 MB of headers each took a gigabyte."""
+    """Regression: thirty requests, each with 6 MB of headers, used a gigabyte of memory."""
     async with served() as address:
         reader, writer = await asyncio.open_connection(address.host, address.port)
         writer.write(b"GET / HTTP/1.1\r\nx: ".ljust(http.HEAD_BYTES_MAX, b"a"))

@@ -27,7 +27,7 @@ async def test_a_listener_that_is_out_of_descriptors_goes_on_later():
 
 
 async def test_a_host_without_an_address_is_told_in_the_words_of_the_resolver():
-    """Its errors have numbers of their own, of which `os.strerror` knows nothing."""
+    """The resolver has its own error numbers, which `os.strerror` does not know."""
     with pytest.raises(socket.gaierror) as unknown:
         socket.getaddrinfo("no.such.host.invalid", 1)
     assert explain(unknown.value) == unknown.value.strerror

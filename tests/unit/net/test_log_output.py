@@ -1,4 +1,4 @@
-"""A reader of the log that stops reading costs lines, and never the process."""
+"""If the log's reader stalls, lines are dropped but the process keeps running."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""A round runs when there is something to do, and never beside another."""
+"""A round runs when there is work to do, and never concurrently with another round."""
 
 import asyncio
 import time
@@ -35,7 +35,7 @@ async def rounds() -> AsyncIterator[Rounds]:
 
 async def until(rounds: Rounds, count: int) -> None:
     async with asyncio.timeout(100):
-        while rounds.count < count:  # noqa: ASYNC110 - nothing tells of a round
+        while rounds.count < count:  # noqa: ASYNC110 - no event signals a round
             await asyncio.sleep(0)
 
 

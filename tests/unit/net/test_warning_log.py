@@ -1,4 +1,4 @@
-"""Log lines that strangers cause."""
+"""Rate limits for the warnings that unauthenticated peers can trigger."""
 
 import pytest
 from structlog.testing import capture_logs

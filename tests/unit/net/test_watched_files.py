@@ -8,7 +8,7 @@ from bft.net.watched_files import WatchedFiles
 
 
 def test_files_are_loaded_again_only_when_a_link_on_the_way_to_them_was_turned(tmp_path):
-    """As Kubernetes replaces the files of a Secret."""
+    """This is how Kubernetes replaces the files of a Secret."""
     for version in ("one", "two"):
         (tmp_path / version).mkdir()
         (tmp_path / version / "file").write_text(version)

@@ -110,7 +110,7 @@ def _without_offer(hello: bytes) -> bytes:
     start = _alpn_extension(hello)
     size = 4 + int.from_bytes(hello[start + 2 : start + 4])
     stripped = bytearray(hello[:start] + hello[start + size :])
-    extensions = 43  # after the heads of the record and the message, the version and the random value
+    extensions = 43  # after the record and message headers, the version and the random value
     for width in (1, 2, 1):  # session id, cipher suites, compression methods
         extensions += width + int.from_bytes(hello[extensions : extensions + width])
     for at, width in ((3, 2), (6, 3), (extensions, 2)):  # the lengths of the record, the message and the extensions
@@ -182,7 +182,7 @@ async def test_a_replica_repeats_its_whole_offer_however_often_the_handshake_fai
     assert all(b"\x06bft/12\x06bft/11" in offer for offer in offers[:3])
 
 
-# --- a newer form
+# --- a newer message type
 
 
 async def test_a_newer_form_of_new_view_passes_between_new_ends_and_verifies(directory):

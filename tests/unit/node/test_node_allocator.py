@@ -1,4 +1,4 @@
-"""The memory of large blocks is used again without a page fault, and returned to the system in the end."""
+"""Large blocks of memory are reused without page faults, and eventually returned to the system."""
 
 import platform
 import subprocess
@@ -49,7 +49,7 @@ print(memory_mb() - before)
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries have no such settings")
 def test_large_blocks_are_used_again_and_returned_once_much_went_through_the_replica():
-    """With a block of its own from the system for each value of 900 kB, page faults took most of the time."""
+    """When each 900 kB value got a fresh block from the system, page faults took most of the time."""
     measured = subprocess.run([sys.executable, "-c", MEASURE], capture_output=True, text=True, check=True)
     faults, kept_mb, left_mb = map(int, measured.stdout.split())
     assert faults < 100

@@ -1,4 +1,4 @@
-"""A replica accepts the order of a first start only for its own blank volume, and only once."""
+"""A replica accepts a first-start order only for its own blank volume, and only once."""
 
 import shutil
 from dataclasses import replace
@@ -22,7 +22,7 @@ from bft_crypto.key_files import open_key
 
 @pytest.fixture
 def config(tmp_path: Path) -> ReplicaConfig:
-    """Of a replica without its marker, on an empty volume."""
+    """The configuration of a replica without its marker, on an empty volume."""
     create_cluster(tmp_path / "c", MemberPlan(), Terms())
     config = load_replica(tmp_path / "c" / "replica-0", {})
     config.first_start.unlink()

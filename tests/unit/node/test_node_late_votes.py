@@ -1,4 +1,4 @@
-"""The node notes an orderly stop."""
+"""The node records a clean shutdown."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The formula of a replica's memory, and the parts of it that no limit in bytes enforces."""
+"""The formula for a replica's memory, and the parts of it that no byte limit enforces."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The metrics of a status."""
+"""The metrics derived from a replica's status."""
 
 import re
 from pathlib import Path
@@ -22,7 +22,7 @@ JOURNAL = dict.fromkeys(JournalExtent.__struct_fields__, 0) | {"is_full": False,
 
 
 def exported(**changes: Any) -> CollectorRegistry:
-    """The metrics of a replica that did nothing yet, but for these parts of its status."""
+    """Return the metrics of a new replica, with these parts of its status overridden."""
     status: dict[str, Any] = {"journal": JOURNAL, "time": 0}
     status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}

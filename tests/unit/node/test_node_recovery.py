@@ -1,4 +1,4 @@
-"""The content of the data directory becomes the state, or the replica says why not."""
+"""A replica loads its state from the data directory, or reports why it cannot."""
 
 from collections.abc import Callable
 from contextlib import closing

@@ -23,7 +23,7 @@ from bft.node.run import collect_in_small_steps
     ],
 )
 def test_a_replica_takes_as_many_open_files_as_its_connections_can_need(monkeypatch, granted, most, taken):
-    """`ulimit -n 64` in the shell that starts it is no reason to stop for want of a segment of the WAL."""
+    """`ulimit -n 64` in the starting shell must not stop the replica from opening a WAL segment."""
     limits = [(granted, most)]
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", lambda _, changed: limits.append(changed))
@@ -32,7 +32,7 @@ def test_a_replica_takes_as_many_open_files_as_its_connections_can_need(monkeypa
 
 
 def test_the_garbage_collector_never_looks_at_many_objects_at_once():
-    """It took 50,000 at a time: 40 ms of CPU time, at all replicas at once, and callers waited up to 0.3 s."""
+    """It used to scan 50,000 at a time, taking 40 ms of CPU on all replicas together; callers waited up to 0.3 s."""
     looked_at = []
 
     def note(phase: str, info: dict[str, int]) -> None:

@@ -1,4 +1,4 @@
-"""A thread's spare time follows from the thread's CPU time."""
+"""A thread's spare time is derived from its CPU time."""
 
 import time
 
@@ -11,7 +11,7 @@ MS = 1_000_000
 
 @pytest.fixture
 def clock(monkeypatch):
-    """The time in ns by the wall, and of the thread."""
+    """The wall-clock time and the thread's CPU time, in ns."""
     now = {"wall": 0, "thread": 0}
     monkeypatch.setattr(time, "monotonic_ns", lambda: now["wall"])
     monkeypatch.setattr(time, "thread_time_ns", lambda: now["thread"])

@@ -1,4 +1,4 @@
-"""systemd learns of the replica's readiness."""
+"""The replica notifies systemd when it is ready."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""The operator learns where the service failed, hangs or ended, and no stored data."""
+"""The operator sees where the service failed, hung or crashed, but no stored data."""
 
 import os
 import re

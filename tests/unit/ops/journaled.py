@@ -105,7 +105,7 @@ class Journaled(Recording):
         return ProvenRoot(verify_checkpoint(note, self.epochs))
 
     def backup(self, path: Path, seq: int, *, until: int = 0) -> Path:
-        """Of the checkpoint `seq`, with the later batches up to `until`."""
+        """Back up the checkpoint `seq`, with the later batches up to `until`."""
         stable, blocks = self.checkpoints[seq]
         provenance = self.epochs.provenance(self.epochs.config_at(seq).epoch)
         backup.write(path, provenance, encode_body(m.StableCheckpoint(stable))[1], blocks, self.batches[seq:until])

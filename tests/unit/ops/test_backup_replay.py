@@ -1,4 +1,4 @@
-"""Backups of several survivors give the history that a view change would, whatever a survivor puts into its file."""
+"""Backups from several survivors yield the same history as a view change, whatever one survivor's file contains."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -141,7 +141,7 @@ def test_the_replay_reaches_the_replicas_state_across_new_settings_a_roll_call_a
         cluster.approve(member, proposal)
     cluster.ready(proposal, "r0", "r1")
     bases.append(cluster.until_checkpoint())
-    cluster.now_ns += 60 * 10**9  # within the call only by the new timeout
+    cluster.now_ns += 60 * 10**9  # only the new timeout keeps the roll call open this long
     cluster.ready(proposal, "r2")
     end = cluster.until_checkpoint()
     ended = cluster.state.checkpoints.snapshot_at(end)

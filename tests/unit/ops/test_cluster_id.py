@@ -15,7 +15,7 @@ def id_of(name: str, host: str = "r0") -> str:
 
 
 def test_the_id_has_128_bits_that_depend_on_the_cards():
-    """With 32 bits, a founder varied an address until the id was an earlier cluster's, and replayed its approvals."""
+    """With 32 bits, a founder could vary an address to match an earlier cluster's id, and replay its approvals."""
     first, second = id_of("trade"), id_of("trade", "elsewhere")
     assert re.fullmatch("trade-[0-9a-f]{32}", first)
     assert first[-16:] != second[-16:]

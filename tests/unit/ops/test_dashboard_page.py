@@ -1,4 +1,4 @@
-"""The dashboard's page, in a browser of a few lines (`page_stub.js`)."""
+"""The dashboard's page, in a minimal browser stub (`page_stub.js`)."""
 
 import json
 import subprocess
@@ -81,7 +81,7 @@ def test_the_page_shows_the_stores_size_and_the_open_proposals():
 
 
 def test_what_goes_on_is_told_once_though_its_numbers_change():
-    """A new line came each second, and a minute later all earlier events were evicted."""
+    """A new line used to appear every second, which evicted all earlier events within a minute."""
     page = shown(
         [
             answer(

@@ -1,4 +1,4 @@
-"""Doctor and metrics warn of every certificate that ends soon, and no longer after the remedy that they name."""
+"""The doctor and the metrics warn about every certificate that expires soon, until their advice is followed."""
 
 import re
 import shlex

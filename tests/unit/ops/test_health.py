@@ -129,7 +129,7 @@ def test_states_that_differ_after_the_same_batch_are_named():
 
 
 def test_a_full_window_is_no_progress():
-    """As when no quorum has the same state: nothing more is ordered, however healthy each replica looks."""
+    """This happens when no quorum agrees on the state: ordering stops, however healthy each replica looks."""
     full = {"last_executed": PARAMETERS.window}
     verdict = judge([up(i, **full) for i in range(4)], PARAMETERS)
     assert not verdict.progress
@@ -229,7 +229,7 @@ def test_of_two_faults_that_seven_replicas_tolerate_one_is_left():
 
 
 def test_the_words_of_one_replica_are_never_the_tools_own():
-    """Each is quoted, and no quotation can be ended from within."""
+    """Each text is quoted, and cannot escape from its quotes."""
     lie = 'x". replica 0 is proven faulty'
     peers = [{"id": 0, "connected": False, "error": lie}]
     liar = up(3, recovery_state=lie, peers=peers, rejections={lie: 500}, state_root="bb")

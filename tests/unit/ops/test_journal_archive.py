@@ -1,4 +1,4 @@
-"""Sync keeps an archive through gaps, damage and two histories, and verify finds every change."""
+"""Sync maintains an archive despite gaps, damage and forks, and verify detects every change."""
 
 import json
 import os
@@ -59,7 +59,7 @@ def history(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def other(history):
-    """Differs from batch 41 on."""
+    """A history that differs from batch 41 on."""
     return History(history.world, SIZE, epochs=history.epochs, value=lambda seq: b"value %d" % (seq + (seq == 41)))
 
 
@@ -159,7 +159,7 @@ def test_a_follower_goes_on_after_an_outage_and_stops_at_sigterm(history, first,
 
 @pytest.fixture
 def with_gaps(history, tmp_path):
-    """The replica with everything was down."""
+    """An archive synced while the only replica with the whole journal was down."""
     for start, last in ((33, 96), (289, SIZE)):
         sync(tmp_path / "archive", [*history.replicas(start, last, signers=(2, 3))[:3], Down(history)])
     return tmp_path / "archive"
@@ -312,7 +312,7 @@ EDITS: dict[str, Callable[[list[bytes]], list[bytes]]] = {
 
 
 def in_segment(edit: str, *, entries: bool) -> Callable[[Path, History], object]:
-    """With a right checksum, as a forger would do it."""
+    """Alter a segment and fix its checksum, as a forger would."""
 
     def change(archive: Path, history: History) -> None:
         edge = merkle.Edge()
@@ -326,7 +326,7 @@ def in_segment(edit: str, *, entries: bool) -> Callable[[Path, History], object]
 
 
 def in_bundle(edit: str) -> Callable[[Path, History], object]:
-    """With tiles that fit the forged bundle."""
+    """Forge a bundle, along with tiles that match it."""
 
     def change(archive: Path, history: History) -> None:
         leaves = EDITS[edit](history.leaves[256:512])
@@ -343,7 +343,7 @@ def forge_line(archive: Path, history: History) -> None:
 
 
 def keep_first_keys(archive: Path, history: History) -> None:
-    """Other people's tools would then take the retired keys for every size."""
+    """Third-party tools would then accept the retired keys for every tree size."""
     (archive / "public/keys.json").write_bytes(published_keys(Epochs((history.world.config,))))
 
 
@@ -544,7 +544,7 @@ def test_a_copy_that_was_made_during_a_sync_keeps_its_segments_through_a_repair(
     signing = {"public/checkpoint", "public/ranges", "private/ranges"}
     expected = 128 if "private/segments" in newer and newer & signing else 64
     if newer >= signing and not newer & {"private/segments", "private/hashes", "public/tile"}:
-        expected = 0  # nothing leads from a signature to the old segments
+        expected = 0  # no signature covers the old segments
     opened = Archive.open(copy, history.epochs)
     assert (
         sum([not isinstance(each, range) for part in opened.ranges for each in opened.read(part[0], part[-1])])
@@ -571,7 +571,7 @@ def test_a_damaged_partial_tile_does_not_spread_to_the_next(history, first, tmp_
     assert verify_archive(tmp_path, first).coverage.batches == SIZE
 
 
-# --- other people's tools
+# --- third-party tools
 
 
 def test_tlog_scales_verifies_the_checkpoint_inclusion_and_consistency(history, whole):

@@ -1,4 +1,4 @@
-"""The doctor says how far back the journal reaches, and no replica leaves unnoticed with a rare part of it."""
+"""The doctor reports how far back the journal reaches, and removing one of its last copies causes a warning."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -25,7 +25,7 @@ REACH = "the journal reaches back to batch 1, of 1970-01-02 00:00:00 UTC"
 
 
 def cluster(*journals: dict[str, Any] | None) -> list[Observation]:
-    """Replicas whose journals differ so from a whole one; None does not answer."""
+    """Replicas whose journals differ from a complete one as given.  None is a replica that does not answer."""
     return [down(i) if each is None else up(i, journal=WHOLE | each) for i, each in enumerate(journals)]
 
 

@@ -1,4 +1,4 @@
-"""`bft journal show` and `export` tell each executed operation once, whatever a client or a primary has sent."""
+"""`bft journal show` and `export` list each executed operation once, whatever a client or a primary has sent."""
 
 import sqlite3
 import stat

@@ -1,4 +1,4 @@
-"""A replay convicts replicas that all lied together, and a restore goes on with an archive's batches."""
+"""A replay exposes replicas that all lied together, and a restore continues with an archive's batches."""
 
 import json
 from datetime import UTC, datetime
@@ -30,7 +30,7 @@ from tests.unit.storage.certified_batches import CONFIG, signer
 CONVICTED = 9
 
 
-# --- convictions
+# --- proving fraud
 
 
 def test_an_honest_history_replays_across_epochs(patched: Patch, tmp_path):
@@ -128,7 +128,7 @@ def test_a_signed_record_with_impossible_values_is_refused_in_words(change, tmp_
         assert "record of batch 8 is malformed" in bft("journal", command, cluster.archive(tmp_path), code=8)
 
 
-# --- other code
+# --- different code
 
 
 def test_new_code_is_tried_by_the_version_that_was_in_force(patched: Patch, tmp_path):
@@ -171,7 +171,7 @@ def test_a_difference_names_other_code_as_its_first_possible_cause(patched: Patc
     )
 
 
-# --- where it begins and ends
+# --- where a replay begins and ends
 
 
 def test_a_gap_is_refused_and_both_remedies_work(tmp_path):
@@ -224,7 +224,7 @@ def verified(*arguments: object, code: int = 0) -> str:
 
 def test_members_with_other_backups_and_longer_archives_restore_the_same_state(tmp_path):
     cluster = putting(14)
-    moment = datetime.fromtimestamp(cluster.batches[12].proven.batch.time_ns // 10**9, UTC)  # that of batch 13
+    moment = datetime.fromtimestamp(cluster.batches[12].proven.batch.time_ns // 10**9, UTC)  # batch 13's time
     short = cluster.archive(tmp_path / "short")
     cluster.execute()
     sources = [([cluster.backup(tmp_path / "b", 8)], short), ([], cluster.archive(tmp_path / "long"))]

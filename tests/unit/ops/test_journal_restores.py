@@ -1,4 +1,4 @@
-"""A replay goes through a restore, and retired keys and revocations outlive one."""
+"""A replay continues across a restore, and retired keys and revocations survive it."""
 
 import json
 from dataclasses import replace
@@ -32,7 +32,7 @@ CONVICTED = 9
 
 
 class Thief(KeyValue):
-    """Changes the state, and no result."""
+    """Changes the state without changing any result."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         if operation == kv.encode_put("k", "last"):
@@ -63,13 +63,13 @@ def restored(old: Journaled, backup: Path, name: str, *, retires_keys: bool = Tr
 
 
 def loaded(config: ClusterConfig, directory: Path) -> ClusterConfig:
-    """With the fingerprint that an archive's copy has."""
+    """Write and reload the configuration, so that it has the same fingerprint as the copy in an archive."""
     (directory / "cluster.toml").write_text(config.dump())
     return load_cluster(directory)
 
 
 def ended(tmp_path: Path, service: type[KeyValue] = KeyValue, config: ClusterConfig = CONFIG) -> Journaled:
-    """Its last write is in the segment that ends with checkpoint 16."""
+    """A cluster whose last write is in the segment that ends with checkpoint 16."""
     old = Journaled(loaded(config, tmp_path), service)
     old.call("north/ada", kv.encode_put("k", "first"))
     old.until_checkpoint()

@@ -1,4 +1,4 @@
-"""An archive has its checkpoints cosigned, believes no witness, and makes receipts without the cluster."""
+"""An archive has its checkpoints cosigned, trusts no witness, and creates receipts without the cluster."""
 
 import threading
 from base64 import b64decode
@@ -23,7 +23,7 @@ Answer = tuple[int, bytes]
 
 
 class Honest:
-    """`tlog-witness` for one log and any key.  tests/e2e/test_witness.py has a witness that is not ours."""
+    """`tlog-witness` for one log and any key.  tests/e2e/test_witness.py uses a third-party witness."""
 
     def __init__(self) -> None:
         self.size = 0

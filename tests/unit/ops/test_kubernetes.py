@@ -99,7 +99,7 @@ def test_one_replica_is_drained_at_a_time(cluster):
 
 
 def test_every_container_names_its_resources(cluster):
-    """Otherwise a namespace with a ResourceQuota makes no pod."""
+    """Otherwise no pod can be created in a namespace with a ResourceQuota."""
     pod = objects(cluster, "StatefulSet")["bft-0"]["spec"]["template"]["spec"]
     assert all(each["resources"].keys() == {"requests", "limits"} for each in pod["containers"])
 
@@ -148,7 +148,7 @@ def test_the_pod_of_a_member_that_joins_later_waits_to_be_added(members, tmp_pat
 
 
 def test_objects_that_are_applied_again_restart_no_pod(cluster):
-    """Otherwise a new image would stop all replicas at once, because each has a separate StatefulSet."""
+    """Otherwise a new image would stop all replicas together, because each has a separate StatefulSet."""
     pods = objects(cluster, "StatefulSet").values()
     assert {pod["spec"]["updateStrategy"]["type"] for pod in pods} == {"OnDelete"}
 
@@ -199,7 +199,7 @@ def test_the_statefulsets_of_release_0_1_can_be_updated_in_place(cluster):
     assert spec["volumeClaimTemplates"] == [{"metadata": {"name": "volume"}, "spec": claim}]
 
 
-# --- no twin of a pod
+# --- no second process with a pod's key
 
 
 def test_no_command_starts_a_second_process_with_the_key_of_a_pod(cluster):

@@ -99,7 +99,7 @@ def test_a_started_process_does_not_hold_the_lock_of_the_script_that_starts_it(d
 
 
 def test_a_script_that_lowered_its_limit_of_open_files_can_start_a_process(directory):
-    """`exec 200>lock; ulimit -n 64; bft cluster up` said only "Bad file descriptor"."""
+    """`exec 200>lock; ulimit -n 64; bft cluster up` used to fail with just "Bad file descriptor"."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     reading, writing = os.pipe()
     limit = 50 + max(int(each.name) for each in Path("/proc/self/fd").iterdir())
@@ -186,7 +186,7 @@ def test_running_another_program_does_not_lose_the_exit_code(directory):
 
 
 def test_a_process_runs_until_its_exit_code_is_known(directory):
-    """Thousands of open files make the end long: the command line is gone, the exit code not there yet."""
+    """Thousands of open files slow down the exit: the command line is gone before the exit code is available."""
     process = launcher.start(directory, "sleeper", ["--burdened"]).process
     while launcher.is_replica(process, directory):
         pass
@@ -204,7 +204,7 @@ def test_a_process_runs_until_its_last_thread_has_ended(directory):
 
 @pytest.fixture
 def stranger() -> Iterator[subprocess.Popen[bytes]]:
-    """A living process that is no replica."""
+    """A running process that is not a replica."""
     with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"]) as process:
         # The system shows the process a moment after the start.
         while not Path(f"/proc/{process.pid}/cmdline").read_bytes():
@@ -248,7 +248,7 @@ def test_a_process_that_a_full_disk_keeps_out_of_the_pid_file_is_ended(directory
     with pytest.raises(OSError, match=r"No space left on device: .*replica\.pid"):
         launcher.start(directory, "sleeper")
     pid, _started = entries[0].split()
-    with pytest.raises(ChildProcessError):  # no child any more: ended and reaped
+    with pytest.raises(ChildProcessError):  # the child has exited and been reaped
         os.waitpid(int(pid), os.WNOHANG)
 
 

@@ -1,4 +1,4 @@
-"""The effects of a change of the policy say who gains which of whose keys, the dangerous effects first."""
+"""A policy change shows who gains access to whose keys, with the dangerous effects first."""
 
 from collections.abc import Sequence
 

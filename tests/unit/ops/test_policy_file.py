@@ -1,4 +1,4 @@
-"""A policy file fits only the revision that it names."""
+"""A policy file applies only to the revision that it names."""
 
 from unittest.mock import AsyncMock
 

@@ -1,4 +1,4 @@
-"""Ports for clusters that live for minutes."""
+"""Ports for short-lived clusters."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""A replay says truly whether the members approved the code with which operators overrode a release."""
+"""A replay reports correctly whether the members approved the code with which operators overrode a release."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -14,7 +14,7 @@ OVERRIDE = Correction(FIX.digest, since=500, stated_at=510)
 
 
 def run_at(seq: int, stating: int) -> Any:
-    """A replay before batch `seq`, in whose state so many of four replicas have stated the override."""
+    """A replay just before batch `seq`, when the given number of four replicas have stated the override."""
     in_force = SimpleNamespace(
         approved_code="a" * 40,
         rules=SimpleNamespace(binds_release=True),

@@ -1,4 +1,4 @@
-"""The doctor advises a start only where a start can help, and harms no replica."""
+"""The doctor advises starting a replica only if that can help, and never harms one."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A service takes time zone rules from its release, and tools name a zone that comes from the machine."""
+"""A service uses the time zone rules in its release, and tools report a zone that is loaded from the machine."""
 
 import shutil
 from datetime import date

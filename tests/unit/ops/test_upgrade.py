@@ -62,7 +62,7 @@ def test_a_replica_that_is_faulty_or_given_up_is_not_waited_for() -> None:
     statuses = (new(), new(), new(), OLD)
     assert next_versions(observed(*statuses, convicted=(3,)), FOUR) == Versions(2, 2)
     assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(2, 2)
-    with pytest.raises(NotYet):  # fewer than a quorum would go on
+    with pytest.raises(NotYet):  # fewer than a quorum would keep executing
         next_versions(observed(new(), new(), None, OLD), FOUR, without=(3,))
 
 

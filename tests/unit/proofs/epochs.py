@@ -23,7 +23,7 @@ SEQUENCE = 128
 
 
 class World:
-    """A cluster's files, with all keys at hand; `settings` as `make_cluster` takes them."""
+    """A cluster's files and all of its private keys; `settings` are passed to `make_cluster`."""
 
     def __init__(self, directory: Path, n: int = 4, **settings: Any) -> None:
         self.config = make_cluster(directory, n, **settings)
@@ -49,7 +49,7 @@ class World:
         approvers: Sequence[Member] | None = None,
         kind: CommandKind = CommandKind.MEMBERS,
     ) -> PendingCommand:
-        """By default with the approvals of just enough members."""
+        """Build a proposal, by default approved by just enough members."""
         proposal = PendingCommand(config.members[0].name, 1, 2, kind, change.encode())
         signed = config.domain.signing_input(MemberStatement.APPROVAL, proposal.digest)
         for member in config.members[: config.threshold] if approvers is None else approvers:

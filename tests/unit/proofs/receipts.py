@@ -1,4 +1,4 @@
-"""Requests, and the replies of replicas that really sign, for tests of receipts."""
+"""Requests and properly signed replies, for testing receipts."""
 
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ EPOCHS = Epochs((CLUSTER,))
 def signed_reply(
     outcome: Outcome, replica: int, *, others: int = 2, place: int = 1, cluster: ClusterConfig = CLUSTER
 ) -> Reply:
-    """The replica's reply after executing a batch in which `others` had a request too."""
+    """The replica's reply after executing a batch that also contained `others` other requests."""
     outcomes = [replace(outcome, number=1000 + other) for other in range(others)]
     outcomes.insert(place, outcome)
     root, paths = merkle.all_proofs([each.leaf for each in outcomes])

@@ -1,4 +1,4 @@
-"""A client, a new replica or a returning replica finds the present replicas, and cannot be misled."""
+"""A client, a new replica or a returning replica finds the current replicas and cannot be misled."""
 
 from dataclasses import replace
 
@@ -99,7 +99,7 @@ def test_an_administrators_key_counts_only_in_the_epochs_that_name_the_key(world
 
 
 def test_an_epoch_ends_at_one_checkpoint_only(world, change):
-    """An earlier or later checkpoint has the approved change, too, but not the last state."""
+    """An earlier or later checkpoint also contains the approved change, but not the epoch's final state."""
     with pytest.raises(VerificationFailed, match="does not end at checkpoint 128"):
         follow(world, world.proposal(world.config, change), ends_at=2 * SEQUENCE)
 

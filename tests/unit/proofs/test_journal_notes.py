@@ -1,4 +1,4 @@
-"""A journal checkpoint takes the lines of f + 1 replicas of the epoch that its size lies in."""
+"""A journal checkpoint requires signatures from f + 1 replicas of the epoch that its size falls in."""
 
 from dataclasses import replace
 

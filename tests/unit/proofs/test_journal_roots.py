@@ -1,4 +1,4 @@
-"""Nobody can make a proof of two histories from the checkpoints of one, and a record must fit its entry."""
+"""A fork cannot be proven from the checkpoints of a single history, and a record must match its entry."""
 
 from typing import Any
 

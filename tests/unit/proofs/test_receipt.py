@@ -1,4 +1,4 @@
-"""A receipt proves an execution, and nothing else passes for a receipt."""
+"""A receipt proves that an operation executed, and cannot be forged."""
 
 import os
 import stat
@@ -30,7 +30,7 @@ FLIPS = [1 << bit for bit in range(8)] + [0xFF]
 
 
 def refused(receipt: Receipt, cluster: ClusterConfig = CLUSTER) -> str:
-    """Why the receipt is refused, also after a round trip through a file."""
+    """Return why the receipt is rejected, and check that it is also rejected after encoding and decoding."""
     with pytest.raises(VerificationFailed) as caught:
         receipt.verify(cluster)
     with pytest.raises(VerificationFailed):
@@ -38,7 +38,7 @@ def refused(receipt: Receipt, cluster: ClusterConfig = CLUSTER) -> str:
     return str(caught.value)
 
 
-# --- what it proves
+# --- valid receipts
 
 
 def test_a_receipt_tells_client_operation_result_place_and_signers():
@@ -101,7 +101,7 @@ def test_each_replica_may_have_executed_it_in_another_batch_of_replies():
     assert receipt.verify(CLUSTER).signers == (0, 1)
 
 
-# --- what is refused
+# --- invalid receipts
 
 
 def test_a_receipt_of_another_cluster_or_epoch_is_refused():
@@ -124,7 +124,7 @@ def test_a_receipt_relabelled_for_another_cluster_is_refused():
 
 
 def test_one_replica_does_not_count_twice():
-    receipt = receipt_of(replicas=(2, 2, 1))  # the client passes over the repetition
+    receipt = receipt_of(replicas=(2, 2, 1))  # the client skips the duplicate
     first, second = receipt.vouchers
     assert refused(replace(receipt, vouchers=(second, second))) == "a replica is counted twice"
     again = receipt_of(replicas=(1, 2), others=5).vouchers[0]  # the same replica, another root
@@ -201,7 +201,7 @@ def real() -> bytes:
 
 
 def mended(content: bytes) -> bytes:
-    """A forger knows how to compute the checksum."""
+    """Wrap the content in a file with a valid checksum, as a forger could."""
     return pack(("bft-receipt", FORMAT_VERSION, content, tagged(b"bft-receipt-v1", content)))
 
 
@@ -228,7 +228,7 @@ def test_saving_replaces_an_older_receipt_and_leaves_nothing_behind_where_it_can
 
 
 def test_a_saved_receipt_is_on_disk_under_its_name(tmp_path, monkeypatch):
-    """Syncing the file alone leaves the name to chance: after a power cut there would be the older receipt, or none."""
+    """Syncing only the file does not persist its name: a power cut could leave the old receipt, or none."""
     names_when_synced = []
     sync = os.fsync
 
@@ -339,7 +339,7 @@ def test_a_hostile_file_does_not_make_its_reader_use_much_more_memory_than_it_ha
     assert peak < 8 << 20
 
 
-# --- making one
+# --- building a receipt
 
 
 def test_badly_signed_replies_are_passed_over():

@@ -13,7 +13,7 @@ DOCUMENT = (Path(__file__).parents[3] / "docs" / "reference" / "files.md").read_
 
 
 def example() -> bytes:
-    """The bytes of the only block, without its remarks."""
+    """The bytes in the document's only code block, without its comments."""
     block = DOCUMENT.rsplit("```\n", 2)[1]
     return bytes.fromhex("".join(line.split("#")[0] for line in block.splitlines()))
 

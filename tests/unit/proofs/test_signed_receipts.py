@@ -1,4 +1,4 @@
-"""A client signs any operation, and a service returns anything: both verifiers accept the receipt, and can show it."""
+"""Both verifiers accept and display a receipt, whatever the client signed and the service returned."""
 
 from collections.abc import Iterator
 from random import Random

@@ -1,4 +1,4 @@
-"""A state proof holds against nothing but the cluster's public keys, and only whole."""
+"""A state proof is verified with only the cluster's public keys, and only if it is complete and unaltered."""
 
 from dataclasses import replace
 
@@ -93,7 +93,7 @@ def test_a_forged_signature_is_refused():
 def test_another_cluster_or_epoch_is_refused(wrong):
     with pytest.raises(VerificationFailed, match="but the known cluster is"):
         PROOF.verify(wrong)
-    with pytest.raises(VerificationFailed, match="did not sign"):  # also if the proof is made to say so
+    with pytest.raises(VerificationFailed, match="did not sign"):  # even if the proof is relabelled
         replace(PROOF, provenance=Provenance(wrong.cluster, wrong.epoch)).verify(wrong)
 
 

@@ -71,7 +71,7 @@ class Vector(NamedTuple):
     proof: bytes
     cluster: bytes
     epochs: bytes | None
-    refusal: str | None  # a pattern that both verifiers' reasons match; None: the proof holds
+    refusal: str | None  # a pattern matching both verifiers' errors, or None if the proof is valid
     says: tuple[str, ...]  # parts of the page's text
 
 
@@ -134,7 +134,7 @@ class Consortium:
         signers: Sequence[int] | None = None,
         early: int = 0,
     ) -> bytes:
-        """`change` may be a proposal, or a proposal's record.  `early`: the checkpoint is so far before the end."""
+        """`change` may also be a proposal or its record.  `early` is the checkpoint's distance from the end."""
         proposal = self.proposal(config, change) if isinstance(change, MemberChange) else change
         end = 128 * (config.epoch + 1) + early
         record = end.to_bytes(8) + (proposal if isinstance(proposal, bytes) else proposal.signed_record())
@@ -151,7 +151,7 @@ class Consortium:
         seq: int = 100,
         name: str = "north/alice",
     ) -> Receipt:
-        """`epoch` may be other epochs than the cluster's, of which the last one signs."""
+        """`epoch` is a number, or an alternative chain of epochs whose last epoch signs."""
         epochs, config = (epoch, epoch.current) if isinstance(epoch, Epochs) else (self.epochs, self.configs[epoch])
         request = request or self.request(PUT)
         client, status = request.message.client, m.ReplyStatus.EXECUTED
@@ -286,14 +286,14 @@ Named = Iterator[tuple[str, Vector]]
 
 
 def make_vectors(directory: Path) -> dict[str, Vector]:
-    """All vectors, by what they are."""
+    """All vectors, keyed by description."""
     world = Consortium(directory)
     parts = (_receipts, _forged_receipts, _signatures, _epochs, _forged_changes, _state_proofs, _evidence, _files)
     return {name: vector for part in (*parts, _afterwards, _events, _journals) for name, vector in part(world)}
 
 
 def mended(file: bytes, content: bytes) -> bytes:
-    """The file with another content, and with the checksum that a forger would compute."""
+    """The file with different content, and the checksum that a forger would compute."""
     magic, version, _, _ = msgpack.unpackb(file)
     tag = b"bft-evidence-file-v1" if magic == "bft-evidence" else magic.encode() + b"-v1"
     return pack((magic, version, content, tagged(tag, content)))
@@ -483,7 +483,7 @@ def _signatures(w: Consortium) -> Named:
     pruned = int.from_bytes(sha512(_CLIENT_SEED).digest()[:32], "little") & (2**254 - 8) | 2**254
 
     def signed(key: bytes, secret: int, nonce: int) -> m.Authenticated[m.Request] | None:
-        """None if the hash is odd, because a part of order two in the key then spoils the equation."""
+        """Return None if the hash is odd, because an order-two component in the key then breaks the equation."""
         request = m.Request(key, 7, 1, 0, m.RequestKind.APPLICATION, (PUT,))
         payload = encode_payload(request)
         r = bindings.crypto_scalarmult_ed25519_base_noclamp(nonce.to_bytes(32, "little")) if nonce else _NEUTRAL

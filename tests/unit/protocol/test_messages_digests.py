@@ -1,4 +1,4 @@
-"""A digest binds every part of the message, so that no replica can substitute another message for the same digest."""
+"""A digest covers every part of a message, so a replica cannot substitute another message with the same digest."""
 
 import pytest
 

@@ -5,7 +5,7 @@ from tests.unit.rounds.machine import Machine
 
 
 def reach_checkpoint(machine: Machine, *, root: bytes | None = None) -> None:
-    """Two batches, and the peers' CHECKPOINTs."""
+    """Order two batches, and deliver the peers' CHECKPOINTs."""
     for _ in range(2):
         machine.order(machine.request(machine.client()))
     seq = machine.core.last_executed

@@ -49,16 +49,16 @@ _BEGINS_NS = 100 * SECOND
 
 
 class Pipe:
-    """A `Transport`.  Each `read` takes one piece that the test has put in."""
+    """A fake `Transport`. Each `read` returns one piece of input that the test has queued."""
 
     def __init__(self, machine: "Machine", remote: Remote, dialled: int | None = None) -> None:
         self._machine = machine
         self.remote, self.dialled = remote, dialled
         self.wire_version = max(WIRE_VERSIONS)
-        self.pieces: list[tuple[list[Sealed], int, int]] = []  # frames, the unfinished frame's length, time to read
+        self.pieces: list[tuple[list[Sealed], int, int]] = []  # (frames, partial frame's length, time to read)
         self.unfinished_bytes = 0
         self.is_stuck = False  # the other end reads nothing
-        self.reason: str | None = None  # of the closing
+        self.reason: str | None = None  # why the connection was closed
         self.sent: list[Any] = []
         self._unsent: list[Any] = []
 
@@ -90,20 +90,20 @@ class Pipe:
     # --- the other end
 
     def say(self, *messages: FrameMessage, unfinished: int = 0, takes_ns: int = 0) -> None:
-        """A piece arrives that completes these messages."""
+        """Queue a piece of input that completes these messages."""
         was_readable = self.is_readable
         self.pieces.append(([seal(message) for message in messages], unfinished, takes_ns))
         if not was_readable:
             self._machine.rounds.connections.on_readable(self)
 
     def drain(self) -> None:
-        """The other end reads again."""
+        """Let the other end resume reading."""
         self.is_stuck = False
         self.flush()
         self._machine.rounds.connections.on_written(self)
 
     def heard(self, kind: type) -> list[Any]:
-        """The messages of a type that have left, signed or not."""
+        """Return the sent messages of the given type, whether signed or not."""
         bare = [each.message if isinstance(each, Authenticated) else each for each in self.sent]
         return [each for each in bare if isinstance(each, kind)]
 
@@ -117,7 +117,7 @@ def seal(message: FrameMessage) -> Sealed:
 
 
 class SlowState(AlteredReads):
-    """Reads take the time that the test sets."""
+    """A state whose reads take as long as the test specifies."""
 
     on_read: Callable[[], None]
 
@@ -127,7 +127,7 @@ class SlowState(AlteredReads):
 
 
 class Machine:
-    """Replica `me` of `n` in view 0, connected to its peers.  The WAL syncs at once unless the disk `is_slow`."""
+    """Replica `me` of `n` in view 0, connected to its peers. The WAL syncs immediately unless `is_slow` is set."""
 
     member = OWNER
     unsaved_bytes = 0
@@ -135,14 +135,14 @@ class Machine:
 
     def __init__(self, n: int = 4, me: int = 1, *, service: KeyValue | None = None, **parameters: Any) -> None:
         self.now_ns, self.cpu_ns = _BEGINS_NS, 0
-        self.slowdown = 1  # time by the clock over CPU time
+        self.slowdown = 1  # the ratio of elapsed time to CPU time
         self.query_ns = self.step_ns = 0  # CPU time of a read, and of an event in the core
         self.is_slow = False
         self.wal_bytes = 0
         self.written: list[list[Record]] = []
-        self.disk_calls: list[tuple[str, Seq]] = []  # all but appends
+        self.disk_calls: list[tuple[str, Seq]] = []  # every call except appends
         self.events: list[Event] = []
-        self.asked: list[PendingCommand] = []  # whose newcomers
+        self.asked: list[PendingCommand] = []  # the proposals whose newcomers were polled
         self.registry = Registry(n)
         self.parameters = Parameters(n=n, **parameters)
         self.state = SlowState(service or KeyValue())
@@ -237,11 +237,11 @@ class Machine:
         self.now_ns += self.slowdown * cpu_ns
 
     def sync(self, writes: int | None = None) -> None:
-        """The first so many writes to the WAL are durable; by default all."""
+        """Report the first `writes` WAL writes as durable, or all of them by default."""
         self.rounds.outgoing.on_synced(len(self.written) if writes is None else writes)
 
     def run(self, for_ns: int = 0) -> None:
-        """Run the rounds that are due now and within so much time, and no others."""
+        """Run exactly those rounds that are due now or within `for_ns`."""
         until_ns = self.now_ns + for_ns
         for _ in range(1_000_000):
             self.is_woken = False
@@ -260,7 +260,7 @@ class Machine:
         return pipe
 
     def client(self, name: str = "ada", *, key: str = "", role: Role = Role.CLIENT) -> Pipe:
-        """A new connection; by default the name has one key."""
+        """Open a client connection. By default, the key is derived from the name."""
         raw = sha256((key or name).encode())
         return self.connect(Remote(Subject(role, name), raw, symbolic_authority(), int.from_bytes(raw[:20]), None))
 
@@ -270,13 +270,13 @@ class Machine:
     # --- the other parties' messages
 
     def request(self, pipe: Pipe, *operations: bytes, session: int = 0) -> Authenticated[Request]:
-        """Without a session, the registration."""
+        """Return a signed request, which is a registration if no session is given."""
         key, kind = pipe.remote.key, RequestKind.APPLICATION if session else RequestKind.REGISTER
         operations = operations or (symbolic_certificate(key),)
         return self.registry.mint(Request(key, session, next(self._numbers), 0, kind, operations))
 
     def propose(self, *requests: Authenticated[Request], seq: Seq | None = None) -> Proposal:
-        """Replica 0 proposes the next batch."""
+        """Deliver replica 0's proposal of the next batch."""
         batch, seq = (
             Batch(self.time_ns(), requests, (), WALL_EPOCH_NS + _BEGINS_NS + self.core.last_executed),
             seq or self.core.last_executed + 1,
@@ -289,25 +289,25 @@ class Machine:
         self.inbound[2].say(self.registry.mint(Prepare(proposal.header, 2)))
 
     def finish(self, proposal: Proposal) -> None:
-        """Two peers send their COMMITs."""
+        """Deliver COMMITs from two peers."""
         header = proposal.header.message
         for peer in (0, 2):
             self.inbound[peer].say(self.registry.mint(Commit(0, header.seq, header.digest, peer)))
 
     def order(self, *requests: Authenticated[Request]) -> None:
-        """The requests are executed in the next batch."""
+        """Commit and execute the requests in the next batch."""
         proposal = self.propose(*requests)
         self.prepare(proposal)
         self.finish(proposal)
         self.run()
 
     def session(self, pipe: Pipe) -> int:
-        """Register the client."""
+        """Register the client, and return its session."""
         self.order(self.request(pipe))
         return int.from_bytes(pipe.heard(Replies)[-1].replies[0].outcome.results[0])
 
     def write(self, *operations: bytes) -> None:
-        """Another client's request is executed."""
+        """Execute the operations on behalf of a separate client."""
         if not hasattr(self, "_writer"):
             self._writer = self.client("writer")
             self._session = self.session(self._writer)

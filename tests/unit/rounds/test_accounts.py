@@ -1,4 +1,4 @@
-"""What a replica keeps for a tenant or a peer is bounded, and a party at its limit delays only itself."""
+"""The buffers for each tenant and peer are bounded, and one that reaches its limit delays only itself."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def machine() -> Machine:
 
 
 def begin_frames(machine: Machine, name: str, count: int, size: int = MIB) -> list[Pipe]:
-    """Connections that each send two pieces of a frame, and never the rest."""
+    """Open connections that each send two pieces of a frame, but never the rest."""
     pipes = [machine.client(name, key=f"{name} {number}") for number in range(count)]
     for pipe in pipes:
         pipe.say(unfinished=size)
@@ -33,7 +33,7 @@ def begin_frames(machine: Machine, name: str, count: int, size: int = MIB) -> li
 
 
 def read_nothing(machine: Machine, name: str, count: int) -> list[Pipe]:
-    """Connections that each ask for a megabyte five times, and read no answer."""
+    """Open connections that each request a megabyte five times, but never read the answers."""
     pipes = [machine.client(name, key=f"{name} {number}") for number in range(count)]
     for pipe in pipes:
         pipe.is_stuck = True

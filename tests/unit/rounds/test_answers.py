@@ -1,4 +1,4 @@
-"""Queries, proofs and backups: answered from a state that misses no write, at their tenant's cost."""
+"""Queries, proofs and backups are served from an up-to-date state, and are charged to their tenant."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which connection is greeted, admitted and replaced, and where an answer goes."""
+"""How connections are greeted, admitted and replaced, and which one receives a reply."""
 
 from unittest.mock import Mock
 

@@ -1,4 +1,4 @@
-"""A tenant with expensive requests leaves the other tenants their share of a replica's time."""
+"""A tenant with expensive requests cannot deprive the others of their share of a replica's time."""
 
 import pytest
 
@@ -9,9 +9,9 @@ LIGHT = (1, 1)
 
 
 def time_shares(*tenants: tuple[int, int]) -> list[float]:
-    """Which share of ten seconds each tenant gets.  A batch holds one request of each tenant that may be served.
+    """Return each tenant's share of ten seconds. Each batch contains one request from every eligible tenant.
 
-    A tenant is (what a request costs, how long after the answer the next request comes), in milliseconds.
+    A tenant is given as (cost of a request, pause between a reply and the next request), in milliseconds.
     """
     shares, now_ns = FairShare(), SECOND
     ready_ns, used_ns = [SECOND] * len(tenants), [0] * len(tenants)
@@ -51,7 +51,7 @@ def test_a_tenant_alone_is_never_throttled():
 
 
 def test_beside_a_tenant_that_asks_now_and_then_another_one_keeps_much():
-    """A client that loads large values is not held up by a client that asks twice a second."""
+    """A client that loads large values is not held up by one that sends two requests per second."""
     assert time_shares((1, 500), (20, 0))[1] > 0.6
 
 
@@ -65,7 +65,7 @@ def test_throttling_ends_when_the_others_have_wanted_nothing_for_a_moment():
 
 
 def test_a_tenant_that_waits_behind_a_long_request_counts_as_one_that_asks():
-    """Otherwise a request that held up the others for a second would make its tenant look alone."""
+    """Otherwise a request that blocks the others for a second would make its tenant look like the only active one."""
     assert time_shares(LIGHT, (1000, 0))[0] > 0.4 * time_shares(LIGHT, LIGHT)[0]
 
 

@@ -1,4 +1,4 @@
-"""Replicas whose copies of cluster.toml differ refuse each other, and name the key."""
+"""Replicas whose copies of cluster.toml differ reject each other, and report which key differs."""
 
 from dataclasses import fields, replace
 
@@ -20,7 +20,7 @@ CLUSTER = replace(founded(*FOUR, threshold=3), parameters=Parameters(n=4), servi
 
 
 def refusal(own: ClusterConfig, other: ClusterConfig, dialled: int | None = None) -> str:
-    """Why replica 0 refuses replica 3; "" if the connection opens."""
+    """Return the reason why replica 0 rejects replica 3, or "" if the connection opens."""
     greeting = Greeting(Hello("c", 0, Role.REPLICA, "0", first_values(own)), dialled, lambda _: b"")
     greeting.on_certificate(symbolic_replica(3), "")
     sent = encode_body(Hello("c", 0, Role.REPLICA, "3", first_values(other)))

@@ -1,4 +1,4 @@
-"""A large frame is not queued behind its own copy, and is sent again once that could help."""
+"""A large frame is not queued while a copy is in transit, and is resent only when that could help."""
 
 from bft.protocol.parameters import MS
 from bft.rounds.in_transit import LARGE_BYTES, PAUSE, REMEMBERED_MAX, InTransit

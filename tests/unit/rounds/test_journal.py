@@ -1,4 +1,4 @@
-"""The rounds sign the journal at stable checkpoints only, and fetch what it lacks from peers that may lie."""
+"""A replica signs its journal only at stable checkpoints, and fetches missing segments from untrusted peers."""
 
 import errno
 
@@ -109,7 +109,7 @@ LIES = {
 
 
 def fetched(source: Written, *, lie=lambda answer: answer, kept: KeptJournal | None = None, took_ns=lambda *_: 1):
-    """The journal of a replica that has the source's state, and its questions with their times; peer 0 lies."""
+    """Fetch the source's journal while peer 0 applies `lie`. Return the journal, and the queries with their times."""
     kept = kept or KeptJournal(MemoryJournal(), interval=INTERVAL, bytes_max=1 << 30)
     kept.on_certified(source.kept.certified)
     asked, now_ns = [], 0

@@ -1,4 +1,4 @@
-"""Nothing leaves before its records are durable, and the WAL is cut only behind a durable state."""
+"""Messages wait until their WAL records are durable, and the WAL is truncated only up to a durable state."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from tests.unit.rounds.machine import Machine, Pipe
 
 
 class Slow(Machine):
-    """A backup that has executed one batch, so that its next PREPARE is late, and whose disk waits for the test."""
+    """A backup whose disk syncs only on demand. It has executed one batch, so its next PREPARE is a late vote."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -137,7 +137,7 @@ def test_frames_for_a_peer_that_is_away_are_dropped_and_counted():
 
 @pytest.fixture
 def saving() -> Machine:
-    """The commit of checkpoint 2 is under way."""
+    """A replica that is in the middle of committing checkpoint 2 to disk."""
     machine = Machine(checkpoint_interval=2, window=8)
     reach_checkpoint(machine)
     assert machine.disk_calls == [("save", 2), ("commit", 0)]

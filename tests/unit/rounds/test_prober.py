@@ -1,4 +1,4 @@
-"""Probes measure round trips and clocks, whatever a peer puts into them."""
+"""Probes measure round trips and clock offsets, and tolerate any values that a peer sends."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.unit.rounds.machine import Machine
 
 
 def exchange(machine: Machine, *, there_ns: int, back_ns: int, lead_ns: int = 0) -> None:
-    """Replica 0 gets a probe, and sends its own 300 ms later."""
+    """Send a probe to replica 0, which sends its own 300 ms after receiving it."""
     machine.rounds.prober.send(votes=True)
     ours = machine.outbound[0].heard(Probe)[-1]
     machine.now_ns += there_ns + 300 * MS

@@ -1,4 +1,4 @@
-"""A replica answers a roll call by itself, and no primary can leave a statement out unnoticed."""
+"""A replica answers a roll call automatically, and backups notice if the primary omits a READY statement."""
 
 import pytest
 from msgspec.structs import replace
@@ -32,7 +32,7 @@ def statement(machine: Machine, replica: int, *, late_ns: int = 0) -> Authentica
 
 
 def told(machine: Machine, peer: int) -> list[Authenticated[Request]]:
-    """The statements that the peer was sent, each once."""
+    """Return the distinct READY statements that were sent to the peer."""
     return list(map(machine.registry.mint, dict.fromkeys(machine.outbound[peer].heard(Request))))
 
 
@@ -50,7 +50,7 @@ def test_a_replica_that_is_on_the_roll_says_no_more(backup):
 def test_a_replica_asks_no_newcomer_while_its_state_may_not_be_of_this_epoch(backup, monkeypatch):
     monkeypatch.setattr(Recovery, "knows_admitted", False)
     backup.run(REPEAT_NS)
-    assert len(backup.asked) == 1  # from before
+    assert len(backup.asked) == 1  # only the poll from the set-up
 
 
 def test_a_backup_demands_of_the_primary_the_statement_of_a_peer(backup):

@@ -1,4 +1,4 @@
-"""A replica cuts a client's own request, or an event that the client may see, out of its journal, and nothing else."""
+"""A receipt from the journal reveals only the client's own request, or an event that the client may see."""
 
 from hashlib import sha256
 from typing import Any
@@ -22,7 +22,7 @@ INTERVAL = 4
 
 
 class Private(Emitter):
-    """A client may subscribe to exactly `NAME/`, until it is banned; the rule fails for `broken`."""
+    """Lets a client subscribe only to `NAME/`, until it is banned. The check raises for the client `broken`."""
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
         if ctx.client_name == "broken":
@@ -31,7 +31,7 @@ class Private(Emitter):
 
 
 class Scene:
-    """Ada and bob have sessions from batches 1 and 2."""
+    """A replica on which ada and bob have opened sessions in batches 1 and 2."""
 
     def __init__(self, *, first_number: int = 1) -> None:
         service: Any = Private()
@@ -48,7 +48,7 @@ class Scene:
         return self.machine.request(self._pipes[name], *operations, session=self._sessions[name])
 
     def sign(self) -> None:
-        """Go on to the next checkpoint, which the peers certify and sign."""
+        """Advance to the next checkpoint, which the peers certify and sign."""
         machine = self.machine
         while machine.core.last_executed % INTERVAL:
             machine.order(self.request("bob", b"emit"))
@@ -76,7 +76,7 @@ class Scene:
 
 @pytest.fixture(autouse=True)
 def _lifelike(monkeypatch) -> None:
-    """A session has the name of its connection, and a request has the bytes that a record's reader expects."""
+    """Name each session after its connection, and encode requests as the journal's reader expects."""
     monkeypatch.setattr("bft.sim.signatures.symbolic._request_payload", encode_payload)
     monkeypatch.setattr("bft.proofs.journal.SIGNATURE_BYTES", 8)
     monkeypatch.setattr("bft.proofs.receipt.SIGNATURE_BYTES", 8)
@@ -91,7 +91,7 @@ def scene() -> Scene:
 
 @pytest.fixture
 def paid(scene: Scene) -> Scene:
-    """Batch 3 has ada's event at offset 1, and bob's at offset 2."""
+    """A scene in which batch 3 contains ada's event at offset 1 and bob's at offset 2."""
     scene.machine.order(
         scene.request("ada", b"emit ada/=minus-30 bob/=plus-30"), scene.request("bob", b"emit x=secret")
     )
@@ -182,7 +182,7 @@ def test_every_event_is_found_by_its_offset_across_segments(scene):
 
 
 def confirms(receipt: EventReceipt, salt: bytes) -> bool:
-    """Whether the right guess of ada's event, with this salt, is the sibling in bob's receipt."""
+    """Return whether a correct guess of ada's event, hashed with this salt, matches the sibling in bob's receipt."""
     return sha256(b"\0" + JournalEvent(salt, 1, 0, 0, b"ada/", b"minus-30").leaf).digest() == receipt.journal.path[:32]
 
 
@@ -195,7 +195,7 @@ def test_nothing_in_a_receipt_gives_the_salt_that_would_confirm_a_guess_of_the_s
 
 
 def test_the_salt_depends_on_an_earlier_request_of_another_client():
-    """So even the client that caused both events, and knows the whole batch, cannot compute it."""
+    """Even a client that caused both events and knows the whole batch therefore cannot compute the salt."""
     receipts = []
     for scene in (Scene(first_number=7), Scene(first_number=8)):
         scene.machine.order(scene.request("ada", b"emit ada/=minus-30 bob/=plus-30"))
@@ -227,7 +227,7 @@ def test_a_segment_that_is_gone_is_not_kept_and_the_next_one_still_is(paid):
     paid.machine.journal.remove(1)
     assert (paid.call("ada", 3), paid.event("ada", 1)) == (Unproven.NOT_KEPT, Unproven.NOT_KEPT)
     assert b"new" in paid.event("ada", 5)
-    assert paid.event("bob", 5) is Unproven.NOT_KEPT  # a denial would tell that the event is there
+    assert paid.event("bob", 5) is Unproven.NOT_KEPT  # a denial would reveal that the event exists
 
 
 def test_a_replica_without_a_journal_tells_old_from_new(paid):

@@ -1,4 +1,4 @@
-"""Strangers share one small account, which evicts and slows the attacker's own connections."""
+"""Unauthenticated connections (*strangers*) share a small budget, and an attacker evicts and slows only its own."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -12,7 +12,7 @@ PLACES = STRANGERS_BYTES_MAX // STRANGER_BYTES
 
 
 class Port:
-    """The strangers, and their clock."""
+    """A set of unauthenticated connections with a fake clock."""
 
     def __init__(self) -> None:
         self.now_ns = 100 * SECOND
@@ -30,7 +30,7 @@ class Port:
 
 
 class Caller:
-    """Each turn takes a millisecond; a caller that `floods` wants another turn after each."""
+    """A fake connection whose turns take a millisecond. If `floods` is set, it always has more input."""
 
     def __init__(
         self, port: Port, address: str, *, is_silent: bool = True, floods: bool = False, to: int = 7001
@@ -123,7 +123,7 @@ def test_the_buffers_of_a_stranger_that_has_left_no_longer_count():
 
 
 def test_making_room_for_a_newcomer_does_not_question_every_stranger():
-    """That time is not charged to anyone, and under a flood it used up much of what the replica needed for clients."""
+    """The scan was not charged to anyone, and during a flood it used up much of the time needed for clients."""
     questions = []
 
     class Questioned(Caller):

@@ -1,4 +1,4 @@
-"""Every party pays for its own turns, from decryption on, and one that takes much is throttled."""
+"""Tenants and peers are charged for their processing time, including decryption, and heavy users are throttled."""
 
 import pytest
 
@@ -16,13 +16,13 @@ USELESS = FetchBatches(0)
 
 
 def flood(pipe: Pipe, *, takes_ns: int = MS, count: int = 20_000) -> None:
-    """Pieces that take long to decrypt and complete no frame, as with TLS records of one byte."""
+    """Queue input that is slow to decrypt and never completes a frame, like one-byte TLS records."""
     for _ in range(count):
         pipe.say(unfinished=1 << 20, takes_ns=takes_ns)
 
 
 def answers_in(machine: Machine, pipe: Pipe, for_ns: int) -> int:
-    """How many queries a client gets answered that waits for each answer, and needs a millisecond itself."""
+    """Return how many queries a client completes if it waits for each answer and then pauses for a millisecond."""
     before, until_ns = len(pipe.nonces), machine.now_ns + for_ns
     while machine.now_ns < until_ns:
         if not pipe.pieces:
@@ -208,7 +208,7 @@ def test_a_throttled_peer_is_served_again_before_any_timeout():
     assert from_peer(machine, 3)
 
 
-# --- whose delay it is
+# --- attributing delays
 
 
 def test_a_frame_says_when_it_arrived_and_how_long_it_took_from_its_first_byte_to_its_last():
@@ -223,7 +223,7 @@ def test_a_frame_says_when_it_arrived_and_how_long_it_took_from_its_first_byte_t
 
 
 def test_the_time_that_a_peers_useless_frames_take_is_its_own_delay():
-    """A primary that sent 600 copies before each proposal made every operation take 0.4 s, and was never found slow."""
+    """A primary once sent 600 duplicates before each proposal, so operations took 0.4 s, and went undetected."""
     machine = Machine()
     machine.step_ns, began_ns = MS, machine.now_ns
     machine.inbound[0].say(*[USELESS] * 10)

@@ -1,4 +1,4 @@
-"""A quiet watch costs nothing, a change wakes the watches that it concerns, and WATCH_PROGRESS is true."""
+"""An idle watch costs nothing, a change wakes only the matching watches, and WATCH_PROGRESS is accurate."""
 
 import tracemalloc
 
@@ -31,7 +31,7 @@ def machine() -> Machine:
 
 @pytest.fixture
 def polls(machine, monkeypatch) -> list[int]:
-    """The `since` of each poll."""
+    """Record the `since` argument of each poll."""
     polled, poll = [], machine.state.reads.poll
 
     def counted(operation, since, **client):
@@ -47,7 +47,7 @@ def revision(machine: Machine) -> int:
 
 
 def watch(machine: Machine, number: int = 1, prefix: bytes = b"", *, nonce: int | None = None) -> Watch:
-    """A watch of all later changes."""
+    """Return a watch for all future changes under the prefix."""
     operation = encode_events(revision(machine) + 1, prefix, kv.prefix_end(prefix))
     return Watch(number, number if nonce is None else nonce, operation)
 
@@ -59,7 +59,7 @@ def keys_in(answer: WatchAnswer) -> list[bytes]:
 
 
 def quiet(machine: Machine, *prefixes: bytes) -> Pipe:
-    """A connection with a watch for each prefix, numbered from 0."""
+    """Return a connection with one idle watch per prefix, numbered from 0."""
     (ada := machine.client()).say(*[watch(machine, number, prefix) for number, prefix in enumerate(prefixes)])
     machine.run()
     return ada
@@ -197,7 +197,7 @@ def test_progress_never_passes_a_change_whose_answer_waits(machine):
     ada = quiet(machine, *[b"a"] * 5, b"b")
     machine.run(TOLD_NS)
     ada.sent.clear()
-    machine.now_ns += TOLD_NS  # the round that executes the write also plans the progress
+    machine.now_ns += TOLD_NS  # the round that executes the write also schedules the progress message
     machine.write(encode_put(b"a", b""))
     assert [type(message) for message in ada.sent] == [*[WatchAnswer] * 5, WatchProgress]
     assert ada.sent[-1].keys == revision(machine) + 1

@@ -1,4 +1,4 @@
-"""The rounds know each peer's wire version, and hold back what the peer could not read."""
+"""A replica tracks each peer's wire version, and does not send messages that the peer cannot decode."""
 
 from typing import Any
 from unittest.mock import Mock

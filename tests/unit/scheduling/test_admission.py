@@ -17,7 +17,7 @@ SMALLEST, LARGEST_SMALL, LARGE = (Estimate("alice", cost, 0) for cost in (SMALL 
 
 
 def offer(pool: RequestPool, tenant: str, count: int, *, size: int = 1) -> int:
-    """How many of ``count`` requests of the tenant the pool takes."""
+    """Offer ``count`` requests from the tenant, and return how many the pool accepts."""
     taken = 0
     for number in range(len(held(pool, tenant)), len(held(pool, tenant)) + count):
         request = operation(number, bytes(size), client=tenant.encode().ljust(32))
@@ -64,7 +64,7 @@ def test_a_request_that_is_proposed_or_timed_is_never_evicted() -> None:
 
 
 def granted(budget: RelayBudget, estimate: Estimate, *, timeouts: int) -> int:
-    """How many relays a backup gets through that tries all the time."""
+    """Return how many relays the budget allows to a backup that relays as fast as it can."""
     count = 0
     for now_ns in range(0, timeouts * TIMEOUT_NS, 10 * MS):
         while budget.allowed_from_ns(estimate) <= now_ns and count < 10_000:

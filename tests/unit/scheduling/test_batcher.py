@@ -21,7 +21,7 @@ def request(name: str, size: int = 1) -> Authenticated[Request]:
 
 
 class Primary:
-    """A batcher and the parts that the batcher reads; requests go by their names."""
+    """A batcher with its dependencies. Requests are identified by names such as ``a1``."""
 
     def __init__(self, **overrides: Any) -> None:
         self.pool, self.throttled = RequestPool(), set[str]()
@@ -144,7 +144,7 @@ def test_each_backup_has_a_budget_of_its_own_which_time_refills(primary: Primary
 
 
 def test_small_relays_of_a_tenant_that_proves_expensive_are_dropped_also_those_under_way(primary: Primary) -> None:
-    """The backups stop those timers, and the stale relays must leave the budget for large requests alone."""
+    """The backups stop those timers. Relays that are still in transit must not use up the budget for large requests."""
     primary.relay("a1")
     primary.relay("b1")
     primary.expected.note("a", 8 * SMALL, 0)

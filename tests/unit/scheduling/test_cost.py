@@ -68,7 +68,7 @@ def test_only_the_first_expensive_request_in_a_while_is_a_surprise(expected: Exp
 
 
 def test_an_estimate_as_of_a_while_ago_is_no_lower_though_other_tenants_were_noted(expected: ExpectedCosts) -> None:
-    """A backup relies on that, so that the backup never expects less than the primary."""
+    """A backup relies on this, so that its estimate is never lower than the primary's."""
     expected.note("alice", SMALL, 0)
     expired_ns = next(at_ns for at_ns in range(0, 99 * SECOND, SECOND // 10) if is_small(expected, ALICE, at_ns))
     expected.note("bob", 1, expired_ns + TIMEOUT_NS // 4)

@@ -1,4 +1,4 @@
-"""How much space a disk and a cluster have, and which disk costs a low disk admits."""
+"""How the free space of a disk and of a cluster is rated, and which requests are admitted when it is low."""
 
 import pytest
 
@@ -87,7 +87,7 @@ def low() -> DiskGuard:
 
 
 def use_up(guard: DiskGuard, disk_cost: DiskCost) -> int:
-    """Execute such requests until one is refused; return the bytes that they have added."""
+    """Execute requests with this cost until one is rejected, and return the bytes that they added."""
     for count in range(100_000):
         if not guard.admits(disk_cost):
             return count * disk_cost.grown

@@ -1,4 +1,4 @@
-"""The journal lasts for the stated time, whatever hostile tenants send."""
+"""The journal lasts for its configured retention period, whatever hostile tenants send."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ STEP_NS = 100 * MS
 
 
 def added(guard: JournalGuard, sizes: Mapping[str, int], *, since_ns: int = 0) -> Counter[str]:
-    """The bytes of each tenant within the stated time, if it sends a request of its size in every step."""
+    """Return the bytes that each tenant adds in one retention period by sending a request at every step."""
     total: Counter[str] = Counter()
     for now_ns in range(since_ns, since_ns + LASTS_NS, STEP_NS):
         shares = [(tenant, size) for tenant, size in sizes.items() if guard.admits(tenant, now_ns)]
@@ -64,13 +64,13 @@ def test_without_a_journal_or_a_stated_time_nobody_is_limited(size, lasts_ns):
     assert added(JournalGuard(size_bytes=size, lasts_ns=lasts_ns), {"ada": MIB})["ada"] == MIB * LASTS_NS // STEP_NS
 
 
-# --- clients without any right
+# --- clients without any rights
 
 HOUR_NS = 3600 * SECOND
 
 
 def rationed(guard: JournalGuard, size: int, *, names: int = 1) -> int:
-    """The bytes that north's clients get admitted if they take turns at sending requests for an hour."""
+    """Return the bytes admitted from north's clients when they take turns sending requests for an hour."""
     steps = range(HOUR_NS // STEP_NS + 1)
     return size * sum([guard.take_ration("north/", f"north/{step % names}", size, step * STEP_NS) for step in steps])
 

@@ -8,7 +8,7 @@ from tests.unit.core.requests import operation
 
 @pytest.fixture
 def pool() -> RequestPool:
-    """Requests 1 to 3 of alice, then 4 of bob; each arrived at the time of its number."""
+    """A pool with requests 1 to 3 from alice and 4 from bob. Each request's number is also its arrival time."""
     pool = RequestPool()
     for number, tenant in enumerate(["alice", "alice", "alice", "bob"], start=1):
         pool.add(operation(number), tenant, number)

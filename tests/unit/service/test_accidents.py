@@ -1,4 +1,4 @@
-"""A result depends on the service and its input, and not on the release, the hashes, bft's frames or other users."""
+"""A result depends only on the service and its input, not on the release, hashing, bft's stack or other users."""
 
 import cProfile
 from typing import Any

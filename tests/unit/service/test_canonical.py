@@ -1,4 +1,4 @@
-"""A value has one encoding, and a call reads as what it is."""
+"""Every value has exactly one encoding, and a call is displayed unambiguously."""
 
 import pytest
 

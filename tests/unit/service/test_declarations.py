@@ -180,7 +180,7 @@ def test_callers_cannot_send_what_is_retired_but_old_rows_are_still_returned():
     with pytest.raises(ApplicationError, match="no such operation; the service has get, put"):
         shop.open()
     shop.put(second.Row("a"))
-    check_declarations(release("Row", version=3, types=marked).Shop, second.Shop)  # the operation may go now
+    check_declarations(release("Row", version=3, types=marked).Shop, second.Shop)  # the operation can be removed now
 
 
 def test_a_retired_table_is_no_longer_written():

@@ -1,4 +1,4 @@
-"""A table keeps its indexes, gives pages, and is migrated in slices that no operation can notice."""
+"""A table maintains its indexes, supports paging, and is migrated in steps that are invisible to operations."""
 
 from datetime import UTC
 from decimal import Decimal

@@ -1,4 +1,4 @@
-"""Only a member's own keeper sets its key, and a running service can gain the directory."""
+"""Only a member's own authorized client can set its key, and a running service can add the key directory."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A row that a migration cannot convert harms only itself."""
+"""A row that a migration cannot convert does not affect other rows."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a typed service may declare, and the words in which it refuses a value."""
+"""The types that a typed service may declare, and its error messages for invalid values."""
 
 from dataclasses import dataclass
 from datetime import datetime

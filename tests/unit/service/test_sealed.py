@@ -1,4 +1,4 @@
-"""Only the named members open a sealed value, and its author cannot show two values."""
+"""Only the listed members can open a sealed value, and its author cannot present two different values."""
 
 from typing import Annotated
 

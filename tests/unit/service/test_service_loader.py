@@ -57,7 +57,7 @@ def test_an_unusable_name_is_explained_in_one_line(module, name, says):
     with pytest.raises(ServiceNotFound) as caught:
         load_service(name)
     assert says in str(caught.value)
-    assert str(caught.value).startswith(f'service = "{name}": ')  # as cluster.toml has it
+    assert str(caught.value).startswith(f'service = "{name}": ')  # as written in cluster.toml
     assert "\n" not in str(caught.value)
 
 

@@ -1,4 +1,4 @@
-"""No key of a table or a topic reaches into another, whatever a client puts into it."""
+"""Table and topic keys never collide, regardless of the characters that a client puts in them."""
 
 from collections.abc import Callable, Iterator
 from itertools import product

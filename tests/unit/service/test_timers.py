@@ -16,7 +16,7 @@ class Alarms(Service):
     rung = Table[int, tuple[str, str]]()
 
     def __init__(self) -> None:
-        self.attempts_ns: list[int] = []  # of the label `broken`; outside the store, which is rolled back
+        self.attempts_ns: list[int] = []  # attempts of `broken`; kept here to survive the rollback
 
     @operation
     def set(self, ctx: Context, label: str, seconds: int, *, is_refused: bool = False) -> None:

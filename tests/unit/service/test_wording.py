@@ -1,4 +1,4 @@
-"""From version 2 on a result holds a refusal's name and fields, and the reader makes the sentence."""
+"""From version 2, a result contains a refusal's name and fields, and the client formats the message."""
 
 from string import Formatter
 
@@ -24,7 +24,7 @@ def fields_in(template: str) -> set[str]:
 
 
 def as_0_1_0_reads(result: bytes) -> list[str]:
-    """With the limits of that release's decoder."""
+    """Decode a result with the limits of the decoder in release 0.1.0."""
     code, message = msgpack.unpackb(result[1:], max_array_len=2, max_str_len=1024, max_bin_len=0, max_map_len=0)
     assert (result[0], type(code), type(message)) == (1, str, str)
     return [code, message]

@@ -37,7 +37,7 @@ _numbers = itertools.count()
 
 
 def release(declared: str = "int", *, version: int = 1, types: str = "", more: str = "") -> Any:
-    """A module whose `Shop` takes, stores, emits and returns the type; `more` are further members of the class."""
+    """Return a module whose `Shop` accepts, stores, emits and returns the type. `more` adds members to the class."""
     module = ModuleType(f"release_{next(_numbers)}")
     sys.modules[module.__name__] = module
     source = _HEAD + dedent(types) + _SHOP.format(version=version, declared=declared) + indent(dedent(more), "    ")

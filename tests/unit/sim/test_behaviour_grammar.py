@@ -24,7 +24,7 @@ def said(behaviour, **where):
 
 
 class DropMessages(Behaviour):
-    """Sends nothing to so many peers, or nothing at all."""
+    """Drops every message, except those to the first `spared` peers."""
 
     def __init__(self, spared: int = 0) -> None:
         self._spared = spared

@@ -1,4 +1,4 @@
-"""The histories that the linearizability checker accepts and refuses, and the counterexamples."""
+"""Which histories the linearizability checker accepts or rejects, and the counterexamples that it reports."""
 
 import random
 from dataclasses import replace
@@ -24,12 +24,12 @@ X, Y = b"x", b"y"
 
 
 def op(action, invoked, returned, result=None, at=None, client="c"):
-    """`at` is the seq, or (seq, index)."""
+    """Return a recorded call. `at` is its witness: either a sequence number or (seq, index)."""
     witness = None if at is None else Witness(at) if isinstance(at, int) else Witness(*at)
     return RecordedCall(client, action, invoked, returned, result, witness)
 
 
-# --- hand-written histories, judged by search
+# --- hand-written histories, checked by search
 
 
 ACCEPTED = {
@@ -227,7 +227,7 @@ def test_a_counterexample_reads_as_a_list_of_operations():
     assert str(check(history[:2])) == "linearizable (1 configurations explored)"
 
 
-# --- the order of the witnesses
+# --- checking by witness order, which is the order of execution that the cluster reported
 
 
 def test_the_witness_order_explains_what_real_time_allows():
@@ -310,11 +310,11 @@ def test_only_the_witness_order_sees_that_a_range_mixed_two_moments():
     assert check_by_witness([*history[:2], whole])
 
 
-# --- against a checker that tries every order
+# --- comparison with a brute-force checker
 
 
 def apply(state, action):
-    """Apply an operation of the service to a dict; returns the result."""
+    """Apply an operation to a dict, and return the result."""
     match action:
         case PutAction(key, value):
             state[key] = value
@@ -424,7 +424,7 @@ def test_search_agrees_with_trying_every_order(history):
 
 
 def forged(history, data):
-    """The history with one result replaced; the replacement may happen to be equal."""
+    """Return the history with one result replaced by a random one, which may happen to be the same."""
     known = [at for at, operation in enumerate(history) if operation.returned_ns is not None]
     if not known:
         return history
@@ -450,7 +450,7 @@ def test_a_forged_result_is_found_if_it_contradicts_the_witness_order(history, d
 
 
 def busy_history(*, clients, operations, keys, seed):
-    """Clients that wait for each answer; the service executes one operation at a time in between."""
+    """Return a history in which each client waits for its reply, and operations are executed one at a time."""
     source = random.Random(seed)
     state: dict[bytes, bytes] = {}
     free_at = [0] * clients
@@ -478,7 +478,7 @@ def test_a_lost_write_is_found_in_a_long_history_of_many_clients():
     assert check_by_witness(history)
     reads = [at for at, operation in enumerate(history) if isinstance(operation.action, GetAction)]
     at = reads[len(reads) // 2]
-    history[at] = replace(history[at], result=b"0")  # long overwritten
+    history[at] = replace(history[at], result=b"0")  # overwritten long ago
     for verdict in (check(history), check_by_witness(history)):
         assert verdict.counterexample is not None
         assert history[at] in verdict.counterexample.operations

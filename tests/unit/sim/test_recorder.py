@@ -14,7 +14,7 @@ PUT = PutAction(b"k", b"v")
 
 
 class Scripted:
-    """A client whose one answer is known beforehand."""
+    """A fake client that returns or raises a preset answer."""
 
     def __init__(self, answer: Result | BaseException) -> None:
         self.answer = answer

@@ -1,4 +1,4 @@
-"""A trace is read by people."""
+"""Traces are formatted for people to read."""
 
 from bft.core.effects import Send
 from bft.protocol.messages import FetchBodies

@@ -1,4 +1,4 @@
-"""The cache of nodes, and failures that are not forgotten."""
+"""The node cache, and the recording of storage failures."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""A key space: writes that wait in front of the tree, and the work that an operation is charged."""
+"""A key space buffers writes in front of the tree and counts the work of each operation."""
 
 import pytest
 

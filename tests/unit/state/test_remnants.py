@@ -1,4 +1,4 @@
-"""However often a transfer changes its target or crashes, it gains ground, and the store holds about one more state."""
+"""Despite target changes and crashes, a state transfer makes progress and uses about one extra state's space."""
 
 import random
 from collections.abc import Iterable
@@ -47,7 +47,7 @@ class Laggard:
             self.store.load(self.store.saved)
 
     def fetch(self, target: Snapshot, blocks_max: int = 1 << 30) -> bool:
-        """Turn to `target`, and fetch some blocks; whether the state was adopted."""
+        """Switch to `target` and fetch some blocks. Return whether the state was adopted."""
         if self.sync is None:
             self.store.retire()
         sync = self.sync = self.sync.towards(target.root) if self.sync else StateSync(target.root, self.store.remnants)
@@ -177,7 +177,7 @@ def test_a_turn_to_an_older_target_and_back_keeps_the_blocks_that_both_have(clus
     assert laggard.fetched < 1.2 * len(reachable(older, newer))
 
 
-# --- no block that is needed goes
+# --- needed blocks are never deleted
 
 
 @pytest.mark.parametrize("seed", some_of(12))
@@ -210,7 +210,7 @@ def test_the_kept_snapshots_and_the_result_are_whole_after_a_crash_between_any_t
 def test_a_block_that_is_outstanding_at_a_turn_is_fetched_for_the_next_target(cluster, laggard):
     first = cluster.newest
     laggard.fetch(first, 100)
-    laggard.sync.missing(1, ANY_BYTES)  # is never answered
+    laggard.sync.missing(1, ANY_BYTES)  # never answered
     for _ in range(20):
         for name in laggard.sync.missing(4, ANY_BYTES):
             laggard.sync.accept(name, answer_for(first, name))
@@ -227,7 +227,7 @@ def test_a_repair_looks_below_every_block(cluster, laggard):
 
 
 def test_the_working_tree_deletes_no_block_that_a_remnant_counts_on(laggard):
-    """After a restart the WAL is replayed, and a value is dropped that comes back before the fetched checkpoint."""
+    """After a restart, the WAL replay drops a value that is written again before the fetched checkpoint."""
     cluster = Cluster(50)
     laggard.fetch(cluster.newest)
     laggard.restart()

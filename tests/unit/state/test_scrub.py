@@ -137,7 +137,7 @@ def test_a_pass_deletes_no_block_of_the_working_tree_after_an_older_state_was_ad
 
 
 def test_a_pass_deletes_no_block_that_a_state_transfer_has_received(store):
-    source = snapshot_of(content_of(30))  # of the same generation, as in a repair
+    source = snapshot_of(content_of(30))  # the same generation, as in a repair
     sync = StateSync(source.root, store.remnants)
     received: set[bytes] = set()
     while names := sync.missing(3, ANY_BYTES):

@@ -1,4 +1,4 @@
-"""State transfer against honest, lying and stopping sources."""
+"""State transfer from honest, lying and unresponsive sources."""
 
 from collections.abc import Callable
 
@@ -37,14 +37,14 @@ def answer(source: Snapshot, name: bytes) -> bytes:
 
 
 def serve(sync: StateSync, source: Snapshot, limit: int) -> list[bytes]:
-    """Answer one query; the names that were asked for."""
+    """Answer one query and return the requested block names."""
     names = list(sync.missing(limit, ANY_BYTES))
     assert all(sync.accept(name, answer(source, name)) or name == TOP for name in names)
     return names
 
 
 def fetch_all(sync: StateSync, source: Snapshot) -> list[bytes]:
-    """Answer until the sync has the source's snapshot; the names that were asked for."""
+    """Answer queries until the sync has the source's snapshot. Return the requested block names."""
     asked = []
     while names := serve(sync, source, 7):
         asked += names
@@ -221,7 +221,7 @@ def test_a_sync_whose_root_changes_again_and_again_fetches_no_block_twice(source
 
 
 def test_a_sync_that_begins_again_and_again_for_the_same_root_completes(source):
-    """On a slow link every answer comes after a new beginning."""
+    """On a slow link, the sync restarts before each answer arrives."""
     sync = sync_of(source.root)
     for _ in reachable(source):
         name, *_ = sync.missing(2, ANY_BYTES)  # the second name is never answered

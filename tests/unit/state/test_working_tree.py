@@ -271,7 +271,7 @@ def test_a_second_snapshot_without_a_change_has_no_influence_on_later_roots():
 
 
 def test_the_roots_of_the_empty_tree_and_of_a_tree_of_several_levels_are_pinned():
-    """Replicas with different roots cannot run together: another value here needs a new version of the execution."""
+    """Replicas with different roots cannot run together, so changing these values needs a new execution version."""
     mixed = {b"%d" % (i * 7919 % 3001): bytes(i % 9 * 64 + i % 2) for i in range(1500)}
     first = snapshot_of(mixed | content_of(100))
     second = changed(first, {b"%d" % i: None if i % 3 else b"new" for i in range(1000, 2000)})
@@ -303,7 +303,7 @@ def test_a_key_that_is_written_again_and_again_gives_the_root_of_a_tree_that_sto
 
 
 def tree_of_tiny_leaves(count: int) -> WorkingTree:
-    """A tree with long keys elsewhere, and about so many changed leaves of one short record each."""
+    """Return a tree with long keys elsewhere and about `count` changed leaves of one short record each."""
     tree = WorkingTree(Blocks())
     write(tree, {b"z%d" % number + bytes(600): b"" for number in range(300)})
     write(tree, {key(number): bytes(500) for number in range(4 * count)})
@@ -314,7 +314,7 @@ def tree_of_tiny_leaves(count: int) -> WorkingTree:
 
 
 def test_tiny_changed_leaves_count_for_little_disk_space():
-    """They counted 32 KiB each, so a tenant could make all replicas trim their journals."""
+    """They used to count as 32 KiB each, so a tenant could make all replicas trim their journals."""
     assert tree_of_tiny_leaves(500).unstored_bytes < 500 * 4096
 
 
@@ -332,7 +332,7 @@ def test_a_leaf_of_many_small_records_counts_as_several_nodes_to_hash():
 
 
 def tree_with_full_memory(monkeypatch) -> WorkingTree:
-    """A tree of several hundred leaves, of which as many are changed as its memory allows."""
+    """Return a tree of several hundred leaves, with as many changed leaves as its memory limit allows."""
     monkeypatch.setattr(working_tree, "CHANGED_NODES_MAX", 100)
     tree = WorkingTree(Blocks())
     write(tree, {key(number): bytes(500) for number in range(4000)})

@@ -29,7 +29,7 @@ class CountingStore(MemoryBlockStore):
 
 
 def key(number: int) -> bytes:
-    """So long that a node has at most seven entries."""
+    """Return a key so long that a node has at most seven entries."""
     return b"k" * 600 + b"%06d" % number
 
 
@@ -63,7 +63,7 @@ def copy_of(snapshot: Snapshot, blocks: Blocks | None = None) -> Snapshot:
 
 
 def sync_of(root: bytes, blocks: Blocks | None = None, older: Snapshot | None = None) -> StateSync:
-    """A sync into `blocks`, which have the complete state `older`, in use."""
+    """Return a sync into `blocks`, which already contain the complete current state `older`."""
     tops = [] if older is None else [older.name]
     remnants = Remnants(blocks or Blocks(), lambda: tops)
     for top in tops:

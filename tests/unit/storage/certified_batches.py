@@ -19,7 +19,7 @@ def signer(replica: int, config: ClusterConfig = CONFIG) -> KeySigner:
 
 
 def committed(seq: int, time_ns: int, *, view: int = 0, votes: int = 3, config: ClusterConfig = CONFIG) -> LaterBatch:
-    """The time tells the batches apart."""
+    """`time_ns` distinguishes the batches."""
     batch = m.Batch(time_ns, ())
     commits = [signer(i, config).sign(m.Commit(view, seq, batch.digest, i)) for i in range(votes)]
     return LaterBatch(config.epoch, m.CertifiedBatch(batch, tuple(commits)))

@@ -107,12 +107,12 @@ class Disk:
             patch.setattr(files, function.__name__, function)
 
     def note(self, *operation: Any) -> None:
-        """Remember something that happened at this point and is none of the disk's business."""
+        """Record an event that is not a disk operation at this point in the log."""
         with self._lock:
             self.operations.append(operation)
 
     def crash(self, after: int, directory: Path, chance: random.Random) -> None:
-        """Put into `directory` a possible content of the disk when the power fails after so many operations."""
+        """Write to `directory` what the disk might contain if the power failed after the first `after` operations."""
         contents = {number: _File(data) for number, data in enumerate(self._initial.values())}
         names = {name: number for number, name in enumerate(self._initial)}
         pending: list[Operation] = []

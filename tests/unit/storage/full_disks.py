@@ -6,7 +6,7 @@ from bft.storage.disk_space import DiskSpace
 
 
 def fill(disk: Path, *, but: int) -> Path:
-    """Take all disk space but so many bytes."""
+    """Fill the disk, leaving only `but` bytes free."""
     filler = disk / "filler"
     filler.write_bytes(bytes(DiskSpace(disk).free_bytes - but))
     return filler

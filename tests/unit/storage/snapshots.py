@@ -57,7 +57,7 @@ def content(store: SnapshotStore) -> tuple[int, dict[bytes, bytes]]:
 
 
 def flip_last_byte_of(path: Path, text: bytes) -> None:
-    """At every occurrence that compression has left as it is, because gaps still have the bytes of deleted blocks."""
+    """Corrupt every uncompressed occurrence of `text`, because gaps still contain the bytes of deleted blocks."""
     with (path / "state" / "blocks").open("r+b") as file:
         ends = [found.end() for found in re.finditer(re.escape(text), file.read())]
         assert ends

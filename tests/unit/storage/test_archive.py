@@ -95,7 +95,7 @@ def test_an_archive_takes_one_sync_at_a_time(history, archive):
 
 
 def without_own_signature(public: dict[str, bytes]) -> dict[str, bytes]:
-    """An archive that has lost its key before it published anything makes another one."""
+    """An archive that loses its key before publishing anything generates a new key."""
     return public | {"archive.vkey": b"", "checkpoint": b"".join(public["checkpoint"].splitlines()[:-1])}
 
 
@@ -158,7 +158,7 @@ def test_after_a_power_loss_at_any_point_the_archive_holds_and_the_next_sync_com
     history = History(world, 384, epochs=with_west_replaced(world))
     losses = PowerLosses(tmp_path / "archive", tmp_path / "copies", monkeypatch)
     sync(tmp_path / "archive", History(world, 128).replicas())
-    for first in (257, 1):  # a new epoch with a gap, and the filling
+    for first in (257, 1):  # a new epoch with a gap, then the sync that fills the gap
         sync(tmp_path / "archive", history.replicas(first, signers=(2, 3)))
     monkeypatch.undo()
     monkeypatch.setattr(files, "sync", lambda _: None)

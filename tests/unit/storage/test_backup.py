@@ -1,4 +1,4 @@
-"""A backup file: whole or absent, and trusted only as far as certificate and root prove."""
+"""A backup file is written atomically and is trusted only as far as its certificate and root prove."""
 
 import errno
 import os
@@ -108,7 +108,7 @@ def test_a_backup_is_on_disk_before_it_has_its_name_and_when_it_is_told_of(tmp_p
 
 
 def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there(tmp_path, monkeypatch):
-    """Such as that of a USB stick: the state was read whole, and then "Operation not permitted"."""
+    """On a USB stick, a backup used to read the whole state and then fail with "Operation not permitted"."""
 
     def refused(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))

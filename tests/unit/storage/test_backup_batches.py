@@ -1,4 +1,4 @@
-"""The maker of a backup can leave later batches out, but can neither add nor change one."""
+"""The creator of a backup can omit later batches, but cannot add or change any."""
 
 from dataclasses import replace
 from pathlib import Path

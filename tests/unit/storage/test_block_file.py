@@ -1,4 +1,4 @@
-"""Blocks take about their length, a read or a write takes few calls, and a crash never costs a saved block."""
+"""Blocks have little space overhead, reads and writes need few calls, and a crash never loses a saved block."""
 
 import errno
 import itertools
@@ -28,7 +28,7 @@ def opened(path: Path, *, sync: bool = False) -> closing[BlockFile]:
 
 
 def name(number: int) -> bytes:
-    """As in a state transfer, the names come in no order."""
+    """As in a state transfer, the names are unordered."""
     return bytes(8) + random.Random(number).randbytes(32)
 
 
@@ -126,7 +126,7 @@ def test_a_large_write_does_the_same_work_however_many_gaps_there_are(tmp_path, 
             scatter_gaps(file, gaps)
             patch.setattr(block_file, "Gaps", lambda transaction, space: real(Counted(transaction, calls), space))
             commit(file, {name(number): os.urandom(500_000) for number in range(0, 16, 2)})
-            assert file._reader.stat()["overflow_pages"] == 0  # so LMDB searches for no run of free pages
+            assert file._reader.stat()["overflow_pages"] == 0  # so LMDB never searches for contiguous free pages
         return calls
 
     assert work_with(2000) == work_with(10) != Counter()
@@ -265,7 +265,7 @@ def test_a_check_of_the_files_finds_a_lost_row_about_the_gaps(tmp_path, row):
 
 
 def test_a_full_disk_while_the_files_are_replaced_stops_the_replica(tmp_path, monkeypatch):
-    """After DiskFull the replica would go on, with files that are closed."""
+    """After DiskFull, the replica would continue running with closed files."""
 
     def rename(*_: Path) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

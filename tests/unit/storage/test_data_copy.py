@@ -1,4 +1,4 @@
-"""A replica's saved state is copied although the replica replaces it meanwhile."""
+"""A replica's saved state can be copied even while the replica replaces it."""
 
 from contextlib import closing
 

@@ -1,4 +1,4 @@
-"""The data directory: begun by init, used by one process, and nothing is started from lost data."""
+"""The data directory is created by init and used by one process at a time. A start never overlooks lost data."""
 
 import errno
 import os
@@ -59,7 +59,7 @@ async def test_a_replica_that_said_nothing_yet_lost_nothing(path):
 
 
 async def test_a_marker_beside_records_hides_none_of_them(path):
-    """An operator may put the marker back; the statements in the WAL were signed all the same."""
+    """An operator may put the marker back, but the statements in the WAL have still been signed."""
     await write(path, commit(1))
     (path.parent / FIRST_START).touch()
     assert (await recovered(path)).records == [commit(1)]
@@ -73,7 +73,7 @@ async def test_a_disk_that_is_mounted_over_the_new_directory_hides_no_marker(pat
 
 
 async def test_a_marker_that_is_copied_again_does_not_make_a_lost_disk_a_first_start(path):
-    """As by `rsync` of the files from `bft cluster init`, after certificates were renewed."""
+    """For example, by an `rsync` of the files from `bft cluster init` after certificates were renewed."""
     await write(path, commit(1))
     (path.parent / FIRST_START).touch()
     shutil.rmtree(path)
@@ -106,7 +106,7 @@ async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_a
 
 
 async def test_a_wal_that_is_put_back_does_not_end_the_amnesia(path):
-    """The WAL may be a copy that lacks the latest votes."""
+    """The WAL may be a copy that is missing the latest votes."""
     await write(path, commit(1))
     copies = {file: file.read_bytes() for file in (*path.glob("log-*"), *path.glob("base-*"))}
     for file in copies:
@@ -266,7 +266,7 @@ async def test_the_saved_state_is_synced_if_the_wal_is(path, durability, syncs):
 
 @pytest.mark.parametrize("saved", [None, stable(4)])
 async def test_a_truncated_wal_without_its_snapshot_is_refused(path, saved):
-    """Also with an older snapshot: the batches in between are lost."""
+    """An older snapshot does not help, because the batches in between are lost."""
     if saved is not None:
         snapshots = SnapshotStore(path, OURS, LIMITS)
         snapshots.save(saved, TOP)

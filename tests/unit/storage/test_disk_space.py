@@ -1,4 +1,4 @@
-"""A full disk keeps the saved state, takes deletes, and shrinks."""
+"""On a full disk, the saved state is kept, deletes are accepted, and the files can shrink."""
 
 import os
 import random
@@ -162,7 +162,7 @@ def test_a_salvage_on_a_full_disk_keeps_the_head_and_makes_space_for_the_rest(di
 
 
 def test_a_salvage_on_a_full_disk_keeps_a_sound_file(disk):
-    """One bug may crash all replicas, and then no peer has what a part of a copy lacks."""
+    """One bug may crash all replicas, and then no peer could supply the blocks missing from a partial copy."""
     with closing(opened(disk)) as store:
         save(store, 4, values(25))
     fill(disk, but=0)

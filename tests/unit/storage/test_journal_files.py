@@ -1,4 +1,4 @@
-"""The journal's files survive what they should, and no error of the disk gets out."""
+"""Sealed journal segments are durable, and disk errors in the journal never propagate."""
 
 import os
 import subprocess
@@ -85,7 +85,7 @@ def test_execution_goes_on_where_the_journal_cannot_be_written(tmp_path):
     assert written.files.failure
 
 
-# --- a disk of its own
+# --- a dedicated disk
 
 AMPLE = DiskUse(free=1 << 40, gaps=0, used=0, unsaved=0)
 FULL = AMPLE._replace(free=0)

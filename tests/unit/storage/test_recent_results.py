@@ -1,4 +1,4 @@
-"""A start is refused if a batch gives something else than before, and only then."""
+"""A replica refuses to start if and only if a replayed batch has a different result than before."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -36,7 +36,7 @@ def predicted(*, result: bytes = b"100", batch: bytes = b"x") -> BatchTrace:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Starts a replica, whose replay gives these traces.  The one before is not closed, as after `kill -9`."""
+    """Start a replica whose replay yields these traces. The previous replica is not closed, as after `kill -9`."""
     started: list[RecentResults] = []
 
     def start(*replayed: BatchTrace, runtime: Runtime = RUNTIME) -> RecentResults:
@@ -94,7 +94,7 @@ def test_a_batch_that_the_wal_lacks_is_compared_when_it_commits_again(start: Sta
 
 
 def test_an_execution_that_differs_from_its_own_dry_run_stops_no_replica(start: Start) -> None:
-    """The doctor needs the replicas of a service that is not deterministic."""
+    """The doctor needs running replicas to diagnose a nondeterministic service."""
     results = start()
     results.on_batch(predicted())
     results.on_batch(executed(result=b"90"))

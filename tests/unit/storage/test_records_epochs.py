@@ -1,4 +1,4 @@
-"""A WAL holds one epoch after the other, and the statements of an earlier epoch neither bind nor free."""
+"""A WAL contains consecutive epochs, and statements from an earlier epoch have no effect on the current one."""
 
 from bft.storage.records import RecordType, WalEntry, epoch_begins, of_epoch, retained
 

@@ -1,4 +1,4 @@
-"""No command leaves a hidden copy of the state for good, however it ends."""
+"""No command permanently leaves a hidden copy of the state behind, regardless of how it ends."""
 
 import signal
 import subprocess

@@ -1,4 +1,4 @@
-"""The saved state: replaced atomically, checked before it is believed, and salvaged after damage."""
+"""The saved state is replaced atomically, verified before use, and salvaged after damage."""
 
 import errno
 import os
@@ -107,7 +107,7 @@ def test_after_a_failed_commit_the_file_is_not_written_again(store, monkeypatch,
         store.blocks.flush()
 
 
-# --- what is no damage
+# --- failures that are not damage
 
 
 def test_a_directory_that_cannot_be_written_is_a_storage_failure(tmp_path):
@@ -205,7 +205,7 @@ for position in chance.sample(anywhere, 30) + chance.sample([at for at in anywhe
 
 @pytest.mark.parametrize("file", ["data.mdb", "blocks"])
 def test_no_flipped_bit_changes_what_is_read(store, tmp_path, file):
-    """A flip does no harm in a free page, in the rows of gaps, or where an older commit stands in."""
+    """A flip is harmless in a free page, in the free list, or where LMDB falls back to an older commit."""
     save(store, 4, FIRST)
     save(store, 8, SECOND)
     store.close()
@@ -237,12 +237,12 @@ def test_after_a_salvage_only_the_damaged_part_is_fetched(store, tmp_path):
         sync = StateSync(source.root, Remnants(Blocks(again.blocks)))
         while names := list(sync.missing(1, 0)):
             assert sync.accept(names[0], answer_for(source, names[0]) or b"")
-        assert sync.progress[0] == 2  # the top block, whose name no certificate has, and the damaged leaf
+        assert sync.progress[0] == 2  # the top block, whose name is not certified, and the damaged leaf
         assert content(again) == (4, FIRST)
 
 
 def test_the_list_of_remnants_is_no_block_and_no_damage_and_does_not_survive_a_salvage(store, tmp_path):
-    """The list would call a tree complete that has lost blocks."""
+    """Otherwise the list would mark a tree as complete even though it has lost blocks."""
     save(store, 4, FIRST)
     store.blocks.put(REMNANTS, b"list")
     store.blocks.flush()
@@ -256,7 +256,7 @@ def test_the_list_of_remnants_is_no_block_and_no_damage_and_does_not_survive_a_s
 
 
 def test_damage_is_not_healed_again_before_the_salvaged_state_is_replaced(store, tmp_path):
-    """Otherwise a replica with a failing disk would start anew for ever."""
+    """Otherwise a replica with a failing disk would restart forever."""
     save(store, 4, FIRST)
     store.close()
     assert report_damage(tmp_path, StateDamage("first"))

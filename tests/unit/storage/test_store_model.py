@@ -127,7 +127,7 @@ class Replica:
         self._check(snapshot, seq)
 
     def crash(self) -> None:
-        """The next life has the file as the last commit left it."""
+        """Restart with the file as the last commit left it."""
         self.file.end_commit()
         self.saves = [(0, [seq for commit, seq in self.saves if commit <= self.file.commits][-1])]
         self.lives += 1
@@ -220,7 +220,7 @@ class Replica:
         self._fetch(self.seq, is_repair=True)
 
     def _fetch(self, after: int, *, is_repair: bool = False) -> None:
-        """Other steps go on meanwhile.  The target may change, and a crash may come before the end."""
+        """Other steps run in the meantime. The target may change, and the replica may crash before the end."""
         seq, source = self.cluster.checkpoint_after(after)
         sync = self._begin_sync(source, is_repair=is_repair)
         while not sync.complete:
@@ -262,7 +262,7 @@ class Replica:
         self.file.flush()
 
     def surplus(self) -> set[bytes]:
-        """The names in the file that the last checkpoint does not have."""
+        """Return the names of the blocks in the file that are not part of the last checkpoint."""
         self.file.flush()
         last = self.store.pinned[self.seq]
         self._check(last, self.seq)

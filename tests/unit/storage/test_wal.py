@@ -20,7 +20,7 @@ from tests.integration.fake_replicas import until
 
 OURS = Identity("c", 1)
 SMALL = 8 * PAGE
-AGES_NS = 10**12  # to spare
+AGES_NS = 10**12  # more spare time than any sync needs
 
 
 def entries(*seqs: int, payload: bytes = b"payload") -> list[WalEntry]:
@@ -118,7 +118,7 @@ async def test_nothing_is_acknowledged_before_it_is_synced(tmp_path, monkeypatch
 
 
 def threads_of_syncs(monkeypatch, *, then=lambda: None) -> list[str]:
-    """In which threads records are synced from now on, "wal" is the writer's; `then` stands in for the disk."""
+    """Record the thread of each sync from now on ("wal" is the writer thread). `then` stands in for the disk."""
     threads = []
 
     def sync(_):
@@ -233,7 +233,7 @@ async def test_a_group_that_the_disk_wrote_to_the_place_of_another_is_refused(tm
 
 
 async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
-    """The segment had its full size before the first write, so this is no torn tail."""
+    """The segment had its full size before the first write, so this cannot be a torn tail."""
     file = await written(tmp_path, entries(1), entries(2))
     os.truncate(file, 2 * PAGE)
     with pytest.raises(DataDirectoryError, match=f"damaged at byte {2 * PAGE}: the file is truncated"):
@@ -351,7 +351,7 @@ async def test_appends_that_wait_are_more_than_a_segment_holds(tmp_path):
 
 
 async def test_a_crash_before_the_old_files_are_gone_loses_nothing(tmp_path):
-    """The base is complete before the replaced files go."""
+    """The base is complete before the replaced files are deleted."""
     wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     for seq in range(1, 40):
         await wal.append(entries(seq))
@@ -384,7 +384,7 @@ async def test_a_sync_that_works_does_not_acknowledge_entries_of_one_that_failed
     await asyncio.to_thread(begun.wait, 10)
     second = wal.append(entries(2))
     asked_for_more.set()
-    wal._writer.join(1)  # before this thread hears of the failure
+    wal._writer.join(1)  # before this thread sees the failure
     outcomes = await asyncio.gather(first, second, return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [StorageFailure] * 2
     await wal.close()
@@ -449,7 +449,7 @@ async def test_a_failed_seal_stops_the_wal_though_nobody_waits_for_it(tmp_path, 
 async def test_entries_that_a_crash_left_in_memory_alone_are_written_before_the_replica_acts_on_them(
     tmp_path, monkeypatch
 ):
-    """After a sync that failed, the system may take pages for clean that never reached the disk."""
+    """After a failed sync, the kernel may treat pages as clean even though they never reached the disk."""
     file = await written(tmp_path, entries(1), entries(2), sealed=False)
     rewritten = []
     real = files.write_at

@@ -1,4 +1,4 @@
-"""A batch can be read back from the moment that its record is encoded, and a WAL never passes through memory whole."""
+"""A batch is readable as soon as its record is encoded, and the WAL is never loaded into memory in full."""
 
 import asyncio
 from functools import partial

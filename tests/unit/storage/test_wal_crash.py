@@ -1,4 +1,4 @@
-"""Power loss and bit rot: acknowledged entries survive any crash, and a changed bit never ends the WAL."""
+"""Acknowledged entries survive any power loss, and a flipped bit is never mistaken for the end of the WAL."""
 
 import asyncio
 import os
@@ -83,7 +83,7 @@ def check(found: Sequence[WalEntry], operations: Sequence[Operation], before: Se
 
 
 def a_moment(disk: Disk, chance: random.Random) -> int:
-    """After how many operations the power fails: any number, and often just before names become durable."""
+    """Pick the number of operations before the power fails, often just before a directory sync."""
     names = [number for number, operation in enumerate(disk.operations) if operation == ("sync names",)]
     return chance.choice(names) if chance.random() < 0.5 else chance.randint(0, len(disk.operations))
 
@@ -160,7 +160,7 @@ def read(directory: Path) -> list[WalEntry]:
 
 
 def is_refused_or_unchanged(directory: Path, entries: list[WalEntry]) -> str | None:
-    """The text of the refusal, None if all is there; anything else fails the test."""
+    """Return the error message, or None if all entries are intact. Any other outcome fails the test."""
     try:
         found = read(directory)
     except DataDirectoryError as error:

@@ -1,4 +1,4 @@
-"""`check_determinism` finds what would stop a replica at its next checkpoint, and names it."""
+"""`check_determinism` detects and reports nondeterminism that would stop a replica at its next checkpoint."""
 
 import doctest
 import sys
@@ -113,7 +113,7 @@ def test_what_differs_is_named(services, service, says):
 
 @pytest.mark.parametrize("service", ["Memory", "Global"])
 def test_the_first_operation_that_differs_is_named(services, service):
-    """A counter in memory, the service's or its module's, is right until the first restart."""
+    """A counter in an instance or module variable is correct only until the first restart."""
     with pytest.raises(NotDeterministic, match=r"operation 1, b'second'.* with a restart after"):
         check_determinism(f"{services}:{service}", [b"first", b"second"])
 

@@ -11,7 +11,7 @@ from bft.testing import harness as harness_module
 
 
 class Halves(StateMachine):
-    """Writes, and then fails for all that is no even number."""
+    """Writes, and then fails unless the operation is an even number."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"last", operation)

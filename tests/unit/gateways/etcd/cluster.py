@@ -33,10 +33,10 @@ class HarnessCluster:
     def __init__(self, **options: int) -> None:
         self.harness = Harness(kv.KeyValue(**options))
         self.name = "alice"
-        self.operations: list[bytes] = []  # that were ordered
+        self.operations: list[bytes] = []  # the operations that were ordered
         self.watches: list[tuple[bytes, bytes | None]] = []  # the ranges of the watches that are open
-        self.is_silent = False  # no events come
-        self.latency: Callable[[], int] = lambda: 1  # of a message, in turns of the event loop
+        self.is_silent = False  # if set, no events are delivered
+        self.latency: Callable[[], int] = lambda: 1  # per message, in event loop iterations
         self._news = asyncio.Event()
 
     def client(self, name: str) -> Self:
@@ -77,20 +77,20 @@ class HarnessCluster:
                     raise Compacted(found)
                 for revision, events in groupby(found.events, key=attrgetter("revision")):
                     yield Change(revision, tuple(events))
-                if progress and not found.events and not found.next % 8:  # replicas, too, say so only now and then
+                if progress and not found.events and not found.next % 8:  # replicas also report this only sometimes
                     yield Change(found.next - 1, ())
                 since = found.next
         finally:
             self.watches.remove((start, end))
 
     def execute(self, operation: bytes) -> bytes:
-        """Order an operation at once."""
+        """Order an operation immediately."""
         self.operations.append(operation)
         self.tell()
         return self.harness.call(operation, client=self.name)
 
     def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> int:
-        """Write a key at once; return the revision."""
+        """Write a key immediately and return the revision."""
         return kv.decode_put(self.execute(kv.encode_put(key, value, lease=lease)))
 
     def delay(self, *latencies: int) -> None:
@@ -99,7 +99,7 @@ class HarnessCluster:
         self.latency = lambda: next(coming, 1)
 
     def wait(self, seconds: int) -> None:
-        """Let time pass, and a batch do what is due."""
+        """Advance the clock, and execute a batch so that any work that is due runs."""
         self.harness.time_ns += seconds * 10**9
         self.execute(kv.encode_status())
 
@@ -107,7 +107,7 @@ class HarnessCluster:
         return kv.decode_status(self._answer(kv.encode_status()))
 
     def tell(self) -> None:
-        """Let the watches look for events."""
+        """Wake the watches so that they check for events."""
         self._news.set()
         self._news.clear()
 
@@ -117,7 +117,7 @@ class HarnessCluster:
 
 @asynccontextmanager
 async def gateway_on(cluster: HarnessCluster) -> AsyncIterator[Gateway]:
-    """A gateway for a block, which must leave no watch at the cluster behind."""
+    """Yield a gateway, and check afterwards that it left no watch open on the cluster."""
     before = list(cluster.watches)
     yield Gateway(cluster, name="test", address="http://127.0.0.1:2379")
     await turns(10)
@@ -125,13 +125,13 @@ async def gateway_on(cluster: HarnessCluster) -> AsyncIterator[Gateway]:
 
 
 async def turns(count: int = 100) -> None:
-    """Let the other tasks run; by default until all of them wait."""
+    """Let the other tasks run; by default, long enough for all of them to block."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 async def refusal(call) -> Refused:
-    """The error that etcd's client gets for a call of a service."""
+    """Await a service call and return the error that an etcd client would receive."""
     try:
         answer = await call
     except Refused as error:

@@ -31,7 +31,7 @@ def serving(
 
 @asynccontextmanager
 async def served(*more: Route, credentials: GatewayCredentials | None = None) -> AsyncIterator[str]:
-    """Yields the address of a gateway with an empty store, and with `more` methods than etcd's."""
+    """Yield the address of a gateway with an empty store, which serves the routes in `more` as well as etcd's."""
     address = free_address()
     async with gateway_on(HarnessCluster()) as gateway, serving(gateway, address, credentials, more):
         yield address
@@ -49,7 +49,7 @@ def framed(message) -> bytes:
 
 
 class Http2Client:
-    """Sends only the headers that a test names, and opens a window only when a test says so."""
+    """Sends only the headers that a test specifies, and opens flow-control windows only on request."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.session = ngh2.Connection(ngh2.Role.CLIENT, ngh2.Configuration(auto_window_update=False))
@@ -79,7 +79,7 @@ class Http2Client:
             self._events = self.session.events()
 
     async def settle(self) -> None:
-        """Wait until the gateway has dealt with all that was sent."""
+        """Wait until the gateway has processed everything sent so far."""
         for _ in range(5):
             self.session.ping()
             await self.next(ngh2.PingAcknowledged)

@@ -9,7 +9,7 @@ from tests.unit.gateways.etcd.cluster import turns
 
 
 class Stream:
-    """Takes a test's requests to a handler, and the handler's responses to the test."""
+    """Carries a test's requests to a handler, and the handler's responses back."""
 
     def __init__(self) -> None:
         self.requests: asyncio.Queue[Any] = asyncio.Queue()  # None ends the requests
@@ -26,14 +26,14 @@ class Stream:
         self.responses.put_nowait(response)
 
     async def rest(self):
-        """The responses that come until all tasks wait."""
+        """Return the responses that arrive before all tasks block."""
         await turns()
         return [self.responses.get_nowait() for _ in range(self.responses.qsize())]
 
 
 @asynccontextmanager
 async def running(call: Coroutine[Any, Any, Any]) -> AsyncIterator[None]:
-    """A call that is cancelled when the block ends; an error of the call ends the block."""
+    """Run a call until the block exits, then cancel it; an error in the call aborts the block."""
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(call)
         yield

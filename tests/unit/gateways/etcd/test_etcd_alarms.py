@@ -1,4 +1,4 @@
-"""A full store has the alarm NOSPACE, and only root sets or clears an alarm."""
+"""A full store raises the NOSPACE alarm, and only root can set or clear an alarm."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A stream that asks for a leader ends when the cluster is lost, and only then."""
+"""A stream that requires a leader ends when the cluster is unreachable, and only then."""
 
 import asyncio
 

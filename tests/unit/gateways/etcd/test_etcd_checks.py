@@ -1,4 +1,4 @@
-"""A request may hold anything: the gateway refuses or executes the request, and never crashes."""
+"""The gateway either rejects or executes an arbitrary request, and never crashes."""
 
 import pytest
 from hypothesis import given

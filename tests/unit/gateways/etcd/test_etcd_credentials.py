@@ -1,4 +1,4 @@
-"""A gateway judges each new connection by the files as they are then, and by the present members."""
+"""A gateway checks each new connection against the current certificate files and the current members."""
 
 import asyncio
 import ssl

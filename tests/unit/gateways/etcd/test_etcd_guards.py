@@ -1,4 +1,4 @@
-"""The port bounds what strangers hold, and one client's input does not stall the gateway."""
+"""The listener limits the resources of unauthenticated clients, and one client's input cannot stall the gateway."""
 
 import asyncio
 import socket
@@ -21,7 +21,7 @@ from tests.unit.gateways.etcd.served import framed, http2_client, served
 
 
 async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeypatch):
-    with socket.socket() as kept:  # bound to no address, which stands for all addresses
+    with socket.socket() as kept:  # unbound, which counts as the wildcard address
         monkeypatch.setattr(listener, "_activated_socket", lambda: kept)
         with pytest.raises(ConfigurationError, match="reachable from other machines"):
             async with served():
@@ -80,7 +80,7 @@ async def test_other_tasks_run_between_the_requests_that_arrive_together():
     async def count(requests, send):
         asyncio.get_running_loop().call_soon(lambda: seen.append(len(taken)))
         async for request in requests:
-            taken.append(request)  # noqa: PERF401 (the list is looked at meanwhile)
+            taken.append(request)  # noqa: PERF401 (the list is read while it grows)
 
     async with served(BidiStream("test.Test/Count", "", m.Empty, count)) as address, http2_client(address) as client:
         client.post("/test.Test/Count", framed(m.Empty()) * 1000)

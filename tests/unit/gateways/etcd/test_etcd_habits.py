@@ -1,4 +1,4 @@
-"""Habits of real clients and proxies that no specification demands, but that etcd serves."""
+"""Quirks of real clients and proxies that etcd supports although no specification requires it."""
 
 import asyncio
 import base64
@@ -29,7 +29,10 @@ PUT = "/etcdserverpb.KV/Put"
 
 
 async def test_answers_take_turns_although_libnghttp2_prefers_the_oldest_stream():
-    """With ngh2 0.3.0 a renewal otherwise waits for the whole of a large range, and the lease ends."""
+    """libnghttp2 prefers the oldest stream.
+
+    Without interleaving, under ngh2 0.3.0 a renewal waits for the whole of a large range, and the lease expires.
+    """
 
     async def large(_):
         return m.PutRequest(value=bytes(4_000_000))
@@ -44,12 +47,14 @@ async def test_answers_take_turns_although_libnghttp2_prefers_the_oldest_stream(
 
 
 async def test_eetcd_0_5_gets_an_empty_message_after_the_status_of_a_campaign():
+    """eetcd 0.5 needs this."""
     async with served() as address, http2_client(address) as client:
         client.post("/v3electionpb.Election/Campaign", framed(m.CampaignRequest(name=b"election")))
         assert (await client.next(ngh2.TrailersReceived)).headers == ((b"grpc-status", b"0"), (b"grpc-message", b""))
 
 
 async def test_the_call_of_etcdctl_3_4_with_a_path_as_authority_is_logged_with_the_way_around(caplog):
+    """etcdctl 3.4 sends such calls."""
     async with served() as address, http2_client(address) as client:
         client.post(PUT, b"", **{":authority": "/run/etcd.sock"})
         await client.next(ngh2.StreamReset)
@@ -71,7 +76,7 @@ async def test_a_call_that_its_client_cancels_at_once_is_not_logged(caplog):
 
 
 def test_java_11_verifies_a_gateway_without_ed25519_and_also_after_a_renewal(tmp_path):
-    """OpenJDK 11.0.30 cannot verify a signature of Ed25519 on a certificate."""
+    """OpenJDK 11.0.30 cannot verify an Ed25519 signature on a certificate."""
     root = x509.load_pem_x509_certificate(CertificateAuthority.create(tmp_path, "test").gateway_pem)
     later = CertificateAuthority.load(tmp_path).issue_gateway("gateway", ["127.0.0.1"], days=1)[1]
     for certificate in (root, x509.load_pem_x509_certificate(later)):
@@ -116,6 +121,7 @@ async def test_the_gateway_says_why_a_client_that_trusts_another_ca_left(tmp_pat
     ("path", "is_lost", "status"), [("/health", False, 200), ("/health", True, 503), ("/", True, 200)]
 )
 async def test_haproxy_2_6_checks_with_options(monkeypatch, path, is_lost, status):
+    """HAProxy 2.6 checks health this way."""
     cluster, address = HarnessCluster(), free_address()
     if is_lost:
         monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
@@ -131,6 +137,7 @@ async def test_haproxy_2_6_checks_with_options(monkeypatch, path, is_lost, statu
 
 
 async def test_etcdctl_3_5_is_told_that_authentication_is_off():
+    """etcdctl 3.5 makes this call."""
     async with served() as address, grpc.aio.insecure_channel(address) as channel:
         answer = m.AuthStatusResponse.FromString(await channel.unary_unary("/etcdserverpb.Auth/AuthStatus")(b""))
         async with aiohttp.request("POST", f"http://{address}/v3/auth/status") as response:
@@ -180,6 +187,7 @@ async def test_a_watch_of_the_health_follows_the_cluster(monkeypatch):
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
 async def test_json_takes_base64_with_line_breaks_as_ruby_and_perl_write_it(line_end):
+    """Ruby and Perl write base64 this way."""
     key, value = (base64.encodebytes(each).decode().replace("\n", line_end) for each in (b"a", bytes(100)))
     async with served() as address, aiohttp.ClientSession(f"http://{address}") as http:
         await http.post("/v3/kv/put", json={"key": key, "value": value}, raise_for_status=True)

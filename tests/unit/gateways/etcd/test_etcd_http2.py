@@ -1,4 +1,4 @@
-"""Over HTTP/2 a handler goes no faster than its client, and lives no longer."""
+"""Over HTTP/2, a handler neither outpaces nor outlives its client."""
 
 import asyncio
 

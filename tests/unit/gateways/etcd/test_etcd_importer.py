@@ -1,4 +1,4 @@
-"""An import leaves the store as etcd was at one revision, or fails with the next step and can be run again."""
+"""An import copies etcd's state at one revision, or fails with advice and can be run again."""
 
 import asyncio
 import ssl
@@ -20,7 +20,7 @@ REVISION = 500
 
 
 class Move:
-    """An etcd at `REVISION`, as far as an import reads etcd, and an empty store."""
+    """An empty store, and a fake etcd at `REVISION` that implements only what an import reads."""
 
     def __init__(self, entries: dict[bytes, kv.Entry], leases: dict[int, int] | None = None) -> None:
         self.entries, self.leases, self.revision = entries, leases or {}, REVISION

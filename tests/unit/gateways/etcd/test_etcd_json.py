@@ -1,4 +1,4 @@
-"""The port of a gateway serves gRPC and JSON, and both do the same."""
+"""A gateway serves gRPC and JSON on the same port, with the same behaviour."""
 
 import asyncio
 import json

@@ -38,7 +38,7 @@ def get(key, **options):
 
 
 def fill(cluster, count, value=b""):
-    """Write so many keys below k/, and return the keys."""
+    """Write `count` keys under k/ and return them."""
     keys = [b"k/%04d" % number for number in range(count)]
     step = 1 if len(value) > 1000 else 250
     for first in range(0, count, step):
@@ -51,7 +51,7 @@ class BusyCluster(HarnessCluster):
 
     def __init__(self, **options: int) -> None:
         super().__init__(**options)
-        self.meanwhile: list[bytes] = []  # the operations; each query takes one
+        self.meanwhile: list[bytes] = []  # one of these operations is executed before each query
 
     async def query(self, operation, **options):
         if self.meanwhile:
@@ -89,7 +89,7 @@ async def test_transactions_of_two_gateways_lose_no_update():
 
 
 async def test_a_condition_on_a_range_sees_a_key_that_comes_at_the_same_time():
-    """Each puts its key if there is none yet: only one of them may."""
+    """Each transaction puts its key only if the range is empty, so only one can succeed."""
     cluster = HarnessCluster()
     none = Compare(key=b"lock/", range_end=b"lock0", target=CompareTarget.CREATE, create_revision=0)
     async with gateway_on(cluster) as one, gateway_on(cluster) as other:
@@ -118,7 +118,7 @@ async def test_the_largest_transaction_may_ask_for_all_previous_entries():
 
 
 async def test_transactions_that_contend_are_one_operation_each():
-    """As clients do that take a lock: put a key, and read the oldest key."""
+    """This is how clients acquire a lock: put a key, then read the oldest key."""
     cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         oldest = RangeRequest(key=b"lock/", range_end=b"lock0", sort_target=SortTarget.CREATE, limit=1)

@@ -12,7 +12,7 @@ from tests.unit.gateways.etcd.streams import Stream, running
 
 
 def lease_with_keys(cluster, count):
-    """Grant lease 1, and attach keys so long that one operation removes only some hundred."""
+    """Grant lease 1, and attach keys so long that one operation can remove only a few hundred."""
     cluster.execute(kv.encode_lease_grant(1, 600))
     keys = [b"%04d" % number + bytes(3900) for number in range(count)]
     for first in range(0, count, 50):

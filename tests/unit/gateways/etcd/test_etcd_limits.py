@@ -1,4 +1,7 @@
-"""An admitted client can open connections, begin calls, send parts of requests and read nothing: all is bounded."""
+"""Resource use is bounded even if an admitted client opens many connections and calls, and never finishes them.
+
+The client may send partial requests and never read the responses.
+"""
 
 import asyncio
 import logging
@@ -306,7 +309,7 @@ async def test_the_headers_of_open_calls_count(accounts):
 
 
 def test_with_tls_and_uvloop_an_unread_answer_in_json_counts(tmp_path, accounts):
-    """uvloop 0.23 takes one write of any size without a pause."""
+    """uvloop 0.23 accepts a single write of any size without applying backpressure."""
     ca = CertificateAuthority.create(tmp_path, "test")
     alice = ca.issue_gateway("alice", [], days=1)
     context = ssl.create_default_context(cadata=ca.gateway_pem.decode())

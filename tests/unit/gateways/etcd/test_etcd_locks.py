@@ -55,7 +55,7 @@ async def locks(cluster):
 
 
 async def begin(call):
-    """The task of a call that has gone as far as it can."""
+    """Start a call, and return its task once it has finished or blocked."""
     task = asyncio.ensure_future(call)
     await turns()
     return task
@@ -106,7 +106,7 @@ async def test_a_caller_that_is_cancelled_before_its_key_is_written_leaves_the_q
 
 async def test_a_waiter_that_asks_again_keeps_its_place_and_leaves_when_that_call_is_cancelled(cluster, locks):
     await lock(locks, 1)
-    cluster.put(b"x/2", lease=2)  # by a gateway that is gone
+    cluster.put(b"x/2", lease=2)  # written by a gateway that has since stopped
     again = await begin(lock(locks, 2))
     assert [entry.create_revision for _, entry in (await Sdk(cluster).range(prefix=b"x/2")).items] == [3]
     again.cancel()

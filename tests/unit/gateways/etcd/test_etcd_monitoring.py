@@ -1,4 +1,4 @@
-"""The pages for probes say whether the gateway, the cluster and the store are well."""
+"""The probe endpoints report the health of the gateway, the cluster and the store."""
 
 import asyncio
 

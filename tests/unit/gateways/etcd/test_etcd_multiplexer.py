@@ -1,4 +1,4 @@
-"""The port lets in the right clients, and answers unknown and broken calls as etcd does."""
+"""The listener admits the right clients, and answers unknown and malformed calls as etcd does."""
 
 import asyncio
 import ssl
@@ -176,8 +176,8 @@ async def test_no_call_is_refused_when_a_gateway_takes_the_place_of_another():
         for number in range(3):
             async with serving(gateway, address):
                 before = done
-                while done < before + 20:  # noqa: ASYNC110 (the users go on)
+                while done < before + 20:  # noqa: ASYNC110 (the clients keep running)
                     await asyncio.sleep(0.01)
                 if number == 2:
                     is_over = True
-                    await users  # while a gateway is there: a call waits for one
+                    await users  # before the gateway stops, because a call would wait for the next one

@@ -1,4 +1,4 @@
-"""A watch shows every change once and in order, and a progress notification is true."""
+"""A watch delivers every change once and in order, and progress notifications are accurate."""
 
 import asyncio
 import random
@@ -56,7 +56,7 @@ class Client(Stream):
 
 @asynccontextmanager
 async def streams(cluster, count):
-    """So many streams of one gateway."""
+    """Yield `count` watch streams on one gateway."""
     async with gateway_on(cluster) as gateway, AsyncExitStack() as stack:
         service, clients = watches.WatchService(gateway, feeds.Feeds(gateway)), [Client() for _ in range(count)]
         for client in clients:
@@ -254,7 +254,7 @@ async def test_many_watches_share_one_watch_at_the_cluster_which_ends_with_the_l
                 assert (await client.responses.get()).canceled
         await turns()
         assert not cluster.watches
-        assert len(asyncio.all_tasks()) <= len(tasks) + 3 * len(clients)  # those of the streams themselves
+        assert len(asyncio.all_tasks()) <= len(tasks) + 3 * len(clients)  # the streams' own tasks
 
 
 async def test_a_gateway_watches_only_the_prefixes_that_it_may_read():
@@ -418,7 +418,7 @@ async def test_before_a_stop_a_watch_is_told_a_position_unless_its_last_event_sa
     assert {frame.header.revision for frame in frames if not frame.events} == {last}
 
 
-# --- any order of things, against the history -------------------------------------------------------------------------
+# --- random interleavings, checked against the history ----------------------------------------------------------------
 
 KEYS = [b"%c/%d" % (letter, number) for letter in b"ace" for number in range(3)]
 RANGES = [*((key, b"") for key in KEYS), (b"a/", b"a0"), (b"a/1", b"a0"), (b"c/", b"c/2"), (b"e/", b"e0")]
@@ -426,7 +426,7 @@ RANGES = [*((key, b"") for key in KEYS), (b"a/", b"a0"), (b"a/1", b"a0"), (b"c/"
 
 @dataclass
 class Expectation:
-    """What the client of a watch is owed."""
+    """The events that a watch has yet to deliver."""
 
     request: WatchCreateRequest
     events: deque[kv.Event]

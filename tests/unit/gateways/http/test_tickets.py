@@ -1,4 +1,4 @@
-"""A ticket chooses the receipt of its own call, and only one that shows no other call."""
+"""A ticket selects the receipt for its own call, and only if that receipt reveals no other call."""
 
 from dataclasses import replace
 

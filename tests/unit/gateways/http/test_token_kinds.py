@@ -1,4 +1,4 @@
-"""Only a login logs in, whatever else the provider signs for the same audience."""
+"""Only login tokens are accepted, whatever else the provider signs for the same audience."""
 
 import pytest
 

@@ -284,7 +284,7 @@ class TestWhoSigns:
 
     @pytest.mark.parametrize("accused", [(N,), (1, 0), (1, 1), tuple(range(N + 1)), ("1",), (2**64 - 1,)])
     def test_each_accused_replica_is_named_once_and_in_order(self, accused):
-        assert body_refusal(MessageType.STATUS, msgpack.packb((1, True, 2, 3, 4, accused)))
+        assert "accused" in body_refusal(MessageType.STATUS, msgpack.packb((1, True, 2, 3, 4, accused, 5, 0)))
 
 
 class TestCounts:

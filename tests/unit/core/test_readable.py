@@ -20,11 +20,12 @@ def test_a_replica_that_recovered_all_that_it_had_executed_may_be_read_from():
 def test_a_replica_that_is_not_as_far_as_before_its_crash_may_not_be_read_from():
     """The body of an executed batch is missing from the WAL, as happens after following the cluster without voting."""
     stage = Stage(n=4, me=1)
-    first, second = stage.commit_batch(1), stage.batch(2)
+    stage.commit_batch(1)
+    second = stage.batch(2)
     commits = tuple(stage.commit(replica, seq=2, digest=second.digest) for replica in (0, 2, 3))
     stage.effects.append(effects.Persist(effects.Committed(commits)))
     stage.restart()
-    assert (first.digest, stage.replica.last_executed) != (second.digest, 2)
+    assert stage.replica.last_executed == 1
     assert not stage.replica.readable
 
 

@@ -34,7 +34,7 @@ def test_a_replica_of_four_needs_at_most_a_gibibyte_with_the_default_settings() 
 def test_the_short_formula_among_the_guarantees_is_an_upper_bound(n: int, times: int) -> None:
     batches, pending, replies = times * 32 << 20, times * 40 << 20, times * 32 << 20
     limits = Parameters(n=n, batch_memory_bytes_max=batches, pending_bytes_max=pending, reply_bytes_max=replies)
-    assert "(625 + 52 n + 5.2 n²) MiB + 1.125 `batch" in (PAGE.parents[1] / "concepts/guarantees.md").read_text()
+    assert "(625 + 52 n + 5.2 n²) MiB + 1.125 `batch" in (PAGE.parents[1] / "consensus.md").read_text()
     short = (625 + 52 * n + 5.2 * n**2) * 2**20 + 1.125 * batches + pending + replies
     assert 0.95 * short < sum(memory_bytes(limits).values()) <= short
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     epilog=examples(
         "bft audit --cluster mycluster",
         "bft audit --since 2026-12-01 --json",
-        "bft audit --save trail        (each run adds the new lines)",
+        "bft audit --save trail        # each run adds the new lines",
         "bft audit --check trail --cluster mycluster/cluster.toml",
     )
 )

@@ -555,7 +555,7 @@ def list_(*, as_json: bool, target: Target, receipt: Path | None) -> None:
     short_help="Run COMMAND while holding the lock NAME.",
     epilog=examples(
         "bft kv lock nightly --cluster mycluster -- ./backup.sh --full",
-        "bft kv lock scheduler --value $(hostname) -- ./scheduler     (elects a leader; `bft kv holder scheduler`)",
+        "bft kv lock scheduler --value $(hostname) -- ./scheduler     # elects a leader; see `bft kv holder`",
         "bft kv lock nightly --wait 0.5 -- ./backup.sh || echo 'somebody else does it'",
     ),
 )

@@ -69,7 +69,7 @@ _COMMANDS: Final = {name: entry for section in _SECTIONS.values() for name, entr
 
 _EPILOG: Final = """\b
 Example:
-  export BFT_CLUSTER=mycluster      (or pass --cluster)
+  export BFT_CLUSTER=mycluster      # or pass --cluster
   bft cluster init mycluster
   bft cluster up
   bft kv put greeting hello

@@ -5,6 +5,7 @@ import re
 from typing import Any
 
 from bft import __version__
+from bft.cli.main import _SECTIONS
 
 gc.set_threshold(100_000)  # with the default, the garbage collector takes a quarter of the build
 
@@ -12,6 +13,8 @@ project = "bft"
 release = __version__
 html_title = f"bft {release}"
 html_theme = "furo"
+html_logo = "_static/logo.svg"
+html_favicon = html_logo
 html_static_path = ["_static"]
 html_css_files = ["site.css"]
 html_js_files = ["copy.js"]
@@ -45,6 +48,25 @@ def add_navigation(_app: Any, page: str, source: list[str]) -> None:
             entries = "".join(f"{title} <{path}>\n" for title, path in rows)
             if entries:
                 source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
+
+
+def add_commands(_app: Any, page: str, source: list[str]) -> None:
+    """The reference of the commands has the groups of `bft --help`, in the same order."""
+    if page != "reference/commands":
+        return
+    source[0] += _command("bft.cli.main:bft", "bft", nested="none")
+    for heading, commands in _SECTIONS.items():
+        source[0] += f"\n## {heading}\n\n| command | purpose |\n|---|---|\n"
+        for name, (_, _, summary) in commands.items():
+            source[0] += f'| <a href="#bft-{name}">bft {name}</a> | {summary} |\n'
+        for name, (module, attribute, _) in commands.items():
+            source[0] += _command(f"{module}:{attribute}", f"bft {name}")
+            if name == "etcd":  # it is not a group, so click does not list its subcommand
+                source[0] += _command(f"{module}:import_", "bft etcd import")
+
+
+def _command(path: str, name: str, nested: str = "full") -> str:
+    return f"\n```{{eval-rst}}\n.. click:: {path}\n   :prog: {name}\n   :nested: {nested}\n```\n"
 
 
 def show_examples(_app: Any, page: str, source: list[str]) -> None:
@@ -84,6 +106,7 @@ def tidy_docstring(_app: Any, _kind: str, _name: str, value: object, _options: A
 def setup(app: Any) -> None:
     """Sphinx calls this function after loading the extensions."""
     app.connect("source-read", add_navigation)
+    app.connect("source-read", add_commands)
     app.connect("source-read", show_examples)
     app.connect("autodoc-process-docstring", tidy_docstring)
     app.connect("sphinx-click-process-description", show_verbatim)

@@ -1,8 +1,9 @@
-"""Every page, section, command, option, make target and piece of code that the manual mentions exists."""
+"""The manual names only what exists: pages, sections, commands, options, settings, metrics, make targets and code."""
 
 import ast
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from functools import cache
 from importlib.util import find_spec
@@ -15,12 +16,25 @@ import pytest
 from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
+from bft.cli.etcd import import_
 from bft.cli.main import bft
+from bft.config import cluster, replica, settings
+from bft.kv import KeyValue
+from bft.rules.limits import TIMEOUTS
+from tests.unit.node.exported_metrics import all_names
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
 CELL_WORDS_MAX = 60
+SETTINGS = {*replica._KEYS, *cluster._KEYS, *settings._NAMES, *KeyValue.limit_bounds}
+#: Options of etcd, systemctl and the tests' own programs.
+OTHER_OPTIONS = {"--max-request-bytes", "--max-txn-ops", "--snapshot-count", "--no-block", "--short"}
+#: Names that look like metrics, but belong to packages or to SQL.
+NOT_METRICS = {"bft_bench", "bft_crypto", "bft_copy", "bft_id", "bft_journal", "bft_set_aside", "bft_tables"}
+#: Names that the code composes from parts, and helpers of the tests.
+OTHER_NAMES = {"data_base64", "topic_base64", "key_1", "key_2", "data_directory", "grpc_server_handled_total"}
+OTHER_NAMES |= {"BFT_REWRITE", "until_all_executed", "wait_until"}
 
 
 def name_of(page: Path) -> str:
@@ -208,7 +222,7 @@ def unknown_names(spans: list[str]) -> Iterator[str]:
         elif re.fullmatch(r"bft[._][\w.]+", span):
             exists = find_spec(span) is not None
         else:
-            exists = not re.fullmatch(r"[A-Z]\w+(\.\w+)?|\w*_\w+", span) or span in definitions()
+            exists = not re.fullmatch(r"[A-Z]\w+(\.\w+)?|\w*_\w+", span) or span in definitions() or span in SETTINGS
         if not exists:
             yield span
 
@@ -224,3 +238,113 @@ def test_every_file_class_and_method_that_a_guide_to_the_code_cites_exists(page)
 )
 def test_a_wrong_name_of_code_is_noticed(span):
     assert list(unknown_names([span])) == [span]
+
+
+def test_every_function_in_the_diagram_of_a_write_exists():
+    labels = re.findall(r'<text class="code[^>]*>([^<]+)', (DOCS / "drawings/write.svg").read_text())
+    functions = {name for label in labels for name in label.split(" → ")}
+    assert functions
+    assert functions - definitions() == set()
+
+
+@cache
+def commands() -> list[click.Command]:
+    found: list[click.Command] = []
+    waiting = [bft, import_]
+    while waiting:
+        command = waiting.pop()
+        found.append(command)
+        if isinstance(command, click.Group):
+            context = click.Context(command)
+            waiting += filter(None, (command.get_command(context, name) for name in command.list_commands(context)))
+    return found
+
+
+@cache
+def words_of_the_code() -> set[str]:
+    folders = ("bft", "crypto", "bench", "docs/examples")
+    sources = [file.read_text() for folder in folders for file in (ROOT / folder).rglob("*.py")]
+    sources.append((ROOT / "deploy/compose.yaml").read_text())
+    sources += [token.content for page in PAGES for token in tokens(page) if token.info in ("python", "diff")]
+    return set(re.findall(r"\w+", " ".join(sources)))
+
+
+@cache
+def metrics() -> set[str]:
+    return all_names()
+
+
+def without_unit(name: str) -> str:
+    return re.sub(r"_(ns|us|ms|s|seconds|minutes)$", "", name)
+
+
+def unknown_settings(page: Path) -> set[str]:
+    """A setting looks like any other name in snake case, so each such name must at least occur in the code.
+
+    The code also has the settings in other units, such as `clock_bound_ns`.  Those do not count, because no file
+    accepts them.
+    """
+    names = set(re.findall(r"\bBFT_\w+", page.read_text()))
+    for token in tokens(page):
+        if token.type == "code_inline" or token.info == "toml":
+            names.update(re.findall(r"^(?!test_|bft_)[a-z]\w*_\w+(?=$| *=)", token.content, re.MULTILINE))
+    names -= SETTINGS | OTHER_NAMES | {f"BFT_{key.upper()}" for key in replica._KEYS}
+    stems = set(map(without_unit, SETTINGS))
+    return {name for name in names if name not in words_of_the_code() or without_unit(name) in stems}
+
+
+def refused_settings(page: Path) -> set[str]:
+    """The keys that a printed command does not accept."""
+    accepted = {"--protocol": set(settings.PROTOCOL), "settings set": {*TIMEOUTS, *KeyValue.limit_bounds}}
+    refused = set()
+    for words, keys in accepted.items():
+        for pairs in re.findall(rf"{words}((?: \w+=\S+)+)", "\n".join(code(page))):
+            refused |= set(re.findall(r" ([a-z]\w+)=", pairs)) - keys
+    return refused
+
+
+def unknown_options(page: Path) -> set[str]:
+    """The options that the prose names without their command, and that no command has."""
+    spans = [token.content for token in tokens(page) if token.type == "code_inline" and token.content.startswith("--")]
+    known = {name for command in commands() for each in command.params for name in (*each.opts, *each.secondary_opts)}
+    for tool in (ROOT / "bench").glob("*.py"):
+        known.update(re.findall(r'"(--[\w-]+)"', tool.read_text()))
+    return set(re.findall(r"--[a-z][\w-]*", " ".join(spans))) - known - OTHER_OPTIONS - {"--help"}
+
+
+def unknown_settings_options_and_metrics(page: Path) -> set[str]:
+    unknown_metrics = set(re.findall(r"\bbft_\w+", page.read_text())) - metrics() - NOT_METRICS
+    return unknown_settings(page) | refused_settings(page) | unknown_options(page) | unknown_metrics
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if page.name != "CHANGELOG.md"], ids=name_of)
+def test_every_setting_option_and_metric_that_a_page_names_exists(page):
+    """The changelog is exempt, because it also names what was removed."""
+    assert unknown_settings_options_and_metrics(page) == set()
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ("`{}`", "clock_bound_ns"),
+        ("`{}`", "clock_skew_ms"),
+        ("```toml\n{} = 5\n```", "timeout_min_ns"),
+        ("`{}=debug`", "BFT_LOG_LEVELS"),
+        ("`bft cluster init c --protocol {}=8`", "pipeline_depth"),
+        ("`bft settings set history_seconds=1 {}=8`", "window"),
+        ("`{} 3`", "--tll"),
+        ("`rate({}[5m])`", "bft_view_changes"),
+    ],
+)
+def test_a_wrong_setting_option_or_metric_is_noticed(text, name, tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text(text.format(name))
+    assert unknown_settings_options_and_metrics(page) == {name}
+
+
+def test_every_example_in_the_reference_of_commands_is_valid_shell():
+    epilogs = "\n\n".join(command.epilog or "" for command in commands())
+    examples = re.findall(r"Examples?:\n((?:.+\n?)+)", epilogs)
+    assert examples
+    checked = subprocess.run(["bash", "-n"], input="\n".join(examples), capture_output=True, text=True, check=False)
+    assert checked.stderr == ""

@@ -2,37 +2,15 @@
 
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
-from prometheus_client import CollectorRegistry
 
-from bft.config.status import JournalExtent, ProcessStatus
+from bft.config.status import ProcessStatus
 from bft.node.monitoring import metrics
-from bft.ops.copy import metrics as copy_metrics
-from bft.ops.copy.copier import CopyStatus
-from bft.ops.copy.writer import Head
-from bft.ops.journal.metrics import registry_of
-from bft.ops.journal.sync import Synced
 from bft.protocol.rejections import Rejection
-from tests.unit.ops.reports import up
+from tests.unit.node.exported_metrics import JOURNAL, all_names, exported
 
 MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"
-JOURNAL = dict.fromkeys(JournalExtent.__struct_fields__, 0) | {"is_full": False, "failure": ""}
-
-
-def exported(**changes: Any) -> CollectorRegistry:
-    """Return the metrics of a new replica, with these parts of its status overridden."""
-    status: dict[str, Any] = {"journal": JOURNAL, "time": 0}
-    status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
-    status |= {"waits_ms": {}, "request_timeout_ms": 2000}
-    status |= {"certificates": [{"name": "alice", "not_after": 1}]}
-    status |= {"service_failures": [{"occasion": "timer", "count": 0, "latest": "", "age_s": 0}]}
-    archive = {"name": "auditor", "size": 0, "time": 0, "lag_bytes": 0}
-    status |= {"journal_risks": {"archives": [archive], "throttled": [], "has_all_hashes": True}}
-    registry = CollectorRegistry()
-    registry.register(metrics.StatusCollector(up(0, **status | changes).status))
-    return registry
 
 
 def test_only_a_replica_that_votes_is_active():
@@ -63,15 +41,6 @@ def test_only_a_tenant_that_waits_longer_than_the_request_timeout_has_a_series()
 def test_a_journal_is_cut_short_only_if_it_loses_batches_that_the_operator_wanted(journal, causes):
     value = exported(journal=JOURNAL | journal).get_sample_value
     assert [each for each in ("disk space", "write error") if value("bft_journal_cut_short", {"cause": each})] == causes
-
-
-def all_names() -> set[str]:
-    some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
-    registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "error": ""}])
-    families = [*registry.collect(), *registry_of(Synced(0, 0, None, 0, "")).collect()]
-    head = Head(cluster="", service="", version=1, seq=0, time_ns=0, next_offset=1, root="")
-    families += copy_metrics.registry_of(CopyStatus("copy.db", head, 0, 0.0)).collect()
-    return {sample.name for family in families for sample in family.samples}
 
 
 def test_the_reference_lists_exactly_the_metrics_that_exist():

@@ -1,4 +1,4 @@
-"""`bft bench compare A B`: detect performance differences by running two builds in short turns under the same load."""
+"""`bench/tools.py compare A B`: compare the speed of two builds by running them in short turns under the same load."""
 
 import statistics
 import sys

@@ -1,4 +1,4 @@
-"""`bft bench gateway`: compare `bft etcd` with a three-member etcd cluster, using the same client code for both.
+"""`bench/tools.py gateway`: compare `bft etcd` with a three-member etcd cluster, using the same client code for both.
 
 Both systems stay up for the whole run and take turns, so that changes in the machine's speed affect them equally.
 """
@@ -52,7 +52,7 @@ Samples: TypeAlias = defaultdict[str, list[float]]  # by the name of the row
 
 @dataclass(frozen=True, slots=True)
 class GatewayOptions:
-    """Options for `bft bench gateway`: the size of the large range, and how often each system is measured."""
+    """Options for `bench/tools.py gateway`: the size of the large range, and how often each system is measured."""
 
     keys: int
     value_size: int

@@ -1,7 +1,7 @@
 """Measure running systems in alternating turns, so that changes in the machine's speed affect them all equally.
 
 `python -m bft_bench.turns` runs one side of a comparison: a cluster and a load that work only when told to.
-`bft bench compare` starts one side per build, using this code together with that build's `bft`.
+`bench/tools.py compare` starts one side per build, using this code together with that build's `bft`.
 
 in:   the options; then one number per line, the seconds to work; at end of input, report the verdict and exit
 out:  {"machine": ...} once the load is ready; the figures of each turn; {"verdict": ...}

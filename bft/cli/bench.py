@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -20,10 +19,10 @@ if TYPE_CHECKING:
     from bft_bench.options import BenchOptions
 
 F = TypeVar("F", bound=Callable[..., Any])
-_OUT: Final = click.option(
+OUT_OPTION: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
-_JSON: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 class _Bundle(click.IntRange):
@@ -121,13 +120,13 @@ _OPTIONS: Final = (
 
 
 def _load_options(command: F) -> F:
-    """Add the options that describe a run.  `_options_of` converts their values."""
+    """Add the options that describe a run.  `options_of` converts their values."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
 
 
-def _options_of(
+def options_of(
     *,
     bundle: int | None,
     duration: float,
@@ -172,8 +171,6 @@ def _options_of(
         "bft bench suite",
         "bft bench scale",
         "bft bench growth",
-        "bft bench gateway",
-        "bft bench compare ../before .",
     ),
 )
 def bench() -> None:
@@ -190,8 +187,8 @@ def bench() -> None:
     )
 )
 @_load_options
-@_OUT
-@_JSON
+@OUT_OPTION
+@JSON_OPTION
 def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     """Put load on a cluster, measure throughput and latency, and check safety.
 
@@ -201,8 +198,8 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     require_linux()
     from bft_bench import show
 
-    options = _options_of(**load)
-    with _results(out) as directory:
+    options = options_of(**load)
+    with results_directory(out) as directory:
         document = _run_and_save(options, directory)
     if as_json:
         print_json(document)
@@ -231,7 +228,7 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 @click.option(
     "--keys", type=click.IntRange(1000), default=100_000, show_default=True, help="Number of keys in the large store."
 )
-@_OUT
+@OUT_OPTION
 def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) -> None:
     """Measure the standard cases side by side with etcd, and print a Markdown table.
 
@@ -242,86 +239,13 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) 
     from bft_bench.suite import SuiteOptions, markdown, measure
 
     options = SuiteOptions(tuple(dict.fromkeys(systems)), turns, keys)
-    with _results(out) as directory:
-        document = asyncio.run(measure(options, _step))
+    with results_directory(out) as directory:
+        document = asyncio.run(measure(options, print_step))
         (directory / "suite.json").write_text(json.dumps(document, indent=2) + "\n")
         table = markdown(document)
         (directory / "suite.md").write_text(table)
-    _step(f"results in {directory}")
+    print_step(f"results in {directory}")
     click.echo(table, nl=False)
-
-
-@bench.command(
-    context_settings={"ignore_unknown_options": True},
-    epilog=examples(
-        "bft bench compare ../before . --identities 12 --concurrency 200 --bundle 1 --duration 5",
-        "bft bench compare . . --bundle 1 --duration 5 --only-b '--full-history 4'",
-    ),
-)
-@click.argument("a", type=PATH)
-@click.argument("b", type=PATH)
-@click.option(
-    "--rounds",
-    type=click.IntRange(6, 100),
-    default=8,
-    show_default=True,
-    help="Number of times that both clusters are started.",
-)
-@click.option(
-    "--only-b", metavar="OPTIONS", default="", help="Additional `bft bench run` options that apply only to B."
-)
-@_OUT
-@_JSON
-@click.argument("load", nargs=-1, type=click.UNPROCESSED)
-def compare(
-    a: Path,
-    b: Path,
-    rounds: int,
-    load: tuple[str, ...],
-    *,
-    only_b: str,
-    out: Path | None,
-    as_json: bool,
-) -> int:
-    """Report whether build B performs differently from build A (for maintainers).
-
-    This is a tool for the maintainers of bft. Version 0.3 will remove it from the `bft` command.
-
-    A and B are checkouts of the project. If a checkout has a .venv, it runs in that environment. All other options are
-    those of `bft bench run`. Each time, both clusters are started and then take turns of 0.4 s, until each has run for
-    --duration seconds. For two identical builds, the result is "no difference" in 19 out of 20 comparisons.
-    """
-    require_linux()
-    from bft_bench import compare as comparing
-    from bft_bench.turns import check
-
-    def options_of(*arguments: str) -> "BenchOptions":
-        given = run.make_context("run", list(arguments), parent=click.get_current_context().parent).params
-        del given["out"], given["as_json"]
-        options = _options_of(**given)
-        check(options)
-        return options
-
-    try:
-        further = shlex.split(only_b)
-    except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="--only-b") from error
-    both = options_of(*load), options_of(*load, *further)
-    with _results(out) as directory:
-        document = asyncio.run(comparing.compare((a, b), both, rounds, _step))
-        (directory / "compare.json").write_text(json.dumps(document, indent=2) + "\n")
-    if as_json:
-        print_json(document)
-        return ExitCode.OK
-    rows = [
-        (metric, *(f"{found[name]:.3f}" for name in ("b_to_a", "low", "high")))
-        for metric, found in document["ratios"].items()
-    ]
-    print_table(("", "B / A#", "from#", "to#"), rows)
-    for alarm in document["alarms"]:
-        click.echo(f"note: {alarm}")
-    click.echo(f"{document['conclusion']}\nresults in {directory}")
-    return ExitCode.OK
 
 
 @bench.command(
@@ -342,8 +266,8 @@ def compare(
     type=click.Choice(["pbft", "etcd"]),
     help="A system to measure. May be repeated.  [default: pbft]",
 )
-@_OUT
-@_JSON
+@OUT_OPTION
+@JSON_OPTION
 def scale(
     *, keys: int, value_size: int, duration: float, systems: tuple[str, ...], out: Path | None, as_json: bool
 ) -> None:
@@ -356,8 +280,8 @@ def scale(
     from bft_bench.scale import ROWS, ScaleOptions, measure
     from bft_bench.show import rate
 
-    with _results(out) as directory:
-        document = asyncio.run(measure(systems, ScaleOptions(keys, value_size, duration), _step))
+    with results_directory(out) as directory:
+        document = asyncio.run(measure(systems, ScaleOptions(keys, value_size, duration), print_step))
         (directory / "scale.json").write_text(json.dumps(document, indent=2) + "\n")
     if as_json:
         print_json(document)
@@ -378,8 +302,8 @@ def scale(
     type=click.IntRange(4, 16),
     help="A cluster size to measure. May be repeated.  [default: 4, 7, 10, 13 and 16]",
 )
-@_OUT
-@_JSON
+@OUT_OPTION
+@JSON_OPTION
 def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     """Measure and plot how the cost of a put and of a view change grows with the number of replicas.
 
@@ -389,10 +313,10 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     require_linux()
     from bft_bench.growth import measure, rows
 
-    with _results(out) as directory:
+    with results_directory(out) as directory:
         from bft_bench.plots import growth_png
 
-        document = asyncio.run(measure(sorted(set(sizes)), _step))
+        document = asyncio.run(measure(sorted(set(sizes)), print_step))
         (directory / "growth.json").write_text(json.dumps(document, indent=2) + "\n")
         (directory / "growth.png").write_bytes(growth_png(document))
     if as_json:
@@ -403,48 +327,12 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     click.echo(f"results in {directory}")
 
 
-@bench.command(epilog=examples("bft bench gateway", "bft bench gateway --keys 50000 --value-size 4096"))
-@click.option(
-    "--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Number of keys in the range."
-)
-@click.option(
-    "--value-size", type=click.IntRange(16, 4096), default=100, show_default=True, help="Size of each value in bytes."
-)
-@click.option("--turns", type=click.IntRange(1, 100), default=10, show_default=True, help="Number of turns per system.")
-@_OUT
-@_JSON
-def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json: bool) -> None:
-    """Compare `bft etcd` with a three-member etcd cluster (for maintainers).
-
-    This is a tool for the maintainers of bft. Version 0.3 will remove it from the `bft` command.
-
-    Measures gets, puts, paging through a large range, and start-up. The same client code drives both systems, which
-    take turns. Exits with 8 if a response is incorrect.
-    """
-    require_linux()
-    try:
-        from bft_bench.gateway import COLUMNS, GatewayOptions, measure, rows
-    except ModuleNotFoundError as error:
-        raise EnvironmentFailure(
-            f"{error.name} is not installed: run `pip install '.[bench,etcd]'` in the clone"
-        ) from error
-
-    with _results(out) as directory:
-        document = asyncio.run(measure(GatewayOptions(keys, value_size, turns), _step))
-        (directory / "gateway.json").write_text(json.dumps(document, indent=2) + "\n")
-    if as_json:
-        print_json(document)
-        return
-    print_table(COLUMNS, list(rows(document["figures"])))
-    click.echo(f"results in {directory}")
-
-
 def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:
     """Run the benchmark and write result.json.  If the run was safe, also write run.png."""
     from bft_bench import plots, show
     from bft_bench.run import run as measure
 
-    document = asyncio.run(measure(options, _step))
+    document = asyncio.run(measure(options, print_step))
     (directory / "result.json").write_text(json.dumps(document, indent=2) + "\n")
     if document["safe"] and document["figures"]["operations"]:
         (directory / "run.png").write_bytes(plots.png(document, show.headline(document)))
@@ -452,7 +340,7 @@ def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:
 
 
 @contextmanager
-def _results(out: Path | None) -> Iterator[Path]:
+def results_directory(out: Path | None) -> Iterator[Path]:
     """Yield a new or empty directory for the results, and remove it afterwards if it is still empty.
 
     Raises EnvironmentFailure or OSError before anything is measured.
@@ -470,5 +358,6 @@ def _results(out: Path | None) -> Iterator[Path]:
             directory.rmdir()
 
 
-def _step(text: str) -> None:
+def print_step(text: str) -> None:
+    """Print a line of progress on stderr, with the time."""
     click.echo(f"{datetime.now().astimezone():%H:%M:%S}  {text}", err=True)

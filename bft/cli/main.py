@@ -146,7 +146,8 @@ def bft(ctx: click.Context) -> None:
 
 
 @bft.result_callback()
-def _finish(exit_code: int | None) -> int | None:
+def finish(exit_code: int | None) -> int | None:
+    """Print the JSON result of a command that has ended without an error."""
     current_invocation().report_result()
     return exit_code
 
@@ -186,21 +187,21 @@ def main() -> NoReturn:
     sys.exit(exit_code)
 
 
-def run(arguments: list[str]) -> int:
+def run(arguments: list[str], program: click.Command = bft) -> int:
     """Run a command line and return its exit code.  A failure is reported on stderr, and with --json on stdout too."""
     # The parser cannot tell us about --json, because it stops at the first mistake in the command line.
     options = takewhile(lambda word: word != "--", arguments)
     invocation = Invocation(Hints(bft), as_json="--json" in options)
     try:
-        return _run(arguments, invocation)
+        return _run(program, arguments, invocation)
     except Exception as error:
         invocation.report_failure("internal", f"unexpected {error!r:.200}: please report the traceback")
         raise
 
 
-def _run(arguments: list[str], invocation: Invocation) -> int:
+def _run(program: click.Command, arguments: list[str], invocation: Invocation) -> int:
     try:
-        result: Any = bft.main(arguments, obj=invocation, prog_name="bft", standalone_mode=False)
+        result: Any = program.main(arguments, obj=invocation, prog_name=program.name, standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
         return ExitCode.USAGE

@@ -45,10 +45,15 @@ def run(out: Path, *arguments: str, code: int = ExitCode.OK) -> dict[str, Any]:
     return document
 
 
-def start(out: Path, *arguments: str, command: str = "run") -> "subprocess.Popen[str]":
+def run_tool(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
+    command = (sys.executable, ROOT / "bench" / "tools.py", *arguments)
+    return subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
+
+
+def start(out: Path, *arguments: str) -> "subprocess.Popen[str]":
     """A run in a separate process."""
     return subprocess.Popen(
-        [sys.executable, "-m", "bft.cli.main", "bench", command, "--out", str(out), *arguments],
+        [sys.executable, "-m", "bft.cli.main", "bench", "run", "--out", str(out), *arguments],
         env=ENVIRONMENT,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -196,13 +201,21 @@ def test_a_run_that_is_ended_leaves_nothing(tmp_path, scratch, how):
     assert_nothing_is_left(scratch)
 
 
+def test_a_comparison_rejects_invalid_options_before_it_creates_anything(tmp_path):
+    done = run_tool("compare", ROOT, ROOT, "--out", tmp_path / "out", "--clients", "0")
+    (line,) = done.stderr.splitlines()
+    assert done.returncode == ExitCode.USAGE
+    assert "--clients" in line
+    assert "see bft bench run --help" in line
+    assert not (tmp_path / "out").exists()
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_comparison_of_a_build_with_itself_has_turns_of_both(tmp_path, scratch):
-    process = start(tmp_path / "out", str(ROOT), str(ROOT), "--rounds", "6", "--json", *SHORT, command="compare")
-    out, err = process.communicate()
-    assert process.returncode == ExitCode.OK, err
-    document = json.loads(out)
+    done = run_tool("compare", ROOT, ROOT, "--out", tmp_path / "out", "--rounds", "6", "--json", *SHORT)
+    assert done.returncode == ExitCode.OK, done.stderr
+    document = json.loads(done.stdout)
     assert len(document["turns"]) == 6
     assert all(side["operations_per_s"] > 0 for pairs in document["turns"] for pair in pairs for side in pair)
     assert document["ratios"]["memory after start"]["b_to_a"] == pytest.approx(1, abs=0.1)
@@ -241,9 +254,8 @@ def test_growth_plots_the_costs_and_a_killed_primary_of_thirteen_costs_one_view(
 @pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
 def test_the_gateway_is_measured_in_every_row_beside_etcd(tmp_path: Path, scratch: Path) -> None:
-    with redirected() as printed:
-        ended = main.run(["bench", "gateway", "--keys", "2000", "--turns", "1", "--out", str(tmp_path / "out")])
-    assert ended == ExitCode.OK, printed()
+    done = run_tool("gateway", "--keys", "2000", "--turns", "1", "--out", tmp_path / "out")
+    assert done.returncode == ExitCode.OK, done.stderr
     figures = json.loads((tmp_path / "out" / "gateway.json").read_text())["figures"]
     assert all(figures["gateway"][name] > 0 for name in gateway.ROWS)
     assert all(figures["etcd"][name] > 0 for name in ("gets_per_s", "puts_per_s", "first_page_ms", "later_page_ms"))

@@ -12,7 +12,6 @@ from tempfile import TemporaryDirectory
 from typing import Final
 from unittest.mock import patch
 
-import bft
 from bft.config.cluster import KEY_VALUE
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
@@ -243,8 +242,3 @@ def benchmarks(fields: Fields, directory: Path) -> None:
     fields.run("bench run", *light, "--reads", "0.5", "--out", directory / "run", varying=_MACHINE)
     fields.run("bench scale", "--keys", 1000, "--duration", 1, "--out", directory / "scale", varying=_MACHINE)
     fields.run("bench growth", "--replicas", 4, "--out", directory / "growth", varying=_MACHINE)
-    fields.run("bench gateway", "--keys", 1000, "--turns", 1, "--out", directory / "gateway", varying=_MACHINE)
-    checkout = Path(bft.__file__).parents[1]
-    fields.run(
-        "bench compare", checkout, checkout, "--rounds", 6, *light, "--out", directory / "compare", varying=_MACHINE
-    )

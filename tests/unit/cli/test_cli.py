@@ -60,7 +60,7 @@ WITHOUT_A_CLUSTER = {
     *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # use replica directories
     *("replica override", "replica ready"),  # likewise
     *("release", "member card", "receipt page"),
-    *("sim", "bench compare", "bench gateway", "bench growth", "bench scale", "bench suite"),  # make their own clusters
+    *("sim", "bench growth", "bench scale", "bench suite"),  # make their own clusters
 }
 
 
@@ -105,8 +105,7 @@ def test_two_different_clusters_on_one_command_line_are_refused(bft, cluster, co
     [
         *[(f"cluster {name}", "c") for name in ("up", "down", "restart", "reconfigure")],
         *[(f"replica {name}", "c") for name in ("run", "repair", "accept-results")],
-        *[(f"bench {name}", "") for name in ("run", "suite", "scale", "growth", "gateway")],
-        ("bench compare", ". ."),
+        *[(f"bench {name}", "") for name in ("run", "suite", "scale", "growth")],
         ("cluster resume", "c --accept-results"),
         ("kv lock", "name --cluster c -- true"),
     ],

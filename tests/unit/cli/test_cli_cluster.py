@@ -341,13 +341,6 @@ def test_a_time_that_is_no_number_is_one_line(bft, command):
     assert_one_line(bft(*command), ExitCode.USAGE, "nan is not a number")
 
 
-def test_a_comparison_refuses_wrong_options_of_its_runs_before_it_makes_anything(bft, tmp_path):
-    root, out = Path(__file__).parents[3], tmp_path / "out"
-    result = bft("bench", "compare", root, root, "--out", out, "--clients", "0")
-    assert_one_line(result, ExitCode.USAGE, "--clients", "see bft bench run --help")
-    assert not out.exists()
-
-
 def test_a_replica_that_is_not_here_cannot_be_started(bft, cluster):
     shutil.rmtree(cluster / "replica-1")
     assert_one_line(

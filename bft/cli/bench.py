@@ -14,6 +14,7 @@ import click
 from bft.cli.options import PATH, Real, cluster_option, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import EnvironmentFailure, ExitCode
+from bft_crypto.extras import installation_advice
 
 if TYPE_CHECKING:
     from bft_bench.options import BenchOptions
@@ -107,7 +108,7 @@ _OPTIONS: Final = (
         multiple=True,
         metavar="N=NAME[@Ts[..Ts]]",
         help="Make replica N misbehave, starting T seconds into the measurement and lasting until its end or until the "
-        "second T. NAME is crash, or a behaviour from docs/reference/behaviours.md.",
+        "second T. NAME is crash, or one of the Byzantine behaviours that the manual lists.",
     ),
     click.option(
         "--network",
@@ -346,7 +347,7 @@ def results_directory(out: Path | None) -> Iterator[Path]:
     Raises EnvironmentFailure or OSError before anything is measured.
     """
     if find_spec("matplotlib") is None:
-        raise EnvironmentFailure("the plots require matplotlib: run `pip install '.[bench]'` in the clone")
+        raise EnvironmentFailure(f"the plots require matplotlib: {installation_advice('bench')}")
     directory = out or Path("bench-results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
     if any(directory.iterdir()):

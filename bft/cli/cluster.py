@@ -313,7 +313,7 @@ def restart(
     cluster = ClusterDirectory.open(directory)
     if cluster.is_in_pods:
         if override:
-            raise click.UsageError("--override is not available for pods: see docs/operating/kubernetes.md, Repair")
+            raise click.UsageError("--override is not available for pods: see Repair on the manual's Kubernetes page")
         _restart_pods(directory, replica, rolling=rolling, timeout_s=timeout)
         return
     try:

@@ -96,7 +96,7 @@ def etcd(
     """Serve etcd's v3 API to programs that were written for etcd.
 
     An etcd client trusts any server that responds, so run a gateway next to each client. The gateway checks that enough
-    replicas agree. You can run any number of gateways. See docs/coding/etcd.md for the differences from etcd.
+    replicas agree. You can run any number of gateways. The manual lists the differences from etcd.
 
     Any program that can reach the gateway acts with the gateway's identity. If other machines can reach it, both the
     gateway and its clients therefore need certificates, and you must list each client with --admit. Use

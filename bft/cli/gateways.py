@@ -12,6 +12,7 @@ from bft.cli.calls import F
 from bft.cli.options import PATH
 from bft.config import Address
 from bft.errors import EnvironmentFailure
+from bft_crypto.extras import installation_advice
 
 if TYPE_CHECKING:
     from bft.gateways.credentials import GatewayCredentials
@@ -119,7 +120,7 @@ def needing_extra(extra: str) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        advice = f"run `pip install '.[{extra}]'` in the clone"
+        advice = installation_advice(extra)
         raise EnvironmentFailure(f"the extra {extra} is not installed (no module {error.name}): {advice}") from error
 
 

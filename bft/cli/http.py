@@ -98,7 +98,7 @@ def http(
     """Expose the cluster's service over HTTP, for curl and for programs in any language.
 
     POST an operation to /call or /query to get its result as the response body, or add ?receipt=file to get its receipt
-    instead. GET /subscribe streams the service's events. See docs/coding/http.md for details.
+    instead. GET /subscribe streams the service's events. The manual's page on the HTTP gateway has the details.
 
     The gateway checks that enough replicas agree, but a program has to trust the gateway, so run one next to each
     program. Any program that can reach the gateway acts with the gateway's identity. If other machines can reach it,

@@ -17,7 +17,7 @@ from bft.cli.output import examples, print_json
     )
 )
 @cluster_directory
-@click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
+@click.option("--image", required=True, help="The container image. The manual explains how to build it.")
 @click.option(
     "--out",
     "base",

@@ -48,7 +48,7 @@ def member() -> None:
     """Create a member's keys and card, add and remove members, and rotate keys.
 
     A member is an organisation with a CA, an administrator's key, one vote, and its own replicas and clients.
-    See docs/operating/consortium.md for an example in which four companies found a cluster.
+    The manual has an example in which four companies found a cluster.
     """
 
 

@@ -15,7 +15,7 @@ from bft.errors import EnvironmentFailure
 from bft_crypto import files
 
 FILE_NAME: Final = "kubernetes.toml"
-_HEADER: Final = "# Written by `bft cluster kubernetes` and `bft restore`: see docs/operating/kubernetes.md\n"
+_HEADER: Final = "# Written by `bft cluster kubernetes` and `bft restore`: see the manual's Kubernetes page\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 from urllib.parse import quote, unquote, unquote_to_bytes
 
+from bft_crypto.extras import installation_advice
 from bft_crypto.keys import PUBLIC_KEY_SIZE, InvalidKey, PublicKey
 from bft_crypto.passphrases import with_pin
 from bft_crypto.verifier import verify
@@ -155,7 +156,7 @@ def _library() -> Any:
         import pkcs11  # noqa: PLC0415 (an extra)
     except ImportError as error:
         raise InvalidKey(
-            "using a key in a token requires the `pkcs11` extra: pip install 'bft-service[pkcs11]'"
+            f"using a key in a token requires the `pkcs11` extra: {installation_advice('pkcs11')}"
         ) from error
     return pkcs11
 

@@ -66,7 +66,7 @@ class Pods:
         return ()
 
     def rollback_advice(self, replicas: Sequence[int]) -> str:
-        return "go back to the previous image, as described in docs/operating/kubernetes.md, Roll out an image"
+        return "go back to the previous image, as described on the manual's Kubernetes page"
 
     def restart_together(self, only: int | None = None, *, report: Report = ignore) -> None:
         """Restart all pods at the same time by deleting them, regardless of the disruption budget."""

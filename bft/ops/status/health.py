@@ -121,7 +121,7 @@ def _why_no_quorum(observations: Sequence[Observation], participation: Participa
     if len(lost) > quorums.f:
         return (
             f"makes no progress and will not recover automatically: replicas {listed(lost)} report that they lost "
-            f"their disks, but at most {quorums.f} can be tolerated; see docs/operating/troubleshooting.md"
+            f"their disks, but at most {quorums.f} can be tolerated; see the manual's troubleshooting page"
         )
     return (
         f"makes no progress now: {len(participation.ordering)} of {quorums.n} replicas work in the same view, but "

@@ -383,4 +383,4 @@ def test_a_missing_module_token_or_key_is_named(path, token, old, new, reason):
 
 def test_without_the_extra_the_refusal_says_what_to_install(path, monkeypatch):
     monkeypatch.setitem(sys.modules, "pkcs11", None)
-    assert "bft-service[pkcs11]" in refusal(create_key, path, in_token("token=north"))
+    assert "[pkcs11]" in refusal(create_key, path, in_token("token=north"))

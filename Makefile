@@ -35,6 +35,9 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 INSTALL := -m pip --quiet --disable-pip-version-check --no-input install
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
+UPGRADE := --upgrade
+COMPILE := CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet $(UPGRADE) --strip-extras --generate-hashes --allow-unsafe \
+  --no-emit-index-url --no-emit-trusted-host --no-emit-find-links pyproject.toml
 DOCS_BIN := .venv-docs/bin
 PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # A path in ARGS selects all of its tests except the slow ones.  An -m in ARGS comes later, so it takes precedence.
@@ -173,16 +176,20 @@ clients: $(READY) $(GENERATOR)/.deps ## Run generated Go, Java, TypeScript and P
 sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and Debian's golang-golang-x-mod-dev, or GOPATH)
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
 
-lock: $(READY) ## Update the lock files to the newest allowed dependencies, with hashes (needs pip-tools)
-	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=postgres --extra=tracing" " --constraint=$(LOCK)" \
-	  "-image --extra=etcd --extra=http --extra=postgres --extra=witness --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \
-	  CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet --upgrade --strip-extras --generate-hashes --allow-unsafe \
-	    --build-deps-for=editable --no-emit-index-url --no-emit-trusted-host --no-emit-find-links \
-	    $${extra#* } --output-file=deploy/requirements$${extra%% *}.lock pyproject.toml; done
+lock: build/dev.in build/docs.in ## Update the lock files to the newest allowed dependencies, with hashes; UPGRADE= keeps the pinned versions (needs pip-tools)
+	@$(COMPILE) --output-file=$(LOCK) --extra=bench,etcd,http,postgres,tracing build/dev.in
+	@$(COMPILE) --output-file=deploy/requirements.lock --constraint=$(LOCK) --build-deps-for=editable
+	@$(COMPILE) --output-file=deploy/requirements-image.lock --constraint=$(LOCK) --build-deps-for=editable --extra=etcd,http,postgres,witness
+	@$(COMPILE) --output-file=deploy/requirements-docs.lock --constraint=$(LOCK) build/docs.in
 
 clean: ## Remove .venv, caches and build products
 	@rm -rf .venv .venv-docs .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+# pip-compile cannot read a dependency group.
+build/%.in: pyproject.toml | $(BIN)/pip
+	@mkdir -p build
+	@$(PY) -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["dependency-groups"]["$*"], sep="\n")' < $< > $@
 
 %/bin/kube-apiserver:
 	@command -v micromamba > /dev/null || \
@@ -227,7 +234,7 @@ $(OTHER)-tests/.deps: $(LOCK) | $(OTHER)/bin/python
 $(LOWEST)/.deps: pyproject.toml | $(BIN)/pip
 	@test -e $(@D)/bin/pip || $(PY) -m venv $(@D)
 	@$(PY) -m tests.release.lowest > $(@D)/pins.txt
-	@$(@D)/bin/python $(INSTALL) --no-compile --requirement $(@D)/pins.txt hatchling editables
+	@$(@D)/bin/python $(INSTALL) --no-compile --requirement $(@D)/pins.txt
 	@touch $@
 
 # Created only once, because a different Python would break an existing .venv.  Run `make clean` to choose again.

@@ -7,11 +7,13 @@ from pathlib import Path
 
 
 def pins(pyproject: str) -> list[str]:
-    """Leaves out the extra `docs`, which no test imports.  Raises ValueError for a dependency without a lower bound."""
-    project = tomllib.loads(pyproject)["project"]
-    extras = [each for extra, listed in project["optional-dependencies"].items() if extra != "docs" for each in listed]
+    """Leaves out the group `docs`, which no test imports.  Raises ValueError for a dependency without a lower bound."""
+    document = tomllib.loads(pyproject)
+    project = document["project"]
+    extras = [each for listed in project["optional-dependencies"].values() for each in listed]
+    tools = document.get("dependency-groups", {}).get("dev", [])
     pinned = set()
-    for requirement in (*project["dependencies"], *extras):
+    for requirement in (*project["dependencies"], *extras, *tools):
         if not (bound := re.match(r"([\w.\[\]-]+)>=([\w.]+)", requirement)):
             raise ValueError(f"{requirement} has no lower bound")
         pinned.add(f"{bound[1]}=={bound[2]}")

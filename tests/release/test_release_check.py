@@ -115,6 +115,12 @@ def test_a_lower_bound_may_name_an_extra():
     assert pins('[project]\ndependencies = ["a[b]>=1"]\noptional-dependencies = {}') == ["a[b]==1"]
 
 
+def test_the_lowest_versions_include_the_dev_group_but_not_the_docs_group():
+    names = {pin.partition("==")[0] for pin in pins((ROOT / "pyproject.toml").read_text())}
+    assert "pytest" in names
+    assert "sphinx" not in names
+
+
 def test_a_dependency_without_a_lower_bound_is_refused():
     with pytest.raises(ValueError, match="a has no lower bound"):
         pins('[project]\ndependencies = ["a"]\noptional-dependencies = {}')

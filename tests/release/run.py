@@ -121,6 +121,7 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
         Step("python", "the tests under Python 3.14", 30 * _MINUTE, other, tally),
         Step("coverage", "branch coverage of that run", 30 * _MINUTE, other, _coverage),
         Step("lowest", "the tests with the lowest versions", 30 * _MINUTE, [_make("test-lowest")], tally),
+        Step("sdist", "twine, and `make test` in the sdist", 30 * _MINUTE, [_make("test-sdist")], tally),
         Step("kubernetes", "Kubernetes", 30 * _MINUTE, [_make("kubernetes")], tally),
         Step("kubelet", "the manual under a kubelet", 40 * _MINUTE, [_make("kubelet")], _longest_wait),
         Step("witness", "a real witness", 30 * _MINUTE, [_make("witness")], tally),

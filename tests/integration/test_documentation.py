@@ -47,7 +47,8 @@ async def write(cluster: Path) -> None:
 
 
 def snippets() -> list[str]:
-    pages = START + "".join((ROOT / "docs" / page).read_text() for page in ("coding/client.md", "operating/operate.md"))
+    names = ("coding/key-value.md", "coding/client.md", "operating/operate.md")
+    pages = START + "".join((ROOT / "docs" / name).read_text() for name in names)
     return re.findall(r"^```python\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
 
 

@@ -2,17 +2,19 @@
 
 import json
 import re
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+from counter import Counter
 
-from bft.service import ApplicationError
 from bft.sim.byzantine import parse
 from bft.sim.simulation import scenario
 from bft.testing import ServiceHarness
 
 DOCS = Path(__file__).parents[3] / "docs"
+TUTORIALS = [DOCS / "coding" / "own-services.md", DOCS / "coding" / "changing-a-service.md"]
 
 
 def snippet(page: str, part: str) -> str:
@@ -35,32 +37,22 @@ def defined(page: str, *parts: str) -> dict[str, Any]:
     return names
 
 
-def test_the_first_service_of_the_manual_is_the_example():
-    _, service = snippet("coding/own-services.md", "Counters with names").split("\n\n\n")
-    assert service in (DOCS / "examples" / "counter.py").read_text()
+def test_the_library_of_the_tutorial_marks_a_late_loan_as_overdue():
+    library = defined("own-services", "class Library")["Library"]
+    harness = ServiceHarness(library())
+    harness.service(library).borrow("emma", timedelta(days=1))
+    harness.wait(timedelta(days=2))
+    assert harness.service(library).my_loans().items[0].row.status == "overdue"
 
 
-def test_the_hotel_checks_its_guest_out_and_refuses_a_stay_without_a_night():
-    with pytest.raises(ApplicationError, match=r"book\.booking\.nights must be greater than 0"):
-        defined("own-services", "class Booking", "class Hotel", "harness = ServiceHarness")
+def test_the_path_to_a_second_version_has_at_most_8000_words():
+    pages = [DOCS.parent / "README.md", DOCS / "index.md", *TUTORIALS]
+    assert sum(len(page.read_text().split()) for page in pages) <= 8000
 
 
-def test_new_code_of_a_service_does_what_the_old_did_until_the_version_is_raised():
-    old, new = (defined("own-services", part)["Counter"] for part in ("Counters with names", "Since version 2"))
-    calls = old.add.encode("a", -1), new.add.encode("a", 5, limit=3), new.reset.encode("a"), old.total.encode("a")
-
-    def results(service: Any, version: int) -> list[bytes | str]:
-        harness, found = ServiceHarness(service()), list[bytes | str]()
-        harness.version = version
-        for call in calls:
-            try:
-                found.append(harness.call(call))
-            except ApplicationError as error:
-                found.append(str(error))
-        return found
-
-    assert results(new, 1) == results(old, 1)
-    assert results(new, 2) == [b"0", b"3", b"null", b"0"]
+@pytest.mark.parametrize("page", TUTORIALS, ids=lambda page: page.name)
+def test_the_tutorials_omit_locks_the_agreed_clock_and_old_execution_versions(page):
+    assert re.findall(r"(?i)\b(?:locks?|leases?|time_ns|agreed clock|of execution)\b", page.read_text()) == []
 
 
 def test_a_query_of_the_service_in_bytes_adds_nothing():
@@ -69,7 +61,7 @@ def test_a_query_of_the_service_in_bytes_adds_nothing():
 
 
 def test_the_description_in_the_reference_is_that_of_the_counter():
-    described = json.loads(defined("own-services", "Counters with names")["Counter"].describe(1, documented=False))
+    described = json.loads(Counter.describe(1, documented=False))
     del described["operations"]["add"]
     assert json.dumps(described, separators=(",", ":")) in (DOCS / "reference" / "typed-encoding.md").read_text()
 

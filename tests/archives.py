@@ -24,18 +24,18 @@ from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestK
 from bft.sim.machine.journal import MemoryHashes
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
-from tests.unit.proofs.epochs import FOUR, World
+from tests.unit.proofs.epochs import FOUR, ClusterWithKeys
 
 INTERVAL = 32
 SECOND = 10**9
 BEGAN_NS = 1_800_000_000 * SECOND  # batch s happens s seconds after this
 
 
-def make_world(directory: Path, interval: int = INTERVAL) -> World:
-    return World(directory, members=FOUR, threshold=3, checkpoint_interval=interval, window=2 * interval)
+def make_world(directory: Path, interval: int = INTERVAL) -> ClusterWithKeys:
+    return ClusterWithKeys(directory, members=FOUR, threshold=3, checkpoint_interval=interval, window=2 * interval)
 
 
-def with_west_replaced(world: World) -> Epochs:
+def with_west_replaced(world: ClusterWithKeys) -> Epochs:
     """Replica 3 is replaced after batch 128."""
     change = MemberChange(3, card=world.card(world.config.members[3], world.newcomer("west")))
     return world.after(Epochs((world.config,)), change)
@@ -46,7 +46,7 @@ class History:
 
     def __init__(
         self,
-        world: World,
+        world: ClusterWithKeys,
         size: int,
         *,
         epochs: Epochs | None = None,

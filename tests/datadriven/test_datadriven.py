@@ -39,11 +39,11 @@ def test_the_replica_does_what_the_script_says(script):
         assert now == text
 
 
-def test_a_script_that_expects_something_else_fails():
+def test_a_script_with_the_wrong_expected_output_fails():
     script = "replica id=1\n----\nbroadcast nothing\n"
     assert played(script) != script
 
 
-def test_a_command_with_a_word_that_it_does_not_take_is_an_error():
+def test_an_unknown_command_argument_raises_an_error():
     with pytest.raises(ValueError, match="takes no colour"):
         played("replica id=1 colour=red\n----\n")

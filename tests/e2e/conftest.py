@@ -7,7 +7,7 @@ import pytest
 
 from bft.governance.versions import FIRST
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, make, make_patient, stop
+from tests.e2e.harness import ProcessCluster, make, make_patient, stop
 from tests.e2e.shop import SERVICE, ShopCode, make_shop
 
 
@@ -17,7 +17,7 @@ def small_reserve() -> None:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
     """A cluster that has not been started.  Any process still running at the end is stopped."""
     cluster = make(tmp_path / "c")
     yield cluster
@@ -25,14 +25,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def running(cluster: Cluster) -> Cluster:
+def running(cluster: ProcessCluster) -> ProcessCluster:
     """A cluster for a single test, which may break the cluster."""
     cluster.up()
     return cluster
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """A running cluster shared by non-destructive tests."""
     cluster = make(tmp_path_factory.mktemp("shared") / "c")
     make_patient(cluster)
@@ -52,7 +52,7 @@ def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShopCode:
 
 
 @pytest.fixture
-def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
+def shop(tmp_path: Path, code: ShopCode) -> Iterator[ProcessCluster]:
     """Like `cluster`, but with `Shop` under version 1 of execution, where replicas run whatever is installed."""
     cluster = make_shop(tmp_path / "c", FIRST)
     yield cluster
@@ -60,10 +60,10 @@ def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def members(tmp_path: Path, code: ShopCode) -> Iterator[list[Cluster]]:
+def members(tmp_path: Path, code: ShopCode) -> Iterator[list[ProcessCluster]]:
     """The directories of four members, each with an unstarted replica as in `shop`.  East may read everything."""
     base = free_base_port(4)
-    members = [Cluster(tmp_path / name) for name in ("east", "north", "south", "west")]
+    members = [ProcessCluster(tmp_path / name) for name in ("east", "north", "south", "west")]
     for port, member in enumerate(members, base):
         member.bft("member", "init", member.directory, "--base-port", str(port))
     cards = [member.directory / f"{member.directory.name}.card" for member in members]

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, Cluster
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster
 
 LEADERS: Final = ("kube-controller-manager", "kube-scheduler")  # each exits when it loses its leader lease
 POLL_S: Final = 1.0
@@ -29,7 +29,7 @@ class Refused(Exception):
 class ControlPlane:
     """The processes, each with a log in `directory`. Leader election has Kubernetes' default timeouts."""
 
-    def __init__(self, programs: Path, directory: Path, cluster: Cluster) -> None:
+    def __init__(self, programs: Path, directory: Path, cluster: ProcessCluster) -> None:
         self._programs, self._directory, self._cluster = programs, directory, cluster
         self._store = f"127.0.0.1:{free_base_port(1)}"
         self._port = free_base_port(1)
@@ -144,7 +144,7 @@ class ControlPlane:
 
 
 @contextmanager
-def control_plane(programs: Path, directory: Path, cluster: Cluster) -> Iterator[ControlPlane]:
+def control_plane(programs: Path, directory: Path, cluster: ProcessCluster) -> Iterator[ControlPlane]:
     """Yields a control plane that runs until the block ends; kubectl works in the namespace `trial`."""
     directory.mkdir()
     plane = ControlPlane(programs, directory, cluster)

@@ -7,7 +7,7 @@ from socket import socket
 from subprocess import PIPE, Popen
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, Cluster
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster
 
 # The `bft` command with frequent progress notifications, so that tests do not wait seconds for one.
 _BFT = """
@@ -19,7 +19,7 @@ runpy.run_module("bft.cli.main", run_name="__main__")
 
 @contextmanager
 def gateway(
-    cluster: Cluster, *, identity: str = "default", address: str = "", kept: socket | None = None
+    cluster: ProcessCluster, *, identity: str = "default", address: str = "", kept: socket | None = None
 ) -> Iterator[str]:
     """Yields the address of a gateway that runs until the block ends. A `kept` socket is passed as by systemd."""
     address = address or f"127.0.0.1:{free_base_port(1)}"

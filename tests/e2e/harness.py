@@ -33,7 +33,7 @@ WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # printed only on a 
 
 
 @dataclass(frozen=True)
-class Cluster:
+class ProcessCluster:
     """A cluster of real processes, managed as an operator would."""
 
     directory: Path
@@ -67,16 +67,16 @@ class Cluster:
         return process.pid
 
 
-def make(directory: Path, *options: str) -> Cluster:
+def make(directory: Path, *options: str) -> ProcessCluster:
     """Create a cluster of four without starting it."""
-    cluster = Cluster(directory)
+    cluster = ProcessCluster(directory)
     cluster.bft(
         "cluster", "init", cluster.directory, "--replicas", "4", "--base-port", str(free_base_port(7)), *options
     )
     return cluster
 
 
-def set_protocol(cluster: Cluster, **parameters: int) -> None:
+def set_protocol(cluster: ProcessCluster, **parameters: int) -> None:
     """Change the protocol parameters of a cluster that has not run yet."""
     internal = {key: parameters.pop(key) for key in parameters.keys() - PROTOCOL.keys()}
     tables = tomli_w.dumps(
@@ -87,12 +87,12 @@ def set_protocol(cluster: Cluster, **parameters: int) -> None:
         path.write_text(f"{path.read_text()}\n{tables}")
 
 
-def make_patient(cluster: Cluster) -> None:
+def make_patient(cluster: ProcessCluster) -> None:
     """Lengthen the timeouts for a test that expects view 0, so that a stalled machine causes no view change."""
     set_protocol(cluster, request_timeout_ms=20_000)
 
 
-def stop(cluster: Cluster) -> None:
+def stop(cluster: ProcessCluster) -> None:
     """Stop every process of the cluster."""
     launcher.stop([*cluster.directory.glob("replica-*")], grace_s=5.0)
 
@@ -111,7 +111,7 @@ def redirected() -> Iterator[Callable[[], str]]:
         yield printed
 
 
-def kill(cluster: Cluster, replica: int) -> None:
+def kill(cluster: ProcessCluster, replica: int) -> None:
     """`kill -9`; returns when the process is gone."""
     os.kill(cluster.pid(replica), signal.SIGKILL)
     wait_until(lambda: launcher.find(cluster.replica(replica)) is None)

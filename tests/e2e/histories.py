@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from bft.config import ClusterConfig, load_cluster
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, kill, wait_until
+from tests.e2e.harness import ProcessCluster, kill, wait_until
 
 LIAR: Final = 0  # the primary of view 0
 CORRECT: Final = (1, 2, 3)
@@ -22,7 +22,7 @@ QUICK: Final[dict[str, Any]] = {
 }
 
 
-def prepare(cluster: Cluster) -> ClusterConfig:
+def prepare(cluster: ProcessCluster) -> ClusterConfig:
     """Configure short timeouts, frequent checkpoints, an unlimited history and eight clients."""
     made = load_cluster(cluster.directory)
     config = replace(
@@ -41,7 +41,7 @@ def prepare(cluster: Cluster) -> ClusterConfig:
 class Processes:
     """The replicas; `LIAR` is Byzantine after each start."""
 
-    cluster: Cluster
+    cluster: ProcessCluster
     behaviour: str
 
     def start(self, replicas: Iterable[int]) -> None:
@@ -70,7 +70,7 @@ class Processes:
 
 
 @asynccontextmanager
-async def running(cluster: Cluster, behaviour: str) -> AsyncIterator[Processes]:
+async def running(cluster: ProcessCluster, behaviour: str) -> AsyncIterator[Processes]:
     processes = Processes(cluster, behaviour)
     processes.start(range(cluster.n))
     await asyncio.to_thread(wait_until, lambda: cluster.status()["progress"])

@@ -36,7 +36,7 @@ from bft_crypto.certificates import Certificate, Role
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class HostileMember:
         return local_epochs(self.own).current
 
     def bft(self, *words: str | Path, code: int = 0) -> str:
-        return Cluster(self.own).bft(*words, code=code)
+        return ProcessCluster(self.own).bft(*words, code=code)
 
     def victim_is_served(self) -> None:
         key, value = f"{self.victim.name}/secret", f"not for {self.own.name}"

@@ -1,9 +1,9 @@
 """Read the progress of a replica's recovery."""
 
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 
 
-def recovery_state(cluster: Cluster, replica: int) -> str | None:
+def recovery_state(cluster: ProcessCluster, replica: int) -> str | None:
     """None while the replica does not answer."""
     said: str | None = cluster.status()["replicas"][replica]["recovery_state"]
     return said

@@ -8,7 +8,7 @@ from bft.governance.versions import Versions
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 
 SERVICE = "shop:Shop"
 WINDOW = 8
@@ -66,14 +66,14 @@ class ShopCode:
         os.utime(path, (self._installed, self._installed))  # Python reuses bytecode if the size and mtime match
 
 
-def make_shop(directory: Path, versions: Versions | None = None) -> Cluster:
+def make_shop(directory: Path, versions: Versions | None = None) -> ProcessCluster:
     """Create a cluster of four without starting it, by default with the newest versions."""
     plan = MemberPlan(replicas=4, base_port=free_base_port(7))
     create_cluster(directory, plan, Terms(service=SERVICE, versions=versions))
-    return Cluster(directory)
+    return ProcessCluster(directory)
 
 
-def call(cluster: Cluster, *words: str, code: int = 0) -> str:
+def call(cluster: ProcessCluster, *words: str, code: int = 0) -> str:
     """A call that is expected to get no answer waits only briefly."""
     timeout = "2" if code == ExitCode.UNAVAILABLE else "60"
     return cluster.bft("call", *words, "--timeout", timeout, "--cluster", cluster.directory, code=code).strip()

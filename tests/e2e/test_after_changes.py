@@ -21,7 +21,7 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.etcd import gateway
-from tests.e2e.harness import ENVIRONMENT, Cluster, make, stop, wait_until
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, stop, wait_until
 from tests.unit.cli.commands import COMMANDS
 from tests.unit.cli.dashboard import fetch, served
 
@@ -92,9 +92,9 @@ ASK_NO_REPLICA: Final = (
 class Scene:
     """The directories of one cluster.  The backups are stored next to them."""
 
-    present: Cluster  # made the changes
+    present: ProcessCluster  # made the changes
     oldest: Path  # a copy from before the first start
-    machine: Cluster  # has only replica 1, which was down during the changes
+    machine: ProcessCluster  # has only replica 1, which was down during the changes
     dashboard: str  # has been running since before the changes
 
     def old_copy(self, place: Path) -> Path:
@@ -105,7 +105,7 @@ class Scene:
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     root = tmp_path_factory.mktemp("changes")
-    present, machine = make(root / "present"), Cluster(root / "machine")
+    present, machine = make(root / "present"), ProcessCluster(root / "machine")
     shutil.copytree(present.directory, root / "oldest")
     for name in ("machine", "monitor"):
         shutil.copytree(present.directory, root / name, ignore=shutil.ignore_patterns("replica-*", "ca"))
@@ -125,7 +125,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         yield Scene(present, root / "oldest", machine, dashboard)
 
 
-def test_every_command_finds_the_present_replicas(
+def test_every_command_finds_the_current_replicas(
     scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known = (*[line for line, _, _ in LINES], *ELSEWHERE, *WITH_A_REPLICA, *ASK_NO_REPLICA)
@@ -138,11 +138,11 @@ def test_every_command_finds_the_present_replicas(
     for line, expected, code in LINES:
         scene.old_copy(Path("old"))
         assert expected in scene.present.bft(*shlex.split(line), code=code), line
-    with gateway(Cluster(scene.old_copy(tmp_path / "old"))):
+    with gateway(ProcessCluster(scene.old_copy(tmp_path / "old"))):
         pass
 
 
-def test_a_call_before_the_changes_gets_a_receipt_that_the_first_cluster_file_verifies(
+def test_a_receipt_from_before_the_changes_verifies_with_the_original_cluster_file(
     scene: Scene, tmp_path: Path
 ) -> None:
     seq, file = json.loads(scene.oldest.with_name("put-0.json").read_text())["seq"], tmp_path / "receipt"
@@ -152,12 +152,12 @@ def test_a_call_before_the_changes_gets_a_receipt_that_the_first_cluster_file_ve
     assert "put(key='changes', value='0'" in scene.present.bft("receipt", "verify", file, "--cluster", first)
 
 
-def test_a_dashboard_that_ran_all_the_time_shows_the_present_replicas(scene: Scene) -> None:
+def test_a_dashboard_started_before_the_changes_shows_the_current_replicas(scene: Scene) -> None:
     shown = json.loads(fetch(scene.dashboard, "/cluster.json")[1])
     assert (shown["epoch"], shown["reachable"]) == (EPOCH, 4)
 
 
-def test_the_machine_that_missed_the_changes_restarts_stops_and_examines_its_replica(scene: Scene) -> None:
+def test_a_machine_that_missed_the_changes_can_still_manage_its_replica(scene: Scene) -> None:
     machine = scene.machine
     assert "replica 1 votes again" in machine.bft("cluster", "restart", machine.directory)
     assert f'"epoch": {EPOCH}' in machine.bft("cluster", "logs", machine.directory, "--lines", "1000")
@@ -175,8 +175,8 @@ def test_a_backup_right_after_a_change_is_verified_with_the_oldest_files(scene: 
     assert "valid" in scene.present.bft("backup", "verify", backup, "--cluster", scene.oldest / "cluster.toml")
 
 
-def test_such_a_backup_is_restored_with_the_oldest_files(scene: Scene, tmp_path: Path) -> None:
-    new, backup = Cluster(tmp_path / "new"), scene.oldest.with_name("backup-2")
+def test_a_backup_after_a_change_is_restored_with_the_oldest_files(scene: Scene, tmp_path: Path) -> None:
+    new, backup = ProcessCluster(tmp_path / "new"), scene.oldest.with_name("backup-2")
     port = str(free_base_port(4))
     new.bft("restore", backup, "--cluster", scene.oldest, "--out", new.directory, "-n", "4", "-p", port)
     try:
@@ -186,7 +186,7 @@ def test_such_a_backup_is_restored_with_the_oldest_files(scene: Scene, tmp_path:
         stop(new)
 
 
-def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_given_up(scene: Scene) -> None:
+def test_a_failed_replica_addition_can_be_corrected_or_cancelled(scene: Scene) -> None:
     cluster = scene.present
     add = ("cluster", "reconfigure", str(cluster.directory), "--replicas", "5")
     command = [sys.executable, "-m", "bft.cli.main", *add, "--host", "127.0.0.99"]
@@ -205,14 +205,14 @@ def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_
     assert cluster.status()["epoch"] == EPOCH
 
 
-def test_a_repeated_removal_takes_no_second_replica_away(scene: Scene, tmp_path: Path) -> None:
+def test_repeating_a_removal_does_not_remove_a_second_replica(scene: Scene, tmp_path: Path) -> None:
     """The oldest directory still has the removed replica's files, as it would after an interrupted command."""
     old = scene.old_copy(tmp_path / "old")
     assert "was already removed" in scene.present.bft("cluster", "reconfigure", old, "--remove", "0", "--anyway")
     assert scene.present.status()["epoch"] == EPOCH
 
 
-def test_a_fresh_backup_without_the_right_names_the_right(scene: Scene, tmp_path: Path) -> None:
+def test_a_denied_fresh_backup_reports_the_missing_permission(scene: Scene, tmp_path: Path) -> None:
     cluster, policy = scene.present, tmp_path / "policy.toml"
     apply = ("policy", "apply", policy, "--cluster", cluster.directory)
     cluster.bft("ca", "issue", cluster.directory, "ops", "--admin")

@@ -8,7 +8,7 @@ import pytest
 from bft.config.replica import FIRST_START
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
+from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.recovery import recovery_state
 
 pytestmark = pytest.mark.e2e
@@ -16,33 +16,33 @@ WINDOW = 16
 
 
 @pytest.fixture
-def quick(cluster: Cluster) -> Cluster:
+def quick(cluster: ProcessCluster) -> ProcessCluster:
     """A running cluster with a small window, so that little traffic moves the watermarks."""
     set_protocol(cluster, checkpoint_interval=WINDOW // 2, window=WINDOW)
     cluster.up()
     return cluster
 
 
-def put(cluster: Cluster, *keys: str) -> None:
+def put(cluster: ProcessCluster, *keys: str) -> None:
     for key in keys:
         cluster.bft("kv", "put", key, "value", "--cluster", cluster.directory)
 
 
-def log_of(cluster: Cluster, replica: int) -> str:
+def log_of(cluster: ProcessCluster, replica: int) -> str:
     return (cluster.replica(replica) / launcher.LOG_FILE).read_text()
 
 
-def data_of(cluster: Cluster, replica: int) -> Path:
+def data_of(cluster: ProcessCluster, replica: int) -> Path:
     return cluster.replica(replica) / "data"
 
 
-def its_vote_is_needed(cluster: Cluster, replica: int, *, without: int) -> None:
+def its_vote_is_needed(cluster: ProcessCluster, replica: int, *, without: int) -> None:
     """Stop another replica, so that a quorum requires all the remaining ones."""
     kill(cluster, without)
     put(cluster, f"with {replica} and without {without}")
 
 
-def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quick: Cluster) -> None:
+def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quick: ProcessCluster) -> None:
     put(quick, *"abc")
     kill(quick, 3)
     shutil.rmtree(data_of(quick, 3))
@@ -55,7 +55,7 @@ def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quic
     assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
 
 
-def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quick: Cluster, tmp_path: Path) -> None:
+def test_a_replica_detects_an_outdated_data_directory_and_rejoins(quick: ProcessCluster, tmp_path: Path) -> None:
     put(quick, *"abc")
     quick.bft("cluster", "down", quick.directory)
     shutil.copytree(data_of(quick, 3), tmp_path / "copy")
@@ -73,7 +73,7 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
 
 
 @pytest.mark.slow
-def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick: Cluster) -> None:
+def test_a_replica_redeployed_from_its_initial_files_recovers_and_votes_again(quick: ProcessCluster) -> None:
     """The files of `cluster init`, copied again after a loss, look like a replica that never ran."""
     its_vote_is_needed(quick, 3, without=2)  # peers do not keep a vote that comes after the quorum
     quick.up("--replica", "2")
@@ -86,7 +86,7 @@ def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick:
     its_vote_is_needed(quick, 3, without=1)
 
 
-def test_a_recovering_replica_is_reported_as_such(quick: Cluster) -> None:
+def test_a_recovering_replica_is_reported_as_recovering(quick: ProcessCluster) -> None:
     """With a second replica down recovery cannot pass H: `bft cluster status` and `bft doctor` give the reason."""
     put(quick, "a")
     kill(quick, 3)

@@ -17,7 +17,7 @@ from bft import NotAuthorised, RolledBack, kv, sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.archives import files_in
-from tests.e2e.harness import ENVIRONMENT, Cluster, make, set_protocol, stop, wait_until
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, set_protocol, stop, wait_until
 from tests.e2e.transcript import Transcript
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
@@ -26,23 +26,23 @@ PAGE = Path(__file__).parents[2] / "docs/operating/archive.md"
 INTERVAL = 4  # batches between two checkpoints
 
 
-def started(cluster: Cluster) -> Cluster:
+def started(cluster: ProcessCluster) -> ProcessCluster:
     set_protocol(cluster, checkpoint_interval=INTERVAL, window=8, request_timeout_ms=20_000)
     cluster.up()
     return cluster
 
 
-def put(cluster: Cluster, count: int) -> None:
+def put(cluster: ProcessCluster, count: int) -> None:
     with sync.connect(cluster.directory, timeout=120) as client:
         for number in range(count):
             client.put(b"key", b"value %d" % number)
 
 
-def journal(cluster: Cluster, *words: str | Path, code: int = 0) -> str:
+def journal(cluster: ProcessCluster, *words: str | Path, code: int = 0) -> str:
     return cluster.bft("journal", *words, "--cluster", cluster.directory, code=code)
 
 
-def follower(cluster: Cluster, archive: Path) -> subprocess.Popen[str]:
+def follower(cluster: ProcessCluster, archive: Path) -> subprocess.Popen[str]:
     words = ["journal", "sync", str(archive), "--follow", "--cluster", str(cluster.directory)]
     command = [sys.executable, "-m", "bft.cli.main", *words]
     return subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -53,7 +53,7 @@ def size_of(archive: Path) -> int:
     return int(note.read_text().split("\n")[1]) if note.exists() else 0
 
 
-def await_journal(cluster: Cluster, replica: int) -> None:
+def await_journal(cluster: ProcessCluster, replica: int) -> None:
     """Wait until the replica keeps the whole journal, signed up to the last checkpoint that any replica has reached."""
     executed = max(row["last_executed"] or 0 for row in cluster.status()["replicas"])
     checkpoint = executed - executed % INTERVAL
@@ -66,7 +66,7 @@ def await_journal(cluster: Cluster, replica: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     cluster = make(tmp_path_factory.mktemp("journal") / "c")
     try:
         started(cluster)
@@ -79,7 +79,9 @@ def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         stop(cluster)
 
 
-def test_the_cluster_and_a_replicas_directory_give_the_same_archive(working: Cluster, tmp_path: Path) -> None:
+def test_syncing_from_the_cluster_or_a_replica_directory_produces_the_same_archive(
+    working: ProcessCluster, tmp_path: Path
+) -> None:
     await_journal(working, 2)  # a replica saves the next signed checkpoint only if it already has a segment
     assert "has all" in journal(working, "sync", tmp_path / "a", "--fresh")
     await_journal(working, 2)  # a sync from its directory fails while it has a gap
@@ -93,14 +95,14 @@ def test_the_cluster_and_a_replicas_directory_give_the_same_archive(working: Clu
     assert "archive's own copy" in working.bft("journal", "verify", tmp_path / "b")
 
 
-def test_a_client_without_the_right_is_told_which_rule_it_lacks(working: Cluster, tmp_path: Path) -> None:
+def test_a_denied_journal_read_reports_the_missing_policy_rule(working: ProcessCluster, tmp_path: Path) -> None:
     said = journal(working, "sync", tmp_path, "--as", "default", code=ExitCode.CONFIGURATION)
     assert "admin certificate" in said
     with sync.connect(working.directory, session=False) as client, pytest.raises(NotAuthorised, match="read_journal"):
         next(client.journal())
 
 
-def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: Cluster) -> None:
+def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: ProcessCluster) -> None:
     with sync.connect(working.directory, identity="admin", session=False) as client:
         batches = list(client.journal())
         calls = [each for batch in batches for each in batch.operations if each.kind == "application"]
@@ -114,7 +116,7 @@ def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: 
         assert next(following).seq == len(numbers) + 1
 
 
-def test_the_replicas_know_how_far_an_archive_has_come(working: Cluster, tmp_path: Path) -> None:
+def test_the_replicas_track_the_progress_of_an_archive(working: ProcessCluster, tmp_path: Path) -> None:
     journal(working, "sync", tmp_path / "a", "--fresh", "--metrics", tmp_path / "archive.prom")
     size = size_of(tmp_path / "a")
     assert f"bft_archive_size {size}.0" in (tmp_path / "archive.prom").read_text()
@@ -123,9 +125,7 @@ def test_the_replicas_know_how_far_an_archive_has_come(working: Cluster, tmp_pat
 
 
 @pytest.mark.slow
-def test_a_client_and_an_archive_refuse_a_cluster_whose_disks_were_all_put_back(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+def test_clients_and_archives_detect_a_rollback_of_all_disks(cluster: ProcessCluster, tmp_path: Path) -> None:
     # The snapshots end with a checkpoint, and the next one is far away.  Otherwise the cluster might sign another
     # checkpoint after the rollback, and the sync would report two histories instead.
     set_protocol(cluster, checkpoint_interval=32, window=64, request_timeout_ms=20_000, journal_interval_ms=3_600_000)
@@ -151,7 +151,7 @@ def test_a_client_and_an_archive_refuse_a_cluster_whose_disks_were_all_put_back(
 
 
 @pytest.mark.slow
-def test_a_follower_survives_kills_and_an_outage_of_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_follower_survives_kills_and_an_outage_of_the_cluster(cluster: ProcessCluster, tmp_path: Path) -> None:
     archive, chance = tmp_path / "archive", random.Random(1)
     put(started(cluster), 600)
     for _ in range(6):
@@ -179,7 +179,9 @@ def test_a_follower_survives_kills_and_an_outage_of_the_cluster(cluster: Cluster
 
 
 @pytest.mark.slow
-def test_a_gap_is_filled_when_the_replica_that_keeps_more_is_back(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_gap_is_filled_when_the_replica_with_the_longer_journal_returns(
+    cluster: ProcessCluster, tmp_path: Path
+) -> None:
     for replica in range(3):
         settings = cluster.replica(replica) / "replica.toml"
         settings.write_text(f'journal_size = "20 KiB"\n{settings.read_text()}')
@@ -201,11 +203,11 @@ def test_a_gap_is_filled_when_the_replica_that_keeps_more_is_back(cluster: Clust
 
 
 @pytest.mark.slow
-def test_an_auditor_that_was_away_while_all_replicas_moved_needs_only_the_epochs(
-    cluster: Cluster, tmp_path: Path
+def test_an_auditor_needs_only_the_epoch_proofs_after_all_replicas_move(
+    cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     put(started(cluster), 8)
-    away = Cluster(tmp_path / "away")
+    away = ProcessCluster(tmp_path / "away")
     shutil.copytree(cluster.directory, away.directory, ignore=shutil.ignore_patterns("replica-*", "ca"))
     journal(away, "sync", tmp_path / "old", "--fresh")
     with follower(away, tmp_path / "followed") as process:
@@ -227,7 +229,7 @@ def test_an_auditor_that_was_away_while_all_replicas_moved_needs_only_the_epochs
 
 
 @pytest.mark.slow
-def test_the_page_works_word_by_word(tmp_path: Path) -> None:
+def test_the_commands_on_the_journal_page_work_as_written(tmp_path: Path) -> None:
     transcript = Transcript(PAGE, tmp_path)
     try:
         for heading in ("Sync", "Follow", "Verify", "From a replica's directory", "Publish", "Damage"):
@@ -239,7 +241,9 @@ def test_the_page_works_word_by_word(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_pages_mirror_verifies_beside_a_writing_client_and_a_follower(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_documented_mirror_verifies_during_concurrent_writes_and_syncs(
+    cluster: ProcessCluster, tmp_path: Path
+) -> None:
     put(started(cluster), 2 * INTERVAL)
     transcript = Transcript(PAGE, tmp_path)
     auditor = tmp_path / "auditor"

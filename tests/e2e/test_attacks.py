@@ -25,7 +25,7 @@ def target(tmp_path: Path, attack: str) -> Iterator[Target]:
 
 
 @pytest.mark.parametrize("attack", ["delay"])
-async def test_a_primary_that_orders_only_made_up_requests_is_deposed(target: Target) -> None:
+async def test_a_primary_that_orders_only_forged_requests_is_deposed(target: Target) -> None:
     async with target.victim() as victim:
         await victim.put(KEY, b"before")
         async with target.neighbours(Phase(), hostile=True):
@@ -36,7 +36,7 @@ async def test_a_primary_that_orders_only_made_up_requests_is_deposed(target: Ta
 
 
 @pytest.mark.parametrize("attack", ["relays"])
-async def test_large_requests_that_a_backup_relays_under_made_up_keys_are_not_ordered(target: Target) -> None:
+async def test_large_forged_requests_relayed_by_a_backup_are_not_ordered(target: Target) -> None:
     async with target.victim() as victim:
         await victim.put(KEY, b"before")
         before = target.status(0)
@@ -59,13 +59,13 @@ async def write_under_attack(target: Target) -> None:
 
 @pytest.mark.parametrize("attack", ["administrator"])
 @pytest.mark.slow
-async def test_an_upgrade_proposed_in_a_session_that_ends_meanwhile_deposes_no_primary(target: Target) -> None:
+async def test_an_upgrade_proposal_from_an_evicted_session_causes_no_view_change(target: Target) -> None:
     await write_under_attack(target)
     assert target.view_changes() == {}
 
 
 @pytest.mark.parametrize("attack", ["forwards", pytest.param("below-and-member", marks=pytest.mark.slow)])
-async def test_attacks_below_the_frame_stop_no_client_and_fill_no_memory(target: Target) -> None:
+async def test_transport_attacks_neither_block_clients_nor_exhaust_memory(target: Target) -> None:
     async with target.victim() as victim:
         await victim.put(KEY, b"before")
         phase = await target.measure(victim, int(target.bound_s), hostile=True)
@@ -75,6 +75,6 @@ async def test_attacks_below_the_frame_stop_no_client_and_fill_no_memory(target:
 
 
 @pytest.mark.parametrize("attack", ["refused"])
-async def test_a_client_that_fills_its_backlog_at_the_primary_alone_deposes_no_primary(target: Target) -> None:
+async def test_filling_a_backlog_only_at_the_primary_causes_no_view_change(target: Target) -> None:
     await write_under_attack(target)
     assert target.view_changes() == {}

@@ -19,7 +19,7 @@ from auction import BID, Auction
 import bft.sync
 from bft.ops.free_addresses import free_base_port
 from bft.sealing import SealingKey, unseal
-from tests.e2e.harness import ROOT, Cluster, serving, wait_until
+from tests.e2e.harness import ROOT, ProcessCluster, serving, wait_until
 from tests.e2e.transcript import Transcript, example
 from tests.unit.proofs.chromium import Tab, chromium
 
@@ -54,8 +54,8 @@ def page(tmp_path: Path) -> Iterator[Transcript]:
         page.follow("Stop")
 
 
-def test_the_page_is_true_and_the_status_counts_each_operation(folder: Path) -> None:
-    market = Cluster(folder / "market")
+def test_the_auction_page_works_and_the_status_counts_each_operation(folder: Path) -> None:
+    market = ProcessCluster(folder / "market")
     market.bft(
         "call",
         "reveal",
@@ -72,10 +72,10 @@ def test_the_page_is_true_and_the_status_counts_each_operation(folder: Path) -> 
 
 
 @pytest.mark.needs("sqlite3")
-def test_the_page_on_reporting_is_true(page: Transcript) -> None:
+def test_the_reporting_page_works_as_written(page: Transcript) -> None:
     page.sections |= page.sections_of(ROOT / "docs" / "coding" / "reporting.md")
     page.follow("Copy the auction")
-    market = Cluster(page.root / "owner" / "market")
+    market = ProcessCluster(page.root / "owner" / "market")
     refusal = market.bft("copy", "--cluster", market.directory, "--to", page.root / "refused.db", "--once", code=3)
     assert 'read = ["*"]' in refusal
 
@@ -175,9 +175,7 @@ def refusal_of_a_huge_token(tab: Tab) -> object:
 
 @pytest.mark.slow
 @pytest.mark.needs("chromium", "nginx", "node", "npm")
-def test_a_person_logs_in_seals_a_bid_in_the_browser_that_the_notary_can_open_and_reveals_it(
-    folder: Path, origin: str
-) -> None:
+def test_a_browser_user_can_log_in_and_seal_and_reveal_a_bid(folder: Path, origin: str) -> None:
     lot = UUID(int=7)
     with logged_in(folder, origin, "alice") as tab, bft.sync.connect(folder / "market") as client:
         assert refusal_of_a_huge_token(tab) == "too_large"

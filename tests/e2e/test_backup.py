@@ -15,13 +15,13 @@ from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
 from bft.state.blocks import Blocks
 from bft.storage.backup import verify
-from tests.e2e.harness import Cluster, make, set_protocol, stop
+from tests.e2e.harness import ProcessCluster, make, set_protocol, stop
 
 pytestmark = pytest.mark.e2e
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """Shared by all tests: a backup does not change the cluster."""
     cluster = make(tmp_path_factory.mktemp("source") / "c")
     set_protocol(cluster, checkpoint_interval=4, window=8)
@@ -32,19 +32,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     stop(cluster)
 
 
-def take(cluster: Cluster, out: Path) -> dict[str, object]:
+def take(cluster: ProcessCluster, out: Path) -> dict[str, object]:
     found: dict[str, object] = json.loads(cluster.bft("backup", cluster.directory, "--out", out, "--json"))
     return found
 
 
-def test_a_restored_cluster_has_what_was_certified_and_goes_on(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_restored_cluster_has_the_certified_state_and_accepts_writes(cluster: ProcessCluster, tmp_path: Path) -> None:
     out = tmp_path / "state.backup"
     taken = take(cluster, out)
     launcher.stop([cluster.replica(1)], grace_s=5.0)
     assert f"checkpoint {taken['seq']}, certified by" in cluster.bft(
         "backup", "verify", out, "--cluster", cluster.directory
     )
-    again = Cluster(tmp_path / "again")
+    again = ProcessCluster(tmp_path / "again")
     try:
         cluster.bft(
             "restore", out, "--cluster", cluster.directory, "--out", again.directory, "-p", str(free_base_port(4))
@@ -67,7 +67,7 @@ def test_a_restored_cluster_has_what_was_certified_and_goes_on(cluster: Cluster,
         cluster.up()
 
 
-def test_a_fresh_backup_has_every_write_before_it(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_fresh_backup_contains_every_earlier_write(cluster: ProcessCluster, tmp_path: Path) -> None:
     """This includes the very last write, after which the cluster has nothing to order."""
     out = tmp_path / "state.backup"
     for number in range(3):  # vary the last write's position in the checkpoint interval
@@ -78,12 +78,12 @@ def test_a_fresh_backup_has_every_write_before_it(cluster: Cluster, tmp_path: Pa
         out.unlink()
 
 
-def test_a_backup_that_is_damaged_forged_or_foreign_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_backup_that_is_damaged_forged_or_foreign_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     out = tmp_path / "state.backup"
     take(cluster, out)
     cluster.bft("backup", cluster.directory, "--out", out, code=ExitCode.ENVIRONMENT)
     whole = out.read_bytes()
-    other = Cluster(tmp_path / "other")
+    other = ProcessCluster(tmp_path / "other")
     other.bft("cluster", "init", other.directory, "-n", "4")
     other.bft("backup", "verify", out, "--cluster", other.directory, code=ExitCode.VERIFICATION)
     for position in range(0, len(whole), len(whole) // 16):
@@ -94,16 +94,16 @@ def test_a_backup_that_is_damaged_forged_or_foreign_is_refused(cluster: Cluster,
         assert said.startswith("error: ")
 
 
-def test_a_client_may_not_read_the_whole_state(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_client_may_not_read_the_whole_state(cluster: ProcessCluster, tmp_path: Path) -> None:
     out = tmp_path / "state.backup"
     said = cluster.bft("backup", cluster.directory, "--out", out, "--as", "default", code=ExitCode.CONFIGURATION)
     assert "requires an admin certificate" in said
 
 
-def test_a_replica_with_another_genesis_does_not_start(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_replica_with_the_wrong_genesis_file_does_not_start(cluster: ProcessCluster, tmp_path: Path) -> None:
     out = tmp_path / "state.backup"
     take(cluster, out)
-    again = Cluster(tmp_path / "again")
+    again = ProcessCluster(tmp_path / "again")
     again.bft("restore", out, "--cluster", cluster.directory, "--out", again.directory, "-p", str(free_base_port(4)))
     genesis = again.replica(0) / "genesis"
     genesis.write_bytes(genesis.read_bytes()[:-9] + b"\0" * 9)

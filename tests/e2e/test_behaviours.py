@@ -8,7 +8,7 @@ import pytest
 from bft.client import connect
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, load, read_back
+from tests.e2e.harness import ProcessCluster, load, read_back
 
 pytestmark = pytest.mark.e2e
 
@@ -38,7 +38,7 @@ LONG = [
 ]
 
 
-async def _writes_go_on(cluster: Cluster) -> None:
+async def _writes_go_on(cluster: ProcessCluster) -> None:
     async with connect(cluster.directory, timeout=60.0) as client:
         async with load(client) as seen:
             await seen.grows(by=200)
@@ -49,8 +49,8 @@ async def _writes_go_on(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("behaviour", "convicted"), [*QUICK, *(pytest.param(*case, marks=pytest.mark.slow) for case in LONG)]
 )
-def test_with_one_faulty_process_clients_go_on_and_nobody_correct_is_accused(
-    cluster: Cluster, behaviour: str, convicted: bool | None
+def test_one_faulty_process_neither_blocks_clients_nor_frames_a_correct_replica(
+    cluster: ProcessCluster, behaviour: str, convicted: bool | None
 ) -> None:
     culprit = int(behaviour[0])
     cluster.up("--behaviour", behaviour)
@@ -64,6 +64,6 @@ def test_with_one_faulty_process_clients_go_on_and_nobody_correct_is_accused(
         assert bool(accused) is convicted
 
 
-def test_a_senseless_behaviour_is_one_line_that_says_what_makes_sense(cluster: Cluster) -> None:
+def test_an_invalid_behaviour_causes_a_one_line_error_with_advice(cluster: ProcessCluster) -> None:
     said = cluster.bft("cluster", "up", cluster.directory, "--behaviour", "0=after(2s)", code=ExitCode.CONFIGURATION)
     assert "use after(TIME, BEHAVIOUR)" in said

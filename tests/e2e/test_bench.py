@@ -19,7 +19,7 @@ from bft_bench.options import BenchOptions
 from bft_bench.scale import ROWS
 from bft_bench.systems.pbft import PbftSystem
 from bft_bench.turns import alternate
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, redirected, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, redirected, wait_until
 
 pytestmark = pytest.mark.e2e
 LIGHT = ("--warmup", "0", "--clients", "1", "--concurrency", "4", "--keys", "50")
@@ -84,7 +84,7 @@ def test_a_run_with_an_equivocating_primary_is_measured_and_found_safe(tmp_path,
 
 
 @pytest.mark.slow
-def test_a_replica_that_crashes_comes_back_before_the_verdict(tmp_path):
+def test_a_crashed_replica_is_restarted_before_the_safety_check(tmp_path):
     document = run(tmp_path / "out", *LIGHT, "--duration", "2", "--behaviour", "2=crash@0.2s..0.4s")
     (fault,) = document["figures"]["faults"]
     assert 0.2 <= fault["begin_s"] < fault["end_s"]
@@ -93,7 +93,7 @@ def test_a_replica_that_crashes_comes_back_before_the_verdict(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("system", ["pbft", pytest.param("etcd", marks=pytest.mark.needs("etcd"))])
-def test_a_write_waits_for_four_slow_links_and_a_slow_sync_in_either_system(tmp_path, scratch, system):
+def test_write_latency_includes_four_link_delays_and_one_sync_delay(tmp_path, scratch, system):
     link_ms, sync_ms = 30, 40
     slowed = ("--network", f"ms={link_ms}", "--disk", f"ms={sync_ms}")
     document = run(tmp_path / "out", *SHORT, "--system", system, *slowed)
@@ -103,7 +103,7 @@ def test_a_write_waits_for_four_slow_links_and_a_slow_sync_in_either_system(tmp_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("system", ["pbft", pytest.param("etcd", marks=pytest.mark.needs("etcd"))])
-def test_a_read_waits_for_the_slow_link_of_its_client_in_either_system(tmp_path, system):
+def test_read_latency_includes_the_delay_of_the_client_link(tmp_path, system):
     document = run(tmp_path / "out", *SHORT, "--system", system, "--network", "ms=30", "--reads", "1")
     assert document["figures"]["latency_ms"]["p50"] >= (2 if system == "pbft" else 4) * 30
 
@@ -129,7 +129,7 @@ if "bft.node" in sys.orig_argv:
 """
 
 
-def test_a_build_that_forgets_writes_is_refused_a_figure(tmp_path, monkeypatch):
+def test_no_figures_are_reported_for_a_build_that_loses_writes(tmp_path, monkeypatch):
     (tmp_path / "build").mkdir()
     (tmp_path / "build" / "sitecustomize.py").write_text(FORGETFUL)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path / "build"))
@@ -142,7 +142,7 @@ def test_a_build_that_forgets_writes_is_refused_a_figure(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_two_benchmarks_at_once_find_one_cluster_safe_and_leave_no_key_in_it(tmp_path, running: Cluster):
+async def test_two_concurrent_benchmarks_pass_their_checks_and_leave_no_keys_behind(tmp_path, running: ProcessCluster):
     outs = [tmp_path / "a", tmp_path / "b"]
     for process in [start(out, "--cluster", str(running.directory), *SHORT) for out in outs]:
         _, err = process.communicate()
@@ -179,7 +179,7 @@ class Files(System):
 
 
 @pytest.mark.slow
-def test_a_store_of_ones_own_is_measured_by_the_same_rules(tmp_path, monkeypatch):
+def test_a_custom_store_can_be_benchmarked_and_checked(tmp_path, monkeypatch):
     (tmp_path / "files_store.py").write_text(STORE)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
@@ -190,7 +190,7 @@ def test_a_store_of_ones_own_is_measured_by_the_same_rules(tmp_path, monkeypatch
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT])
-def test_a_run_that_is_ended_leaves_nothing(tmp_path, scratch, how):
+def test_a_terminated_run_leaves_no_files_or_processes(tmp_path, scratch, how):
     process = start(tmp_path / "out", *LIGHT, "--duration", "60", "--network", "ms=1", "--disk", "ms=1")
     assert process.stderr is not None
     while "measured" not in (line := process.stderr.readline()):
@@ -212,7 +212,7 @@ def test_a_comparison_rejects_invalid_options_before_it_creates_anything(tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_comparison_of_a_build_with_itself_has_turns_of_both(tmp_path, scratch):
+def test_comparing_a_build_with_itself_measures_both_sides_in_every_round(tmp_path, scratch):
     done = run_tool("compare", ROOT, ROOT, "--out", tmp_path / "out", "--rounds", "6", "--json", *SHORT)
     assert done.returncode == ExitCode.OK, done.stderr
     document = json.loads(done.stdout)
@@ -222,7 +222,7 @@ def test_a_comparison_of_a_build_with_itself_has_turns_of_both(tmp_path, scratch
     assert_nothing_is_left(scratch)
 
 
-def test_a_side_of_a_comparison_without_a_pipe_says_so_instead_of_waiting():
+def test_a_comparison_worker_without_a_pipe_fails_instead_of_waiting():
     command = [sys.executable, "-m", "bft_bench.turns"]
     done = subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     assert done.returncode == ConfigurationError.exit_code
@@ -230,7 +230,7 @@ def test_a_side_of_a_comparison_without_a_pipe_says_so_instead_of_waiting():
 
 
 @pytest.mark.slow
-def test_scale_measures_every_row_through_a_restart_a_lost_disk_and_a_backup(tmp_path: Path, scratch: Path) -> None:
+def test_the_scale_benchmark_covers_a_restart_a_disk_loss_and_a_backup(tmp_path: Path, scratch: Path) -> None:
     with redirected() as printed:
         ended = main.run(["bench", "scale", "--keys", "2000", "--duration", "1", "--out", str(tmp_path / "out")])
     assert ended == ExitCode.OK, printed()
@@ -240,7 +240,7 @@ def test_scale_measures_every_row_through_a_restart_a_lost_disk_and_a_backup(tmp
 
 
 @pytest.mark.slow
-def test_growth_plots_the_costs_and_a_killed_primary_of_thirteen_costs_one_view(tmp_path: Path, scratch: Path) -> None:
+def test_the_growth_benchmark_plots_costs_and_needs_one_view_change_per_failover(tmp_path: Path, scratch: Path) -> None:
     with redirected() as printed:
         ended = main.run(["bench", "growth", "-n", "4", "-n", "13", "--out", str(tmp_path / "out")])
     assert ended == ExitCode.OK, printed()
@@ -253,7 +253,7 @@ def test_growth_plots_the_costs_and_a_killed_primary_of_thirteen_costs_one_view(
 
 @pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
-def test_the_gateway_is_measured_in_every_row_beside_etcd(tmp_path: Path, scratch: Path) -> None:
+def test_the_gateway_benchmark_compares_every_workload_with_etcd(tmp_path: Path, scratch: Path) -> None:
     done = run_tool("gateway", "--keys", "2000", "--turns", "1", "--out", tmp_path / "out")
     assert done.returncode == ExitCode.OK, done.stderr
     figures = json.loads((tmp_path / "out" / "gateway.json").read_text())["figures"]
@@ -277,7 +277,7 @@ async def test_a_typed_load_calls_the_service_and_is_found_safe() -> None:
 
 @pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
-async def test_the_suite_times_our_command_beside_etcdctl(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_suite_times_both_our_command_and_etcdctl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(suite, "CASES", [case for case in suite.CASES if case.is_command])
     monkeypatch.setattr("bft_bench.scale.SYSTEMS", ())
     document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), lambda _: None)

@@ -17,7 +17,7 @@ import bft
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft_crypto.revocation import ENTRIES_MAX
-from tests.e2e.harness import ENVIRONMENT, Cluster, load, read_back, wait_until
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, load, read_back, wait_until
 from tests.unit.gateways.etcd.served import free_address
 
 WRITER = """
@@ -28,12 +28,12 @@ with bft.sync.connect(sys.argv[1]) as client:
 """
 
 
-def rotate(cluster: Cluster, *options: str) -> None:
+def rotate(cluster: ProcessCluster, *options: str) -> None:
     cluster.bft("member", "rotate", "ca", *options, "--cluster", cluster.directory)
 
 
 @pytest.mark.slow
-async def test_no_call_of_a_busy_client_fails_during_the_whole_rotation(running: Cluster):
+async def test_no_call_of_a_busy_client_fails_during_the_whole_rotation(running: ProcessCluster):
     async with bft.connect(running.directory) as client:
         async with client.lock(b"held", ttl=60) as lock, load(client) as seen:
             await seen.grows(by=20)
@@ -46,8 +46,8 @@ async def test_no_call_of_a_busy_client_fails_during_the_whole_rotation(running:
 
 
 @pytest.mark.slow
-def test_a_replica_and_a_client_that_missed_the_whole_rotation_come_back_with_the_new_certificates(
-    running: Cluster, tmp_path
+def test_a_replica_and_client_that_missed_the_rotation_reconnect_with_new_certificates(
+    running: ProcessCluster, tmp_path
 ):
     away = tmp_path / "away"  # the client's machine, where the new certificate arrives late
     shutil.copytree(running.directory / "clients" / "default", away / "clients" / "default")
@@ -73,7 +73,7 @@ def test_a_replica_and_a_client_that_missed_the_whole_rotation_come_back_with_th
 
 
 @pytest.mark.slow
-def test_a_gateways_caller_is_served_at_each_step_of_a_rotation(running: Cluster, tmp_path, monkeypatch):
+def test_a_gateway_serves_its_callers_at_each_step_of_a_rotation(running: ProcessCluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     home, address = running.directory, free_address()
     renewed, gateway = home / "renewed", [sys.executable, "-m", "bft.cli.main", "http", str(home), "--listen", address]
@@ -112,7 +112,7 @@ def test_a_gateways_caller_is_served_at_each_step_of_a_rotation(running: Cluster
 
 
 @pytest.mark.slow
-def test_doctor_and_metrics_warn_of_a_client_that_has_not_got_its_renewed_certificate(running: Cluster, tmp_path):
+def test_doctor_and_metrics_warn_about_a_client_still_using_its_old_certificate(running: ProcessCluster, tmp_path):
     running.bft("ca", "issue", running.directory, "alice", "--days", "1", "--out", tmp_path / "alice")
     running.bft("ca", "renew", running.directory, "alice")
     admin = load_cluster(running.directory).replicas[0].admin
@@ -125,7 +125,7 @@ def test_doctor_and_metrics_warn_of_a_client_that_has_not_got_its_renewed_certif
 
 
 @pytest.mark.slow
-def test_an_old_copy_of_the_ca_does_not_certify_a_revoked_key_again(running: Cluster):
+def test_an_old_copy_of_the_ca_does_not_certify_a_revoked_key_again(running: ProcessCluster):
     certificate = running.directory / "clients" / "default" / "client.crt"
     revoked = certificate.read_bytes()
     running.bft("ca", "revoke", running.directory, "default")
@@ -135,7 +135,7 @@ def test_an_old_copy_of_the_ca_does_not_certify_a_revoked_key_again(running: Clu
 
 
 @pytest.mark.slow
-def test_a_rotation_makes_room_when_the_list_cannot_be_compacted(running: Cluster):
+def test_a_ca_rotation_frees_up_a_full_revocation_list(running: ProcessCluster):
     home = running.directory
     running.bft("ca", "revoke", home, *[f"--serial={serial + 1:x}" for serial in range(ENTRIES_MAX)])
     assert "rotation of the CA" in running.bft("ca", "revoke", home, "default", code=ExitCode.CONFIGURATION)

@@ -15,7 +15,7 @@ import bft
 from bft.client import ClientSettings
 from bft.config import load_cluster
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, kill, load, set_protocol, wait_until
+from tests.e2e.harness import ProcessCluster, kill, load, set_protocol, wait_until
 from tests.unit.storage.snapshots import flip_last_byte_of
 
 pytestmark = pytest.mark.e2e
@@ -28,23 +28,23 @@ AWAY = int(os.environ.get("AWAY_OPERATIONS", "400000"))  # operations that are m
 BUNDLES = ClientSettings(bundles_max=64, bundle_operations_max=64)
 
 
-def status(cluster: Cluster, replica: int) -> dict[str, Any]:
+def status(cluster: ProcessCluster, replica: int) -> dict[str, Any]:
     config = load_cluster(cluster.directory)
     with urllib.request.urlopen(f"http://{config.replicas[replica].admin}/status?root", timeout=60) as response:
         found: dict[str, Any] = json.loads(response.read())
     return found
 
 
-def caught_up(cluster: Cluster, replica: int) -> bool:
+def caught_up(cluster: ProcessCluster, replica: int) -> bool:
     standing = [(found["last_executed"], found["state_root"]) for found in (status(cluster, i) for i in (replica, 1))]
     return standing[0] == standing[1]
 
 
-def configure(cluster: Cluster, **protocol: int) -> None:
+def configure(cluster: ProcessCluster, **protocol: int) -> None:
     set_protocol(cluster, checkpoint_interval=16, window=32, archive_batches_max=32, **protocol)
 
 
-def log_of(cluster: Cluster, replica: int) -> list[dict[str, Any]]:
+def log_of(cluster: ProcessCluster, replica: int) -> list[dict[str, Any]]:
     lines = (cluster.replica(replica) / launcher.LOG_FILE).read_text().split("\n")[:-1]  # whole lines only
     return [json.loads(line) for line in lines if line.startswith("{")]
 
@@ -58,8 +58,8 @@ def memory_peak(pid: int) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["stopped", pytest.param("killed", marks=pytest.mark.slow)])
-async def test_a_replica_that_was_away_for_thousands_of_operations_comes_back_without_new_traffic(
-    cluster: Cluster, how: str
+async def test_a_replica_thousands_of_operations_behind_catches_up_without_new_traffic(
+    cluster: ProcessCluster, how: str
 ) -> None:
     configure(cluster)
     cluster.up()
@@ -81,7 +81,7 @@ async def test_a_replica_that_was_away_for_thousands_of_operations_comes_back_wi
 
 
 @pytest.mark.slow
-async def test_what_a_stopped_replica_misses_is_not_kept_in_anybodys_memory(cluster: Cluster) -> None:
+async def test_operations_missed_by_a_stopped_replica_do_not_accumulate_in_memory(cluster: ProcessCluster) -> None:
     """Both sides are checked until it has caught up.  We measured 110 MB while 240 MB crossed the connections.
 
     That memory holds one peer's queue (32 MB), the batches kept for lagging replicas, the window and the service's
@@ -111,7 +111,7 @@ async def test_what_a_stopped_replica_misses_is_not_kept_in_anybodys_memory(clus
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(cluster: Cluster) -> None:
+async def test_memory_stays_bounded_when_a_replica_returns_after_a_long_outage(cluster: ProcessCluster) -> None:
     """AWAY_OPERATIONS operations. The first half fills the bounded buffers, and the second half adds little."""
     configure(cluster)
     cluster.up()
@@ -142,7 +142,7 @@ async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(c
 
 
 @pytest.mark.slow
-async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where_it_was(cluster: Cluster) -> None:
+async def test_a_state_transfer_resumes_after_the_replica_is_killed(cluster: ProcessCluster) -> None:
     configure(cluster, transfer_nodes_max=1)
     cluster.up()
     async with bft.connect(cluster.directory, settings=BUNDLES) as client:
@@ -166,7 +166,7 @@ async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where
 
 
 @pytest.mark.slow
-async def test_a_replica_that_fetches_state_after_state_keeps_none_of_the_old_ones(cluster: Cluster) -> None:
+async def test_repeated_state_transfers_leave_no_old_states_behind(cluster: ProcessCluster) -> None:
     """The replica never lives long enough for a scrub."""
     set_protocol(cluster, checkpoint_interval=2, window=4, archive_batches_max=2)
     for file in cluster.directory.rglob("cluster.toml"):
@@ -184,7 +184,9 @@ async def test_a_replica_that_fetches_state_after_state_keeps_none_of_the_old_on
 
 
 @pytest.mark.parametrize("how", ["a read meets it", "the process crashes"])
-async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operator(cluster: Cluster, how: str) -> None:
+async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operator(
+    cluster: ProcessCluster, how: str
+) -> None:
     configure(cluster)
     cluster.up()
     async with bft.connect(cluster.directory) as client:
@@ -203,7 +205,7 @@ async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operato
     assert cluster.pid(3) == pid
 
 
-def fetched(cluster: Cluster, replica: int) -> int:
+def fetched(cluster: ProcessCluster, replica: int) -> int:
     """Return the number of nodes fetched by the current state transfer."""
     found = status(cluster, replica)
     transfer = found["transfer"] or {"nodes_received": 0}

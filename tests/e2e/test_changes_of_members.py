@@ -47,7 +47,7 @@ def proposals(page: Transcript) -> list[dict[str, str]]:
 
 
 @pytest.mark.slow
-def test_a_fifth_member_joins_only_once_its_replica_runs_while_another_is_down(page, monkeypatch):
+def test_with_one_replica_down_an_admission_waits_for_the_new_replica(page, monkeypatch):
     monkeypatch.setattr(approvals, "_ROLL_CALL_S", 0)
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
     admit = "{0}$ bft member admit ../centre/centre/centre.card --reason 'five are better' --cluster {0}"
@@ -62,7 +62,7 @@ def test_a_fifth_member_joins_only_once_its_replica_runs_while_another_is_down(p
 
 
 @pytest.mark.slow
-def test_a_newcomer_with_other_settings_is_not_ready_and_the_logs_name_the_key(page):
+def test_mismatched_settings_block_a_newcomer_and_are_logged_by_name(page):
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
     other = page.public / "cluster.toml"
     other.write_text((page.root / "north/north/cluster.toml").read_text() + "\n[protocol]\nsessions_max = 999\n")
@@ -74,7 +74,7 @@ def test_a_newcomer_with_other_settings_is_not_ready_and_the_logs_name_the_key(p
 
 
 @pytest.mark.slow
-def test_the_threshold_withdraws_a_change_that_waits(page):
+def test_a_threshold_of_members_can_withdraw_a_pending_change(page):
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
     typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))
     (name,) = re.findall(r"proposal (\w+): is approved and is waiting", typed(page, _APPROVE.format("east")))
@@ -104,7 +104,7 @@ def test_a_replica_that_stopped_during_a_roll_call_catches_up_two_epochs_later(p
 
 
 @pytest.mark.slow
-def test_an_old_ca_is_given_up_only_once_the_replicas_have_their_new_certificates(tmp_path):
+def test_the_old_ca_is_retired_only_after_replicas_have_new_certificates(tmp_path):
     with contextlib.closing(Transcript(ROOT / "docs" / "operating" / "troubleshooting.md", tmp_path)) as page:
         typed(page, "owner$ bft cluster init prod --base-port 7100")
         (tmp_path / "far" / "away").mkdir(parents=True)
@@ -129,7 +129,7 @@ def test_the_runbook_for_a_stolen_key_locks_the_thief_out(page):
 
 
 @pytest.mark.slow
-def test_the_runbook_for_a_member_that_is_gone_leaves_no_right_to_its_name(page):
+def test_the_runbook_for_a_departed_member_removes_all_its_permissions(page):
     page.follow("A member is gone")
     assert (
         "west/*" not in typed(page, "north$ bft policy show --cluster north").partition("[grants]")[2].split("\n\n")[0]

@@ -24,7 +24,7 @@ from bft.errors import ExitCode
 from bft.ops import launcher
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, Role
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, make_patient, read_back, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, load, make_patient, read_back, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -35,7 +35,7 @@ GARBAGE = b"\x00\x00\x00\x10%c\x20" % FIRST_WIRE_VERSION + b"\xc1" * 14
 # --- a day in the life
 
 
-def test_a_cluster_goes_up_serves_and_goes_down(cluster: Cluster) -> None:
+def test_a_cluster_starts_serves_requests_and_stops(cluster: ProcessCluster) -> None:
     where = ("--cluster", cluster.directory)
     make_patient(cluster)
     assert "makes progress" in cluster.up()
@@ -58,7 +58,7 @@ def test_a_cluster_goes_up_serves_and_goes_down(cluster: Cluster) -> None:
     assert cluster.status()["reachable"] == 0
 
 
-def test_the_key_value_commands_do_what_they_say(running: Cluster) -> None:
+def test_the_key_value_commands_work_as_documented(running: ProcessCluster) -> None:
     where = ("--cluster", running.directory)
     running.bft("kv", "put", "user/ada", "1", "--ttl", "60", *where)
     running.bft("kv", "put", "user/bob", "\x1b[2J", *where)
@@ -101,20 +101,20 @@ def test_the_key_value_commands_do_what_they_say(running: Cluster) -> None:
     )
 
 
-def test_a_key_that_is_not_text_is_base64_in_every_json(shared: Cluster) -> None:
+def test_a_binary_key_is_base64_encoded_in_all_json_output(shared: ProcessCluster) -> None:
     key, where = os.fsdecode(b"\xff"), ("--json", "--cluster", shared.directory)
     swap = ("kv", "cas", key, "--expect", "1", "--new", "2")
     for command in (("kv", "put", key, "1"), swap, ("kv", "get", key), ("kv", "del", key)):
         assert json.loads(shared.bft(*command, *where))["key_base64"] == "/w=="
 
 
-def test_what_is_put_from_a_file_comes_back_as_the_same_bytes(shared: Cluster) -> None:
+def test_a_value_put_from_a_file_is_read_back_unchanged(shared: ProcessCluster) -> None:
     value = "a line\nand no end of one"
     shared.bft("kv", "put", "file", value, "--cluster", shared.directory)
     assert shared.bft("kv", "get", "file", "--cluster", shared.directory) == value
 
 
-def test_a_transaction_prints_plain_lines_where_no_terminal_is(shared: Cluster) -> None:
+def test_a_transaction_prints_plain_lines_without_a_terminal(shared: ProcessCluster) -> None:
     txn = ("kv", "txn", "--then", "put plain line", "--then", "get plain", "--cluster", shared.directory)
     first, second = shared.bft(*txn).splitlines()
     assert first.startswith("put plain line\trevision ")
@@ -122,7 +122,7 @@ def test_a_transaction_prints_plain_lines_where_no_terminal_is(shared: Cluster) 
 
 
 @pytest.mark.slow
-def test_up_starts_only_what_does_not_run(running: Cluster) -> None:
+def test_cluster_up_starts_only_the_stopped_replicas(running: ProcessCluster) -> None:
     before = [running.pid(i) for i in range(4)]
     kill(running, 2)
     out = running.up()
@@ -132,7 +132,7 @@ def test_up_starts_only_what_does_not_run(running: Cluster) -> None:
     assert [after[i] for i in (0, 1, 3)] == [before[i] for i in (0, 1, 3)]
 
 
-def test_up_does_not_take_the_answer_of_a_foreign_process_for_that_of_its_own(running: Cluster) -> None:
+def test_cluster_up_does_not_mistake_another_process_for_its_replica(running: ProcessCluster) -> None:
     pid_file = running.replica(2) / launcher.PID_FILE
     known = pid_file.read_bytes()
     pid_file.unlink()
@@ -143,7 +143,7 @@ def test_up_does_not_take_the_answer_of_a_foreign_process_for_that_of_its_own(ru
     assert f"in use by process {running.pid(2)}" in said
 
 
-def test_what_was_acknowledged_survives_a_kill_of_all_replicas(running: Cluster) -> None:
+def test_acknowledged_writes_survive_killing_all_replicas(running: ProcessCluster) -> None:
     where = ("--cluster", running.directory)
     running.bft("kv", "put", "greeting", "hello", *where)
     for replica in range(4):
@@ -152,7 +152,7 @@ def test_what_was_acknowledged_survives_a_kill_of_all_replicas(running: Cluster)
     assert running.bft("kv", "get", "greeting", *where) == "hello"
 
 
-def test_the_start_script_runs_one_replica(cluster: Cluster) -> None:
+def test_the_start_script_runs_one_replica(cluster: ProcessCluster) -> None:
     environment = ENVIRONMENT | {"BFT": str(cluster.directory / "bft")}
     (cluster.directory / "bft").write_text(f'#!/bin/sh\nexec {sys.executable} -m bft.cli.main "$@"\n')
     (cluster.directory / "bft").chmod(0o700)
@@ -168,7 +168,7 @@ def test_the_start_script_runs_one_replica(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("victim", [0, 3], ids=["primary", "backup"])
-async def test_a_killed_replica_costs_no_client_an_error(running: Cluster, victim: int) -> None:
+async def test_killing_a_replica_causes_no_client_errors(running: ProcessCluster, victim: int) -> None:
     async with connect(running.directory, timeout=60.0) as client:
         async with load(client) as work:
             await work.grows(by=200)
@@ -182,7 +182,7 @@ async def test_a_killed_replica_costs_no_client_an_error(running: Cluster, victi
     assert {replica["primary"] != victim for replica in status["replicas"] if replica["reachable"]} == {True}
 
 
-async def test_a_killed_replica_catches_up_when_it_is_started_again(running: Cluster) -> None:
+async def test_a_killed_replica_catches_up_when_it_is_started_again(running: ProcessCluster) -> None:
     async with connect(running.directory, timeout=60.0) as client, load(client) as work:
         await work.grows(by=100)
         kill(running, 2)
@@ -193,7 +193,7 @@ async def test_a_killed_replica_catches_up_when_it_is_started_again(running: Clu
 
 
 @pytest.mark.slow
-async def test_load_goes_on_when_the_primary_is_stopped_and_continued(running: Cluster) -> None:
+async def test_clients_keep_working_when_the_primary_is_suspended_and_resumed(running: ProcessCluster) -> None:
     """SIGSTOP makes a replica merely slow: the replica comes back and still acts as the primary."""
     pid = running.pid(0)
     async with connect(running.directory, timeout=60.0) as client, load(client) as work:
@@ -210,7 +210,7 @@ async def test_load_goes_on_when_the_primary_is_stopped_and_continued(running: C
 # --- bad input
 
 
-def test_garbage_without_tls_is_counted_and_harms_nobody(shared: Cluster) -> None:
+def test_garbage_without_tls_is_counted_and_does_no_harm(shared: ProcessCluster) -> None:
     config = load_cluster(shared.directory)
     for address in (config.replicas[0].peer, config.replicas[0].client):
         for garbage in (GARBAGE, FOUR_GIB_HEADER, b"GET / HTTP/1.1\r\n\r\n"):
@@ -222,7 +222,7 @@ def test_garbage_without_tls_is_counted_and_harms_nobody(shared: Cluster) -> Non
 
 
 @pytest.mark.parametrize("frame", [GARBAGE, FOUR_GIB_HEADER], ids=["garbage", "4 GiB"])
-def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
+def test_a_bad_frame_from_a_certified_client_is_counted_and_harmless(shared: ProcessCluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
     config_dir = shared.directory / "clients" / "default"
     context = tls.client_context(
@@ -241,7 +241,7 @@ def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: C
 
 
 @pytest.mark.parametrize("frame", [GARBAGE, FOUR_GIB_HEADER], ids=["garbage", "4 GiB"])
-def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
+def test_a_bad_frame_from_a_certified_replica_is_counted_and_harmless(shared: ProcessCluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
     config_dir = shared.replica(3)
     context = tls.client_context(
@@ -260,8 +260,8 @@ def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: 
     serves(shared)
 
 
-def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: Cluster, tmp_path: Path) -> None:
-    stranger = Cluster(tmp_path / "stranger")
+def test_a_client_from_another_ca_fails_with_a_one_line_error(shared: ProcessCluster, tmp_path: Path) -> None:
+    stranger = ProcessCluster(tmp_path / "stranger")
     stranger.bft("cluster", "init", stranger.directory, "--replicas", "4", "--name", "stranger")
     identity = stranger.directory / "clients" / "default"
     get = ("kv", "get", "x", "--cluster", shared.directory, "--as", identity, "--timeout", "3")
@@ -287,7 +287,7 @@ def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: C
 # --- the demo
 
 
-def test_the_demo_holds_and_leaves_nothing(tmp_path: Path) -> None:
+def test_the_demo_succeeds_and_cleans_up(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "deploy.demo", "--seconds", "2"]
     environment = ENVIRONMENT | {"TMPDIR": str(tmp_path)}
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
@@ -307,7 +307,7 @@ def until_closed(connection: socket.socket) -> None:
             pass
 
 
-def refused_handshakes(cluster: Cluster, port: str) -> int:
+def refused_handshakes(cluster: ProcessCluster, port: str) -> int:
     return int(cluster.status()["replicas"][0]["refused_connections"][port].get("TLS handshake", 0))
 
 
@@ -316,7 +316,7 @@ def counted(replica: dict[str, dict[str, int]], port: str) -> bool:
     return bool(replica["invalid_frames"]) or bool(replica["closed_connections"][port])
 
 
-def serves(cluster: Cluster) -> None:
+def serves(cluster: ProcessCluster) -> None:
     where = ("--cluster", cluster.directory)
     cluster.bft("kv", "put", "still", "here", *where)
     assert cluster.bft("kv", "get", "still", *where) == "here"
@@ -325,7 +325,7 @@ def serves(cluster: Cluster) -> None:
     assert {replica["view"] for replica in status["replicas"]} == {0}
 
 
-def same_state(cluster: Cluster) -> bool:
+def same_state(cluster: ProcessCluster) -> bool:
     replicas = cluster.status()["replicas"]
     stands = {(replica["reachable"], replica["last_executed"], replica["state_root"]) for replica in replicas}
     return len(stands) == 1

@@ -65,22 +65,22 @@ def wait_until_all_vote(page: Transcript) -> None:
     wait_until(lambda: cluster_status(ClusterDirectory.open(home(page, "east")))["tolerates"] == 1)
 
 
-def test_each_company_gets_to_the_refused_write_with_five_commands_and_sends_only_its_card(page: Transcript) -> None:
+def test_each_company_needs_five_commands_and_shares_only_its_card(page: Transcript) -> None:
     assert max(Counter(typed.party for typed in page.typed if typed.command.startswith("bft ")).values()) <= 5
     others = sorted(typed.command for typed in page.typed if not typed.command.startswith("bft "))
     assert others == [f"cp {member}/{member}.card ../public" for member in MEMBERS]
 
 
-def test_all_companies_make_the_same_file_and_see_its_fingerprint(page: Transcript) -> None:
+def test_all_companies_generate_the_same_cluster_file_and_see_its_fingerprint(page: Transcript) -> None:
     assert len({(home(page, member) / "cluster.toml").read_bytes() for member in MEMBERS}) == 1
     assert fingerprints(page, "bft cluster found") == [load_cluster(home(page, "east")).fingerprint] * 4
 
 
-def test_no_private_key_travels(page: Transcript) -> None:
+def test_no_private_key_is_shared_between_companies(page: Transcript) -> None:
     assert leaked_keys(page) == []
 
 
-def test_a_member_gains_nothing_with_its_own_keys(page: Transcript, tmp_path: Path) -> None:
+def test_a_member_cannot_gain_extra_privileges_with_its_own_keys(page: Transcript, tmp_path: Path) -> None:
     west = HostileMember(home(page, "west"), (), home(page, "north"), tmp_path)
     west.exceeds_its_rights()
     west.revokes_anothers_client()
@@ -90,7 +90,7 @@ def test_a_member_gains_nothing_with_its_own_keys(page: Transcript, tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_members_make_every_change_while_a_client_works_and_then_restore_together(tmp_path: Path) -> None:
+def test_members_perform_every_reconfiguration_under_load_and_then_restore_together(tmp_path: Path) -> None:
     with founded(tmp_path) as page:
         _, *changes, restore, _ = page.sections
         with writing(home(page, "east")):
@@ -104,7 +104,7 @@ def test_the_members_make_every_change_while_a_client_works_and_then_restore_tog
 
 
 @pytest.mark.slow
-def test_a_client_that_was_revoked_during_the_change_of_a_ca_stays_revoked_when_the_command_is_repeated(
+def test_repeating_a_ca_rotation_does_not_undo_a_revocation(
     tmp_path: Path,
 ) -> None:
     with founded(tmp_path) as page:
@@ -126,9 +126,7 @@ def approvals(*members: str) -> str:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("member", MEMBERS)
-def test_no_member_harms_the_others_with_its_replica_and_all_keys_that_it_ever_held(
-    member: str, tmp_path: Path
-) -> None:
+def test_a_hostile_member_cannot_harm_others_with_current_or_retired_keys(member: str, tmp_path: Path) -> None:
     victim, *others = [each for each in MEMBERS if each != member]
     with founded(tmp_path) as page:
         port = next(entry.peer.port for entry in load_cluster(home(page, member)).replicas if entry.member == member)

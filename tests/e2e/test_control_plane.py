@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import pytest
 
 from tests.e2e.control_plane import LEADERS, POLL_S, ControlPlane, Object, Refused, control_plane
-from tests.e2e.harness import Cluster, kill
+from tests.e2e.harness import ProcessCluster, kill
 
 PROGRAMS: Final = os.environ.get("KUBERNETES_BIN", "")
 PODS: Final = 40
@@ -201,7 +201,9 @@ def is_compacted(plane: ControlPlane, version: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_kubernetes_keeps_its_leaders_objects_and_events_through_faults(running: Cluster, tmp_path: Path) -> None:
+def test_kubernetes_keeps_its_leaders_objects_and_events_through_faults(
+    running: ProcessCluster, tmp_path: Path
+) -> None:
     say(f"starting Kubernetes; the logs are in {tmp_path / 'kubernetes'}")
     with control_plane(Path(PROGRAMS), tmp_path / "kubernetes", running) as plane:
         say(f"deploying {PODS} pods")

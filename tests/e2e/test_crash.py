@@ -23,7 +23,7 @@ from bft.protocol.messages import Commit, Prepare, PrePrepare, Statement
 from bft.storage import wal_segments as segments
 from bft.storage.records import decode_record
 from bft.storage.wal_format import PAGE, Identity, read_content
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, load, read_back, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
 
 pytestmark = pytest.mark.e2e
@@ -32,7 +32,7 @@ ROUNDS = int(os.environ.get("CRASH_ROUNDS", "50"))
 
 
 @pytest.fixture
-def recorded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def recorded(cluster: ProcessCluster, monkeypatch: pytest.MonkeyPatch) -> ProcessCluster:
     """A running cluster in which each replica records the frames from the peers."""
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     start(cluster, range(cluster.n))
@@ -40,22 +40,22 @@ def recorded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster
 
 
-def start(cluster: Cluster, replicas: Sequence[int]) -> None:
+def start(cluster: ProcessCluster, replicas: Sequence[int]) -> None:
     for replica in replicas:
         launcher.start(cluster.replica(replica), RECORDER)
 
 
-def kill_at_once(cluster: Cluster, replicas: Sequence[int]) -> None:
+def kill_at_once(cluster: ProcessCluster, replicas: Sequence[int]) -> None:
     for pid in [cluster.pid(replica) for replica in replicas]:
         os.kill(pid, signal.SIGKILL)
     wait_until(lambda: not any(launcher.find(cluster.replica(replica)) for replica in replicas))
 
 
-def limits_of(cluster: Cluster) -> Limits:
+def limits_of(cluster: ProcessCluster) -> Limits:
     return Limits.of(load_cluster(cluster.directory).parameters)
 
 
-def said(cluster: Cluster) -> list[Statement]:
+def said(cluster: ProcessCluster) -> list[Statement]:
     """Return every statement that any replica received from another."""
     limits = limits_of(cluster)
     return [
@@ -63,7 +63,7 @@ def said(cluster: Cluster) -> list[Statement]:
     ]
 
 
-async def crash_again_and_again(cluster: Cluster, rounds: int, seed: int) -> None:
+async def crash_again_and_again(cluster: ProcessCluster, rounds: int, seed: int) -> None:
     chance = random.Random(seed)
     kinds = {"one": 1, "f+1": 2, "all": cluster.n}
     took: dict[str, list[float]] = {kind: [] for kind in kinds}
@@ -94,18 +94,18 @@ async def crash_again_and_again(cluster: Cluster, rounds: int, seed: int) -> Non
     sys.stderr.write(f"{len(work.done)} writes acknowledged, {len(statements_made)} statements received\n")
 
 
-async def test_no_acknowledged_write_is_lost_and_no_vote_contradicted_by_kills_at_random_moments(recorded):
+async def test_random_kills_cause_no_lost_writes_or_contradictory_votes(recorded):
     await crash_again_and_again(recorded, rounds=3, seed=1)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(120 + 30 * ROUNDS)
-async def test_many_rounds_of_kills_at_random_moments(recorded):
+async def test_the_cluster_survives_many_rounds_of_random_kills(recorded):
     """`make crash ROUNDS=50`."""
     await crash_again_and_again(recorded, rounds=ROUNDS, seed=random.SystemRandom().randrange(1 << 32))
 
 
-def test_the_check_for_contradictions_finds_one() -> None:
+def test_the_contradiction_check_detects_contradictory_statements() -> None:
     votes = [Commit(view, 7, digest, replica) for view, digest, replica in ((0, b"a", 1), (1, b"b", 1), (0, b"b", 2))]
     assert contradictions(votes) == []
     assert contradictions([*votes, Commit(0, 7, b"b", 1)]) == [(votes[0], Commit(0, 7, b"b", 1))]
@@ -129,7 +129,7 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, list[str]]:
     return process.returncode, [line for line in said_by_it.splitlines() if line.startswith("error: ")]
 
 
-def statements_of_last_group(data: Path, cluster: Cluster, replica: int) -> list[Statement]:
+def statements_of_last_group(data: Path, cluster: ProcessCluster, replica: int) -> list[Statement]:
     """The statements in the last group of records that the replica wrote; none if that group is a seal."""
     identity = Identity(load_cluster(cluster.directory).cluster, replica)
     files = [(path.read_bytes(), path) for _, path in segments.numbered(data, segments.SEGMENT)]
@@ -157,7 +157,7 @@ def is_late_vote(statement: Statement, heard: set[Statement]) -> bool:
 
 
 @pytest.mark.needs("strace")
-async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_what_failed(recorded: Cluster) -> None:
+async def test_a_failed_fsync_stops_the_replica_before_it_sends_dependent_messages(recorded: ProcessCluster) -> None:
     """The last group is in the file, because only the sync failed.  Peers received only its late votes."""
     victim = 0
     replica_dir = recorded.replica(victim)
@@ -219,7 +219,7 @@ async def busy(client: Client) -> AsyncIterator[None]:
 
 
 @pytest.fixture
-def small_disk(cluster: Cluster) -> Iterator[Path]:
+def small_disk(cluster: ProcessCluster) -> Iterator[Path]:
     """The data directory of replica 3 on a separate file system."""
     data = cluster.replica(3) / "data"
     mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "none", data], capture_output=True, check=False)
@@ -231,8 +231,8 @@ def small_disk(cluster: Cluster) -> Iterator[Path]:
 
 
 @pytest.mark.slow
-async def test_a_replica_whose_disk_is_full_stops_and_starts_clean_when_there_is_space(
-    small_disk: Path, recorded: Cluster
+async def test_a_replica_stopped_by_a_full_disk_restarts_once_space_is_freed(
+    small_disk: Path, recorded: ProcessCluster
 ) -> None:
     kill_at_once(recorded, [3])
     async with connect(recorded.directory, timeout=100.0) as client, load(client) as work:
@@ -256,7 +256,7 @@ async def test_a_replica_whose_disk_is_full_stops_and_starts_clean_when_there_is
     assert contradictions(said(recorded)) == []
 
 
-def caught_up(cluster: Cluster, replica: int) -> bool:
+def caught_up(cluster: ProcessCluster, replica: int) -> bool:
     replicas = cluster.status()["replicas"]
     executed = [each.get("last_executed") for each in replicas]
     return executed[replica] is not None and executed[replica] == max(filter(None, executed))
@@ -265,14 +265,14 @@ def caught_up(cluster: Cluster, replica: int) -> bool:
 # --- a damaged disk
 
 
-def has_sent_a_commit(cluster: Cluster, replica: int) -> bool:
+def has_sent_a_commit(cluster: ProcessCluster, replica: int) -> bool:
     """Whether a peer has received a COMMIT from the replica, which logs it after its startup group of records."""
     return any(isinstance(statement, Commit) and statement.replica == replica for statement in said(cluster))
 
 
 @pytest.mark.slow
-async def test_a_replica_with_a_damaged_log_refuses_to_start_is_repaired_and_takes_part_again(
-    recorded: Cluster,
+async def test_a_replica_with_a_damaged_wal_starts_only_after_a_repair(
+    recorded: ProcessCluster,
 ) -> None:
     victim = 2
     replica_dir = recorded.replica(victim)

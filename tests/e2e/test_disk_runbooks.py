@@ -16,7 +16,7 @@ from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
 from bft.ops.status.observation import observe
-from tests.e2e.harness import ROOT, Cluster, wait_until
+from tests.e2e.harness import ROOT, ProcessCluster, wait_until
 from tests.e2e.transcript import Transcript
 from tests.unit.storage.full_disks import fill
 
@@ -45,7 +45,7 @@ def data_of(page: Transcript, member: str) -> Path:
     return next((page.root / member / member).glob("replica-*/data"))
 
 
-def test_two_survivors_get_every_acknowledged_write_into_a_new_cluster(page: Transcript) -> None:
+def test_two_surviving_replicas_suffice_to_restore_every_acknowledged_write(page: Transcript) -> None:
     start(page)
     with bft.sync.connect(page.root / "west" / "west", timeout=WAIT_S) as client:
         for number in range(140):  # beyond a checkpoint
@@ -100,7 +100,7 @@ def all_refuse_writes(directory: Path) -> bool:
 
 
 def test_a_member_frees_full_disks_by_deleting_its_own_keys(small: Transcript) -> None:
-    north, value = Cluster(small.root / "north" / "north"), os.urandom(900_000)
+    north, value = ProcessCluster(small.root / "north" / "north"), os.urandom(900_000)
     (small.root / "north" / "report.pdf").write_bytes(value)
     with bft.sync.connect(north.directory, timeout=WAIT_S) as client:
         with pytest.raises(ApplicationError, match="disk"):  # noqa: PT012 (any of the writes may be the last)
@@ -118,7 +118,7 @@ def test_a_member_frees_full_disks_by_deleting_its_own_keys(small: Transcript) -
     small.run(afterwards)
 
 
-def test_a_replica_that_a_full_disk_stopped_catches_up_on_a_larger_disk(small: Transcript) -> None:
+def test_a_replica_stopped_by_a_full_disk_recovers_on_a_larger_one(small: Transcript) -> None:
     north = ClusterDirectory.open(small.root / "north" / "north")
     for member in MEMBERS[:3]:
         subprocess.check_call(["mount", "-o", "remount,size=1g", data_of(small, member)])

@@ -43,7 +43,7 @@ DIFFERENT = {  # docs/coding/etcd.md
         for name in CASES
     ],
 )
-def test_answers_are_those_of_etcd(channel, name):
+def test_responses_match_those_recorded_from_etcd(channel, name):
     case = Case(channel, list(CASES).index(name))
     try:
         answer = normalised(case, CASES[name](case))

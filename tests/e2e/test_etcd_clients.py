@@ -18,13 +18,13 @@ import pytest
 from bft.gateways.etcd.messages import PutRequest
 from bft.sync import connect
 from tests.e2e.etcd import gateway
-from tests.e2e.harness import Cluster, kill, wait_until
+from tests.e2e.harness import ProcessCluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e
 
 
 @pytest.fixture(scope="module")
-def address(shared: Cluster) -> Iterator[str]:
+def address(shared: ProcessCluster) -> Iterator[str]:
     with gateway(shared) as address:
         yield address
 
@@ -142,7 +142,7 @@ async def test_a_client_waits_while_systemd_starts_the_next_gateway(shared):
                 await waiting
 
 
-def write(cluster: Cluster, stop: Event) -> list[str]:
+def write(cluster: ProcessCluster, stop: Event) -> list[str]:
     """Write consecutive numbers to a key until told to stop, and return them as text."""
     written: list[str] = []
     with connect(cluster.directory, timeout=60.0) as client:
@@ -159,7 +159,7 @@ def values(watch: Popen[str], count: int) -> list[str]:
 
 @pytest.mark.needs("etcdctl")
 @pytest.mark.slow
-def test_a_watch_misses_and_repeats_nothing_while_gateway_and_primary_are_replaced(running: Cluster) -> None:
+def test_a_watch_delivers_each_event_once_across_gateway_and_primary_failover(running: ProcessCluster) -> None:
     stop = Event()
     with ExitStack() as stack:
         writer = stack.enter_context(ThreadPoolExecutor())

@@ -12,7 +12,7 @@ import pytest
 
 from bft.gateways.etcd import messages as m
 from tests.e2e.etcd import gateway
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 from tests.e2e.histories import CORRECT, prepare, running, until
 from tests.etcd.client import METHODS, path_of
 from tests.etcd.histories import Call, outcome_of, violations
@@ -100,7 +100,9 @@ async def grows(history: list[Call], *, by: int) -> None:
 
 
 @pytest.mark.slow
-async def test_a_history_with_range_compares_and_leases_through_two_gateways_is_linearizable(cluster: Cluster) -> None:
+async def test_a_history_with_range_compares_and_leases_through_two_gateways_is_linearizable(
+    cluster: ProcessCluster,
+) -> None:
     prepare(cluster)
     history: list[Call] = []
     async with running(cluster, "equivocate_split + lying_replies") as processes:

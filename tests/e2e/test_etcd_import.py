@@ -10,7 +10,7 @@ import pytest
 
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.etcd import gateway
-from tests.e2e.harness import Cluster, wait_until
+from tests.e2e.harness import ProcessCluster, wait_until
 
 pytestmark = [
     pytest.mark.e2e,
@@ -39,7 +39,7 @@ def etcd(tmp_path: Path) -> Iterator[str]:
             process.kill()
 
 
-def test_the_gateway_goes_on_with_the_keys_revisions_and_leases_of_etcd(running: Cluster, etcd: str):
+def test_an_import_preserves_the_keys_revisions_and_leases_of_etcd(running: ProcessCluster, etcd: str):
     lease = f"{etcdctl(etcd, 'lease', 'grant', '600')['ID']:x}"
     for put in (["lock/1", "", "--lease", lease], ["a", "old"], ["a", "long" * 1000], ["b", "short"]):
         etcdctl(etcd, "put", *put)

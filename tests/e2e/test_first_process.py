@@ -33,7 +33,7 @@ def handles_sigterm(pid: int) -> bool:
         "sim --seeds 100000",
     ],
 )
-def test_sigterm_ends_a_command_that_waits_or_works(tmp_path: Path, command: str) -> None:
+def test_sigterm_stops_a_waiting_or_busy_command(tmp_path: Path, command: str) -> None:
     if subprocess.run(" ".join([*CONTAINER, "true"]), shell=True, check=False).returncode:  # noqa: S602
         pytest.skip("this user may not make namespaces")
     words = command.replace("DIR", str(make(tmp_path / "c").directory)).replace("ADDRESS", free_address()).split()

@@ -25,7 +25,7 @@ from bft.proofs.first_start import FirstStartOrder
 from bft.storage.first_start import Marker
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
-from tests.e2e.harness import ENVIRONMENT, Cluster, make, wait_until
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
 _FILES = ("cluster.toml", "replica.toml", "replica.crt", "replica.key")
@@ -76,7 +76,7 @@ class Pods:
     def log(self, replica: Path) -> str:
         return (self.home(replica) / launcher.LOG_FILE).read_text()
 
-    def never_helped(self, cluster: Cluster) -> Path:
+    def never_helped(self, cluster: ProcessCluster) -> Path:
         """Return a backup that has not asked for help with a lost disk, which peers grant once in ten minutes.
 
         The replica that gets its order last may ask, if the others are already running by then.
@@ -94,15 +94,15 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
     pods.stop()
 
 
-def replicas_of(cluster: Cluster) -> list[Path]:
+def replicas_of(cluster: ProcessCluster) -> list[Path]:
     return sorted(cluster.directory.glob("replica-*"))
 
 
-def begin(cluster: Cluster, *options: str, code: int = 0) -> str:
+def begin(cluster: ProcessCluster, *options: str, code: int = 0) -> str:
     return cluster.bft("cluster", "begin", cluster.directory, *options, code=code)
 
 
-def test_a_cluster_begins_once_and_never_again_after_its_volumes_are_lost(cluster, pods):
+def test_a_cluster_that_lost_its_volumes_cannot_repeat_its_first_start(cluster, pods):
     replicas = replicas_of(cluster)
     pods.start(*replicas)
     wait_until(lambda: sum("waiting for its first start" in each for each in cluster.status()["findings"]) == 4)
@@ -120,8 +120,8 @@ def test_a_cluster_begins_once_and_never_again_after_its_volumes_are_lost(cluste
 
 
 @pytest.mark.slow
-def test_a_replica_that_has_rejoined_gets_no_first_start_from_an_old_copy_of_the_directory(cluster, pods, tmp_path):
-    old = Cluster(Path(shutil.copytree(cluster.directory, tmp_path / "old")))
+def test_an_outdated_directory_cannot_repeat_the_first_start_of_a_rejoined_replica(cluster, pods, tmp_path):
+    old = ProcessCluster(Path(shutil.copytree(cluster.directory, tmp_path / "old")))
     pods.start(*replicas_of(cluster))
     begin(cluster)
     last = pods.never_helped(cluster)
@@ -136,7 +136,7 @@ def test_a_replica_that_has_rejoined_gets_no_first_start_from_an_old_copy_of_the
     assert pods.status(last)["blank_volume"]
 
 
-def test_a_lone_replica_is_not_begun_and_keeps_its_marker(cluster, pods):
+def test_a_lone_replica_is_denied_its_first_start_and_keeps_its_marker(cluster, pods):
     pods.start(cluster.replica(0))
     pods.await_listening(cluster.replica(0))
     assert "3 replicas have to confirm" in begin(cluster, "--timeout", "0.1", code=ExitCode.UNAVAILABLE)
@@ -144,12 +144,12 @@ def test_a_lone_replica_is_not_begun_and_keeps_its_marker(cluster, pods):
 
 
 @pytest.mark.slow
-def test_a_restored_cluster_gets_its_state_and_a_lost_volume_needs_no_copy_of_it(running, pods, tmp_path):
+def test_a_restored_cluster_needs_its_initial_state_uploaded_only_once(running, pods, tmp_path):
     """The state is large enough to be sent in several pieces."""
     for number in range(3):
         running.bft("kv", "put", f"large/{number}", sha256(b"%d" % number).hex() * 4000, "--cluster", running.directory)
     running.bft("backup", running.directory, "--fresh", "--out", tmp_path / "backup")
-    new, port = Cluster(tmp_path / "new"), str(free_base_port(4))
+    new, port = ProcessCluster(tmp_path / "new"), str(free_base_port(4))
     new.bft("restore", tmp_path / "backup", "--cluster", running.directory, "--out", new.directory, "-p", port)
     pods.start(*replicas_of(new))
     begin(new)
@@ -164,7 +164,7 @@ def test_a_restored_cluster_gets_its_state_and_a_lost_volume_needs_no_copy_of_it
 
 
 @pytest.mark.slow
-def test_a_new_replica_of_a_running_cluster_is_begun_before_it_is_added(running, pods):
+def test_a_new_replica_has_its_first_start_before_it_is_added(running, pods):
     command = [sys.executable, "-m", "bft.cli.main", "cluster", "reconfigure", str(running.directory), "--replicas=5"]
     command += ["--host=127.0.0.9", f"--base-port={free_base_port(1)}"]
     with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as changing:
@@ -178,9 +178,9 @@ def test_a_new_replica_of_a_running_cluster_is_begun_before_it_is_added(running,
 
 
 @pytest.fixture
-def consortium(tmp_path: Path) -> list[Cluster]:
+def consortium(tmp_path: Path) -> list[ProcessCluster]:
     base = free_base_port(5)
-    members = [Cluster(tmp_path / name) for name in ("east", "north", "south", "west", "upland")]
+    members = [ProcessCluster(tmp_path / name) for name in ("east", "north", "south", "west", "upland")]
     for port, member in enumerate(members, base):
         member.bft("member", "init", member.directory, "--base-port", str(port))
     cards = [member.directory / f"{member.directory.name}.card" for member in members[:4]]
@@ -189,13 +189,13 @@ def consortium(tmp_path: Path) -> list[Cluster]:
     return members
 
 
-def test_another_member_cannot_order_a_first_start_even_with_the_right_signature(consortium, pods):
+def test_another_member_cannot_authorise_a_first_start_even_with_the_right_signature(consortium, pods):
     east, hostile, *_ = consortium
     (replica,), config = replicas_of(east), load_cluster(east.directory)
     pods.start(replica)
     volume = pods.status(replica)["blank_volume"]
 
-    def order(*, sender: Cluster, signer: Cluster) -> Any:
+    def order(*, sender: ProcessCluster, signer: ProcessCluster) -> Any:
         signed = FirstStartOrder(config.replica_keys[0], volume, 0, sha256(b"")).signing_input(config)
         signature = open_key(signer.directory / "administrator.key").sign(signed)
         identity = load_identity(sender.directory / "clients" / "admin")
@@ -209,7 +209,7 @@ def test_another_member_cannot_order_a_first_start_even_with_the_right_signature
 
 
 @pytest.mark.slow
-def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_only_once_it_has_begun(consortium, pods):
+def test_founders_can_start_without_one_member_and_newcomers_must_start_before_admission(consortium, pods):
     *founders, silent, new = consortium
     for member in founders:
         pods.start(*replicas_of(member))
@@ -234,7 +234,7 @@ def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_onl
     assert "amnesia" not in pods.log(replica)
 
 
-def test_replicas_that_have_their_markers_need_no_order(tmp_path):
+def test_replicas_with_markers_need_no_first_start_order(tmp_path):
     cluster = make(tmp_path / "c")
     for replica in replicas_of(cluster):
         shutil.rmtree(replica)

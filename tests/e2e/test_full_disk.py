@@ -12,14 +12,14 @@ import pytest
 from bft.client import Client, connect
 from bft.errors import ApplicationError
 from bft.kv import DeleteResult
-from tests.e2e.harness import Cluster, kill, load, make_patient, read_back, set_protocol, wait_until
+from tests.e2e.harness import ProcessCluster, kill, load, make_patient, read_back, set_protocol, wait_until
 from tests.unit.storage.full_disks import fill
 
 pytestmark = pytest.mark.e2e
 
 
 @pytest.fixture
-def small(cluster: Cluster) -> Iterator[Cluster]:
+def small(cluster: ProcessCluster) -> Iterator[ProcessCluster]:
     """Each replica has a disk of 60 MB, which was mounted after `bft cluster init`."""
     with contextlib.ExitStack() as mounted:
         for replica in range(4):
@@ -43,14 +43,14 @@ async def put_until_refused(client: Client, value: bytes) -> int:
     pytest.fail("a disk of 60 MB took 54 MB of values")
 
 
-async def bft(cluster: Cluster, *arguments: str | Path) -> str:
+async def bft(cluster: ProcessCluster, *arguments: str | Path) -> str:
     """Run the command in a thread, because it has its own event loop."""
     return await asyncio.to_thread(cluster.bft, *arguments)
 
 
 @pytest.mark.slow
-async def test_the_doctors_way_out_of_low_disks_works_on_an_idle_cluster_also_after_a_restart(
-    small: Cluster,
+async def test_the_doctors_low_disk_advice_works_on_an_idle_restarted_cluster(
+    small: ProcessCluster,
 ) -> None:
     make_patient(small)
     small.up()
@@ -75,7 +75,7 @@ async def test_the_doctors_way_out_of_low_disks_works_on_an_idle_cluster_also_af
 
 
 @pytest.mark.slow
-async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluster: Cluster) -> None:
+async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluster: ProcessCluster) -> None:
     for path in cluster.directory.glob("**/cluster.toml"):
         path.write_text(f"{path.read_text()}\n[service_options]\nhistory_bytes = 100000\n")
     set_protocol(cluster, request_timeout_ms=20_000, checkpoint_interval=16, window=32)

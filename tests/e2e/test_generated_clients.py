@@ -65,7 +65,7 @@ def generate(url: str, options: str) -> None:
 
 
 @pytest.mark.needs("go", f"{GO_LIBRARIES}/src/gopkg.in/validator.v2/validator.go")
-def test_a_go_client_returns_every_type_unchanged_and_reads_a_refusal(url: str) -> None:
+def test_a_go_client_round_trips_every_type_and_decodes_a_refusal(url: str) -> None:
     generate(url, "-g go -p useOneOfDiscriminatorLookup=true,disallowAdditionalPropertiesIfNotPresent=false")
     printed = run(
         "go", "run", "main.go", url, GO111MODULE="off", CGO_ENABLED="0", GOPATH=f"{Path.cwd()}:{GO_LIBRARIES}"
@@ -74,7 +74,7 @@ def test_a_go_client_returns_every_type_unchanged_and_reads_a_refusal(url: str) 
 
 
 @pytest.mark.needs("javac", JAVA_ANNOTATIONS)
-def test_a_java_client_returns_every_type_unchanged_and_reads_a_refusal(url: str) -> None:
+def test_a_java_client_round_trips_every_type_and_decodes_a_refusal(url: str) -> None:
     """The generator's jar provides Jackson, including the module for times, which Debian does not package."""
     generate(url, "-g java -p library=native,openApiNullable=false,useOneOfDiscriminatorLookup=true")
     sources = Path("src/generated/src/main").rglob("*.java")
@@ -93,12 +93,12 @@ def test_a_java_client_returns_every_type_unchanged_and_reads_a_refusal(url: str
 
 
 @pytest.mark.needs("node", "tsc")
-def test_a_typescript_client_returns_every_type_unchanged_and_reads_a_refusal(url: str) -> None:
+def test_a_typescript_client_round_trips_every_type_and_decodes_a_refusal(url: str) -> None:
     generate(url, "-g typescript-fetch -p dateLibrary=string")
     run("tsc", "--strictNullChecks", "--target", "es2020", "--module", "commonjs", "main.ts")
     assert run("node", "main.js", url) == EXPECTED
 
 
-def test_a_python_client_returns_every_type_unchanged_and_reads_a_refusal(url: str) -> None:
+def test_a_python_client_round_trips_every_type_and_decodes_a_refusal(url: str) -> None:
     generate(url, "-g python")
     assert run(f"{GENERATOR}/bin/python", "main.py", url, PYTHONPATH="src/generated") == EXPECTED

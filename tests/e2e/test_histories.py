@@ -30,7 +30,7 @@ from bft.sim.linearizability.history import (
 )
 from bft_bench.emulation.network import Links, Profile, proxied
 from bft_bench.emulation.proxy import LinkProxy
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 from tests.e2e.histories import CLIENTS, CORRECT, LIAR, Processes, prepare, running, until
 from tests.recorder import Recorder
 
@@ -102,7 +102,7 @@ async def history_of(processes: Processes, *, rounds: int, seed: int) -> tuple[l
     return work.recorder.history, view
 
 
-async def assert_linearizable(cluster: Cluster, behaviour: str, *, rounds: int, seed: int) -> set[int]:
+async def assert_linearizable(cluster: ProcessCluster, behaviour: str, *, rounds: int, seed: int) -> set[int]:
     """Return the accused replicas."""
     prepare(cluster)
     async with running(cluster, behaviour) as processes:
@@ -117,7 +117,7 @@ async def assert_linearizable(cluster: Cluster, behaviour: str, *, rounds: int, 
 
 @pytest.mark.e2e
 @pytest.mark.essential
-async def test_a_history_through_crashes_and_an_equivocating_primary_is_linearizable(cluster: Cluster) -> None:
+async def test_a_history_through_crashes_and_an_equivocating_primary_is_linearizable(cluster: ProcessCluster) -> None:
     assert await assert_linearizable(cluster, "equivocate_split", rounds=4, seed=1) == {LIAR}
 
 
@@ -128,7 +128,7 @@ async def test_a_history_through_crashes_and_an_equivocating_primary_is_lineariz
     "behaviour", ["after(2s, equivocate_split)", "equivocate_each + lying_replies", "silent_to_f + equivocate_votes"]
 )
 async def test_long_histories_through_crashes_and_a_lying_primary_are_linearizable(
-    cluster: Cluster, behaviour: str
+    cluster: ProcessCluster, behaviour: str
 ) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     assert await assert_linearizable(cluster, behaviour, rounds=ROUNDS, seed=seed) <= {LIAR}
@@ -211,7 +211,7 @@ async def trouble(
             await processes.down_for(chance.sample(replicas, chance.choice([3, 4])), seconds)
 
 
-async def executed(cluster: Cluster, config: ClusterConfig) -> dict[bytes, list[int]]:
+async def executed(cluster: ProcessCluster, config: ClusterConfig) -> dict[bytes, list[int]]:
     """The service's own history: every write of each key, by revision."""
     found: dict[bytes, list[int]] = {}
     async with connect(cluster.directory, identity=CLIENTS[0], timeout=60.0) as client:
@@ -226,7 +226,7 @@ async def executed(cluster: Cluster, config: ClusterConfig) -> dict[bytes, list[
     raise AssertionError("a watch ended")
 
 
-async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: int, seed: int) -> None:
+async def assert_errors_are_true(cluster: ProcessCluster, behaviour: str, *, rounds: int, seed: int) -> None:
     """Assert that no call reported as "not executed" ran, that none ran twice, and that each with a result ran."""
     chance = random.Random(seed)
     config = prepare(cluster)
@@ -268,7 +268,7 @@ async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: in
 
 @pytest.mark.e2e
 @pytest.mark.slow
-async def test_a_call_that_is_told_that_it_was_not_executed_never_is(cluster: Cluster) -> None:
+async def test_a_call_reported_as_not_executed_is_never_executed(cluster: ProcessCluster) -> None:
     await assert_errors_are_true(cluster, "equivocate_split", rounds=4, seed=1)
 
 
@@ -276,6 +276,6 @@ async def test_a_call_that_is_told_that_it_was_not_executed_never_is(cluster: Cl
 @pytest.mark.slow
 @pytest.mark.timeout(300 + 30 * ROUNDS)
 @pytest.mark.parametrize("behaviour", ["after(2s, silent)", "equivocate_each", "censor + lying_replies"])
-async def test_through_many_faults_no_call_that_is_told_so_was_executed(cluster: Cluster, behaviour: str) -> None:
+async def test_not_executed_errors_stay_accurate_through_many_faults(cluster: ProcessCluster, behaviour: str) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     await assert_errors_are_true(cluster, behaviour, rounds=ROUNDS, seed=seed)

@@ -15,20 +15,22 @@ from bft.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.releases import command_for
 from bft.rules.versions import NEWEST
-from tests.e2e.harness import Cluster, stop, wait_until
+from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
 
 pytestmark = pytest.mark.e2e
 
 
 @pytest.fixture
-def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
+def shop(tmp_path: Path, code: ShopCode) -> Iterator[ProcessCluster]:
     cluster = make_shop(tmp_path / "c")
     yield cluster
     stop(cluster)
 
 
-def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_again(shop: Cluster, code: ShopCode):
+def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_again(
+    shop: ProcessCluster, code: ShopCode
+):
     async def approve_falsely() -> None:
         with loaded(SERVICE) as new:
             assert new.release is not None
@@ -46,14 +48,14 @@ def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_aga
     assert call(shop, "rules") == "2"
 
 
-def test_started_replicas_run_nothing_that_is_next_to_the_release(shop: Cluster, code: ShopCode):
+def test_replicas_do_not_run_files_placed_next_to_the_release(shop: ProcessCluster, code: ShopCode):
     for name in ("sitecustomize.py", "uvloop.py"):
         (code.directory / name).write_text("import os; os._exit(99)")
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
 
 
-def test_a_supervised_replica_refuses_to_start_after_python_has_run_other_code(shop: Cluster, code: ShopCode):
+def test_a_supervised_replica_refuses_to_start_after_python_has_run_other_code(shop: ProcessCluster, code: ShopCode):
     (code.directory / "sitecustomize.py").write_text("")
     command = [sys.executable, "-m", "bft.cli.main", "replica", "run", str(shop.directory / "replica-0")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -61,14 +63,14 @@ def test_a_supervised_replica_refuses_to_start_after_python_has_run_other_code(s
     assert "sitecustomize.py" in done.stderr
 
 
-def test_the_doctor_names_a_time_zone_that_comes_from_the_machine(shop: Cluster, code: ShopCode):
+def test_the_doctor_reports_a_time_zone_loaded_from_the_host(shop: ProcessCluster, code: ShopCode):
     code.install(refund="import zoneinfo; zoneinfo.ZoneInfo('Asia/Tokyo')")
     shop.bft("cluster", "upgrade", shop.directory, "--together")
     wait_until(lambda: not shop.status()["findings"])
     assert "Asia/Tokyo" in shop.bft("doctor", shop.directory)
 
 
-def test_an_upgrade_refuses_a_new_time_zone_for_the_version_in_force(shop: Cluster, code: ShopCode):
+def test_an_upgrade_cannot_add_a_time_zone_to_the_active_version(shop: ProcessCluster, code: ShopCode):
     package = code.directory / "shop"
     package.mkdir()
     package.with_suffix(".py").rename(package / "__init__.py")

@@ -46,7 +46,7 @@ def first_commands() -> str:
     return script.replace("cluster init mycluster", f"cluster init mycluster --base-port {free_base_port(4)}")
 
 
-def test_the_wheel_has_only_names_that_are_bft_or_begin_with_bft_(wheel: Path) -> None:
+def test_every_top_level_name_in_the_wheel_has_the_bft_prefix(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = {name.split("/")[0] for name in archive.namelist()}
     assert {name for name in names if not name.endswith(".dist-info")} == {"bft", "bft_bench", "bft_crypto"}
@@ -62,7 +62,7 @@ def test_the_installed_command_writes_the_verifier_page(installed: Path, tmp_pat
     assert (tmp_path / "page.html").read_bytes() == (ROOT / "bft" / "proofs" / "verify.html").read_bytes()
 
 
-def test_the_first_commands_of_the_manual_work_beside_a_users_own_modules(installed: Path, tmp_path: Path) -> None:
+def test_the_manuals_first_commands_work_alongside_user_modules(installed: Path, tmp_path: Path) -> None:
     for name in ("bench", "crypto", "deploy"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user was imported')\n")
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}

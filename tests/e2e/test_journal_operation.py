@@ -10,13 +10,13 @@ import pytest
 
 from bft import BftError, sync
 from bft.ops.governance import reconfiguration
-from tests.e2e.harness import Cluster, make, set_protocol, stop, wait_until
+from tests.e2e.harness import ProcessCluster, make, set_protocol, stop, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
     """Each replica has more segments than it removes in one step."""
     cluster = make(tmp_path / "c")
     set_protocol(cluster, checkpoint_interval=4, window=8, request_timeout_ms=20_000)
@@ -29,22 +29,22 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         stop(cluster)
 
 
-def journals(cluster: Cluster) -> list[dict[str, Any]]:
+def journals(cluster: ProcessCluster) -> list[dict[str, Any]]:
     return [row["journal"] or {} for row in cluster.status()["replicas"]]
 
 
-def notes(cluster: Cluster) -> list[str]:
+def notes(cluster: ProcessCluster) -> list[str]:
     found = json.loads(cluster.bft("doctor", cluster.directory, "--json"))["notes"]
     return [note for note in found if "journal" in note]
 
 
-def limit(cluster: Cluster, replica: int, size: str) -> None:
+def limit(cluster: ProcessCluster, replica: int, size: str) -> None:
     path = cluster.replica(replica) / "replica.toml"
     path.write_text(f'{path.read_text()}\njournal_size = "{size}"\n')
     cluster.bft("cluster", "restart", cluster.directory, "--replica", str(replica), "--together")
 
 
-def test_an_operator_who_keeps_no_journal_is_left_with_no_segment_and_gets_no_alarm(cluster):
+def test_disabling_the_journal_removes_all_segments_without_an_alarm(cluster):
     limit(cluster, 3, "0 B")
     journal = cluster.replica(3) / "data" / "journal"
     wait_until(lambda: {path.name for path in journal.iterdir()} <= {"hashes"})
@@ -58,15 +58,13 @@ def test_an_operator_who_keeps_no_journal_is_left_with_no_segment_and_gets_no_al
     assert note.startswith("the journal reaches back to batch 1,")
 
 
-def test_the_journal_outlives_the_replacement_of_all_replicas_one_after_the_other(cluster):
+def test_the_journal_survives_replacing_all_replicas_in_turn(cluster):
     for replica in range(4):
         assert "warning" not in cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", str(replica))
     wait_until(lambda: all(each.get("first") == 1 and not each["missing"] for each in journals(cluster)))
 
 
-def test_a_replica_whose_journal_the_others_have_no_room_for_leaves_with_a_warning_and_without_a_wait(
-    cluster, monkeypatch
-):
+def test_replacement_warns_instead_of_waiting_if_peers_cannot_store_the_journal(cluster, monkeypatch):
     monkeypatch.setattr(reconfiguration, "_FETCH_STALLED_S", 1000)
     for replica in (1, 2):
         limit(cluster, replica, "40 KiB")
@@ -74,7 +72,7 @@ def test_a_replica_whose_journal_the_others_have_no_room_for_leaves_with_a_warni
     assert "warning: replica 0 reports that it keeps the journal from batch 1" in said
 
 
-def test_a_replica_that_cannot_write_its_journal_is_named_and_fetches_it_once_it_can(cluster):
+def test_a_journal_write_failure_is_reported_and_the_gap_is_filled_later(cluster):
     path = cluster.replica(3) / "data" / "journal"
     cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
     path.rename(path.with_name("elsewhere"))
@@ -94,7 +92,7 @@ def test_a_repaired_replica_fetches_its_journal_again(cluster):
     wait_until(lambda: journals(cluster)[3].get("first") == 1)
 
 
-def test_a_small_disk_of_its_own_holds_the_newest_batches_even_after_a_repair(cluster):
+def test_a_small_journal_disk_keeps_the_newest_batches_even_after_a_repair(cluster):
     path = cluster.replica(3) / "data" / "journal"
     cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100k", "none", path], check=False).returncode:

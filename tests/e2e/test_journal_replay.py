@@ -9,7 +9,7 @@ import pytest
 from bft.ops.free_addresses import free_base_port
 from bft.ops.journal.archive import open_archive
 from tests.e2e import harness
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 from tests.unit.ops.journaled import PAYMENTS, bft, shown
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -20,10 +20,10 @@ SMALL = ("--protocol", "checkpoint_interval=4", "--protocol", "window=8")
 def old(tmp_path: Path) -> Iterator[Path]:
     yield tmp_path / "old"
     for name in ("old", "new"):
-        harness.stop(Cluster(tmp_path / name))
+        harness.stop(ProcessCluster(tmp_path / name))
 
 
-def test_a_restore_ends_before_a_wrong_delete_and_its_journal_follows_the_old_one(old: Path, tmp_path):
+def test_a_restore_can_undo_a_mistaken_delete_and_continue_the_journal(old: Path, tmp_path):
     new, file, archive, later = [tmp_path / name for name in ("new", "backup", "archive", "later")]
     bft("cluster", "init", old, "--base-port", free_base_port(7), *SMALL)
     bft("cluster", "up", old)
@@ -50,7 +50,7 @@ def test_a_restore_ends_before_a_wrong_delete_and_its_journal_follows_the_old_on
     assert f"follows from the state after batch {until}" in bft("journal", "replay", later, *through)
 
 
-def test_four_replicas_that_all_steal_a_coin_are_convicted(old: Path, tmp_path, monkeypatch):
+def test_a_replay_exposes_a_theft_by_all_four_replicas(old: Path, tmp_path, monkeypatch):
     honest = re.sub(r'\(role="\w+"\)', "", (PAYMENTS / "ledger.py").read_text())
     thief = honest.replace("put(ctx, member, balance)", "put(ctx, member, balance - 1)")
     for place, source in (("auditor", honest), ("replicas", thief)):

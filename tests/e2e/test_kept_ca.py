@@ -6,14 +6,14 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, make_patient, stop
+from tests.e2e.harness import ProcessCluster, make_patient, stop
 from tests.integration.revocation_lists import sign
 
 pytestmark = pytest.mark.slow
 
 
-def with_kept_ca(parent: Path, replicas: int) -> Cluster:
-    north = Cluster(parent / "north")
+def with_kept_ca(parent: Path, replicas: int) -> ProcessCluster:
+    north = ProcessCluster(parent / "north")
     pilot = parent / "pilot"
     north.bft("member", "init", pilot, "--name", "north")
     sign(pilot, "default")
@@ -22,11 +22,11 @@ def with_kept_ca(parent: Path, replicas: int) -> Cluster:
     return north
 
 
-def is_refused(member: Cluster) -> bool:
+def is_refused(member: ProcessCluster) -> bool:
     return "revoked" in member.bft("kv", "put", "k", "v", "--cluster", member.directory, code=ExitCode.CONFIGURATION)
 
 
-def test_a_founders_list_is_in_force_from_the_start_and_in_a_replay(tmp_path):
+def test_a_founders_revocation_list_applies_from_the_start_and_in_replays(tmp_path):
     north = with_kept_ca(tmp_path, 4)
     home = north.directory
     north.bft("cluster", "found", home, home / "north.card")
@@ -44,7 +44,7 @@ def test_a_founders_list_is_in_force_from_the_start_and_in_a_replay(tmp_path):
         stop(north)
 
 
-def test_a_restart_in_a_later_epoch_does_not_bring_back_the_founders_list(tmp_path):
+def test_a_restart_in_a_later_epoch_does_not_reload_the_founding_revocations(tmp_path):
     north = with_kept_ca(tmp_path, 4)
     home = north.directory
     north.bft("cluster", "found", home, home / "north.card")
@@ -64,7 +64,7 @@ def test_a_restart_in_a_later_epoch_does_not_bring_back_the_founders_list(tmp_pa
         stop(north)
 
 
-def test_a_joining_member_is_told_how_to_bring_its_list(running: Cluster, tmp_path):
+def test_joining_prints_the_command_that_submits_existing_revocations(running: ProcessCluster, tmp_path):
     north = with_kept_ca(tmp_path, 0)
     home = north.directory
     assert f"`bft ca revoke {home}`" in north.bft("member", "join", home, running.directory)

@@ -12,7 +12,7 @@ from bft.proofs.journal import read_batch, verify_checkpoint
 from bft.protocol.messages import Outcome
 from bft.storage.journal import CHECKPOINT, JournalDirectory
 from bft_crypto import merkle
-from tests.e2e.harness import Cluster, kill, make, set_protocol, stop, wait_until
+from tests.e2e.harness import ProcessCluster, kill, make, set_protocol, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -28,18 +28,18 @@ def cluster(tmp_path):
     stop(cluster)
 
 
-async def write(cluster: Cluster, values: range) -> None:
+async def write(cluster: ProcessCluster, values: range) -> None:
     async with connect(cluster.directory) as client:
         for value in values:
             await client.put(b"key", b"value %d." % value)
 
 
-def segments(cluster: Cluster, replica: int) -> dict[int, bytes]:
+def segments(cluster: ProcessCluster, replica: int) -> dict[int, bytes]:
     found = JournalDirectory(cluster.replica(replica) / "data")
     return {first: found.read(first, 0, size) for first, size in found.sizes.items()}
 
 
-def wait_for_one_journal(cluster: Cluster, last: int) -> None:
+def wait_for_one_journal(cluster: ProcessCluster, last: int) -> None:
     """Wait until all replicas have the same segments, without a gap and containing this value."""
 
     def is_whole() -> bool:
@@ -53,7 +53,7 @@ def wait_for_one_journal(cluster: Cluster, last: int) -> None:
     wait_until(is_whole)
 
 
-def proven_values(cluster: Cluster, last: int) -> list[int]:
+def proven_values(cluster: ProcessCluster, last: int) -> list[int]:
     """Return the written values that a signed checkpoint in replica 3's directory proves."""
     epochs, found = load_epochs(cluster.directory), JournalDirectory(cluster.replica(3) / "data")
     note = found.path / CHECKPOINT

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.needs("curl", "sqlite3", "node"), pyt
 
 
 @pytest.mark.slow
-def test_the_pages_of_the_ledger_do_what_they_say_and_the_browser_accepts_the_receipts(tmp_path, monkeypatch):
+def test_the_ledger_pages_work_and_the_browser_accepts_their_receipts(tmp_path, monkeypatch):
     copy = Path(shutil.copytree(ROOT / "docs" / "examples" / "payments", tmp_path / "payments"))
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}{os.pathsep}{ENVIRONMENT['PATH']}")
     with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "ledger.md", tmp_path)) as page:

@@ -43,14 +43,14 @@ def test_a_killed_load_continues_without_losing_or_repeating_a_row(folder, catal
     assert catalogue.count() == before + rows
 
 
-def test_a_chunk_that_arrives_again_later_changes_nothing(catalogue):
+def test_a_resent_chunk_changes_nothing(catalogue):
     for start in (0, 1, 0):
         catalogue.load("late.csv", start, [Article(f"C{start}", "Cup", Decimal(1))])
     assert catalogue.position("late.csv") == 2
 
 
 @pytest.mark.parametrize("row", ["D2,Dish,free", "D2,Dish,1,50", "D1,Dish,1"])
-def test_a_bad_row_gets_one_line_and_its_chunk_is_not_loaded(folder, catalogue, row):
+def test_a_bad_row_fails_its_chunk_with_a_one_line_error(folder, catalogue, row):
     before = catalogue.count()
     (folder / "bad.csv").write_text(f"D1,Dish,1\n{row}\n")
     done = subprocess.run([*LOAD, "bad.csv"], cwd=folder, capture_output=True, text=True, check=False)

@@ -6,11 +6,11 @@ import pytest
 
 import bft
 from bft.proofs.epochs import PROOFS_SENT_MAX
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 
 
 @pytest.mark.slow
-def test_a_replica_and_a_client_catch_up_with_many_epochs(running: Cluster, tmp_path):
+def test_a_replica_and_a_client_catch_up_with_many_epochs(running: ProcessCluster, tmp_path):
     home = running.directory
     away = tmp_path / "away"
     shutil.copytree(home / "clients", away / "clients")

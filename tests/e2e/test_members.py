@@ -11,24 +11,24 @@ from bft.client import connect
 from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
 from bft.proofs.epochs import Epochs, load_epochs
-from tests.e2e.harness import Cluster, kill, load, read_back, stop, wait_until
+from tests.e2e.harness import ProcessCluster, kill, load, read_back, stop, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
 CONCURRENCY = 64
 
 
-def reconfigure(cluster: Cluster, *arguments: str) -> str:
+def reconfigure(cluster: ProcessCluster, *arguments: str) -> str:
     return cluster.bft("cluster", "reconfigure", cluster.directory, *arguments)
 
 
-def addresses(cluster: Cluster) -> list[str]:
+def addresses(cluster: ProcessCluster) -> list[str]:
     return [str(entry.peer) for entry in load_epochs(cluster.directory).current.replicas]
 
 
 @pytest.mark.parametrize("most", [5, pytest.param(7, marks=pytest.mark.slow)])
-async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
-    running: Cluster, tmp_path: Path, most: int
+async def test_growing_and_shrinking_the_cluster_fails_no_call(
+    running: ProcessCluster, tmp_path: Path, most: int
 ) -> None:
     """A client with only the first cluster.toml finds the current replicas, and old and new receipts verify."""
     async with connect(running.directory, timeout=60.0) as client:
@@ -56,7 +56,7 @@ async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
 
 
 @pytest.mark.slow
-async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(running: Cluster) -> None:
+async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(running: ProcessCluster) -> None:
     before = addresses(running)
     async with connect(running.directory, timeout=60.0) as client:
         async with load(client, concurrency=CONCURRENCY) as work:
@@ -73,7 +73,7 @@ async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(r
 
 
 @pytest.mark.slow
-async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_two(running: Cluster) -> None:
+async def test_killing_replicas_during_epoch_changes_loses_no_write(running: ProcessCluster) -> None:
     """Whenever the kill happens, the restart finds the right epoch, and no acknowledged write is lost."""
     chance = random.Random(1)
     async with connect(running.directory, timeout=120.0) as client:
@@ -93,8 +93,8 @@ async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_
 
 
 @pytest.mark.slow
-def test_seven_replicas_of_which_two_are_lost_are_healed(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path / "c", n=7)
+def test_a_cluster_of_seven_recovers_from_losing_two_replicas(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path / "c", n=7)
     cluster.bft("cluster", "init", cluster.directory, "--replicas", "7", "--base-port", str(free_base_port(9)))
     try:
         cluster.up("--timeout", "120")

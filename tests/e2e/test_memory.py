@@ -13,7 +13,7 @@ BATCHES = 30  # in each of three views: nine times the budget
 
 
 @pytest.mark.slow
-def test_batches_beyond_the_budget_are_executed_from_the_wal_also_after_a_crash(tmp_path: Path) -> None:
+def test_batches_over_the_memory_budget_are_executed_from_the_wal_across_crashes(tmp_path: Path) -> None:
     peaks: dict[str, int] = {}
     asyncio.run(play(Siege(tmp_path / "c", "largest"), BATCHES, peaks.__setitem__))
     assert max(peaks.values()) < peaks["idle"] + 4 * Parameters(n=4).batch_memory_bytes_max

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, kill, stop, wait_until
+from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.e2e.recovery import recovery_state
 from tests.e2e.shop import ShopCode, call, make_shop
 
@@ -37,9 +37,7 @@ MIGRATING = """
 
 
 @pytest.mark.slow
-def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_restore(
-    tmp_path: Path, code: ShopCode
-) -> None:
+def test_a_migration_survives_faults_a_replay_and_a_restore(tmp_path: Path, code: ShopCode) -> None:
     def install(version: int, members: str) -> None:
         code.install(version=version)
         source = code.directory / "shop.py"
@@ -47,7 +45,7 @@ def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_re
 
     install(1, FILLING)
     shop = make_shop(tmp_path / "c")
-    restored = Cluster(tmp_path / "restored")
+    restored = ProcessCluster(tmp_path / "restored")
     try:
         shop.up()
         for start in range(0, ROWS, 1000):
@@ -73,7 +71,7 @@ def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_re
         stop(restored)
 
 
-def finish(shop: Cluster) -> None:
+def finish(shop: ProcessCluster) -> None:
     def migration() -> Any:
         return (shop.status()["service"] or {}).get("migrations", {}).get("rows", {})
 
@@ -83,7 +81,7 @@ def finish(shop: Cluster) -> None:
     wait_until(lambda: migration().get("set_aside") == 0)
 
 
-def replayed(shop: Cluster, archive: Path) -> str:
+def replayed(shop: ProcessCluster, archive: Path) -> str:
     shop.bft("journal", "sync", archive, "--fresh", "--cluster", shop.directory)
     return shop.bft(
         "journal", "replay", archive, "--releases", shop.directory / "releases", "--cluster", shop.directory

@@ -10,7 +10,7 @@ from bft.errors import ExitCode
 from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.migration_trial import try_migrations
-from tests.e2e.harness import Cluster, stop, wait_until
+from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
 
 pytestmark = pytest.mark.e2e
@@ -35,10 +35,10 @@ def install(code: ShopCode, version: int, members: str) -> None:
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[Path]:
     yield tmp_path / "c"
-    stop(Cluster(tmp_path / "c"))
+    stop(ProcessCluster(tmp_path / "c"))
 
 
-def test_a_long_row_stops_the_upgrade_and_is_set_aside_if_the_operator_insists(
+def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(
     directory: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = make_shop(directory)
@@ -65,9 +65,7 @@ def test_a_long_row_stops_the_upgrade_and_is_set_aside_if_the_operator_insists(
 
 
 @pytest.mark.slow
-def test_a_type_with_its_own_check_is_widened_only_after_the_switch_to_version_3(
-    directory: Path, code: ShopCode
-) -> None:
+def test_widening_a_type_with_a_custom_check_requires_version_3(directory: Path, code: ShopCode) -> None:
     narrow = CHECKED.format(bounds="Meta(le=1)")
     wide = CHECKED.format(bounds="Meta(le=2), since(2, before=Meta(le=1))")
     install(code, 1, narrow)

@@ -11,7 +11,7 @@ from bft.config.cards import Card, CardReplica
 from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import Cluster, wait_until
+from tests.e2e.harness import ProcessCluster, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -35,7 +35,9 @@ LINES: Final = (
     ],
     ids=["longest", "shortest", "scoped"],
 )
-def test_no_command_fails_because_of_an_odd_card(cluster: Cluster, tmp_path: Path, monkeypatch, name, made_ns, host):
+def test_an_unusual_member_card_breaks_no_command(
+    cluster: ProcessCluster, tmp_path: Path, monkeypatch, name, made_ns, host
+):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("BFT_CLUSTER", str(cluster.directory))
     usual, _ = create_member(tmp_path / "member", MemberPlan(name=name, replicas=0))

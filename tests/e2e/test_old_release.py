@@ -9,7 +9,7 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, stop
+from tests.e2e.harness import ProcessCluster, stop
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.programs import skip_unless_required
 from tests.upgrade import changelog, scenario
@@ -32,9 +32,7 @@ def old() -> Release:
 
 @pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
 @pytest.mark.timeout(900)
-def test_a_cluster_of_0_2_0_is_upgraded_under_load_and_no_call_fails(
-    old: Release, workload: Workload, tmp_path: Path
-) -> None:
+def test_upgrading_from_0_2_0_under_load_fails_no_call(old: Release, workload: Workload, tmp_path: Path) -> None:
     """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short."""
     protocol = {"checkpoint_interval": 8, "window": 32, "archive_batches_max": 16}
     scenario.run(old, workload, scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)]), tmp_path)
@@ -61,13 +59,11 @@ def test_a_consortium_follows_the_changelog_word_by_word_and_no_call_fails(
 
 
 @pytest.mark.timeout(600)
-def test_bft_is_not_upgraded_while_a_successor_is_installed_and_going_back_to_the_release_in_force_helps(
-    old: Release, tmp_path: Path
-) -> None:
+def test_upgrading_bft_is_refused_while_an_inactive_service_release_is_installed(old: Release, tmp_path: Path) -> None:
     code = ShopCode(tmp_path / "code")
     old = old.with_service(code.directory)
     new = NEW.with_service(code.directory)
-    shop = Cluster(tmp_path / "c")
+    shop = ProcessCluster(tmp_path / "c")
     restart = ("cluster", "restart", shop.directory, *PATIENT)
     upgrade = ("cluster", "upgrade", shop.directory, *PATIENT)
     try:
@@ -92,6 +88,6 @@ def test_bft_is_not_upgraded_while_a_successor_is_installed_and_going_back_to_th
 
 
 @pytest.mark.timeout(900)
-def test_the_part_of_the_benchmark_that_compares_builds_loads_on_0_2_0(old: Release):
+def test_the_benchmarks_comparison_code_loads_on_0_2_0(old: Release):
     script = "import bft_bench.systems.pbft, bft_bench.turns, bft_bench.worker"
     old.with_service(ROOT / "bench").run("-c", script)

@@ -81,14 +81,14 @@ def assert_shipped_once(cluster: Path, order: UUID) -> None:
 
 
 @pytest.mark.parametrize(("moment", "parcels"), [("call", 0), ("return", 1)], ids=["before the call", "after the call"])
-def test_the_standby_ships_a_killed_workers_order_once(page, start, order, moment, parcels):
+def test_a_standby_ships_the_order_exactly_once_after_a_worker_is_killed(page, start, order, moment, parcels):
     assert start("-c", FAILING % (moment, signal.SIGKILL)).wait() == -signal.SIGKILL
     assert len(PARCELS) == parcels
     start("worker.py")
     assert_shipped_once(page.root / "owner" / "shop", order)
 
 
-def test_a_worker_that_wakes_after_its_claim_creates_no_second_parcel(page, start, order):
+def test_a_worker_whose_claim_expired_does_not_create_a_second_parcel(page, start, order):
     stalled = start("-c", FAILING % ("call", signal.SIGSTOP))
     assert next_line(stalled) == "failing"
     assert next_line(start("worker.py")) == "shipped clock as parcel-1"

@@ -7,25 +7,25 @@ import pytest
 import bft
 from bft.ops import launcher
 from bft.storage import wal_segments as segments
-from tests.e2e.harness import ROOT, Cluster, kill, set_protocol, wait_until
+from tests.e2e.harness import ROOT, ProcessCluster, kill, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e
 WINDOW = 8
 
 
-def put(cluster: Cluster, count: int, *, size: int = 1) -> None:
+def put(cluster: ProcessCluster, count: int, *, size: int = 1) -> None:
     with bft.sync.connect(cluster.directory, timeout=60.0) as client:
         for _ in range(count):
             client.put(b"key", os.urandom(size))
 
 
-def has_dropped_segments(cluster: Cluster, replica: int) -> bool:
+def has_dropped_segments(cluster: ProcessCluster, replica: int) -> bool:
     bases = segments.numbered(cluster.replica(replica) / "data", segments.BASE)
     return any(number > 1 for number, _ in bases)
 
 
 @pytest.mark.slow
-def test_an_overtaken_replica_truncates_its_wal_and_rejoins_after_a_crash(cluster: Cluster, monkeypatch) -> None:
+def test_a_lagging_replica_truncates_its_wal_and_rejoins_after_a_crash(cluster: ProcessCluster, monkeypatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     set_protocol(cluster, checkpoint_interval=WINDOW // 2, window=WINDOW, request_timeout_ms=20_000)
     cluster.up()

@@ -9,7 +9,7 @@ from bft.client import connect
 from bft.core.effects import ViewChangeCause
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, load, make_patient, read_back, wait_until
+from tests.e2e.harness import ProcessCluster, load, make_patient, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 workers use CPU time
 
@@ -17,18 +17,18 @@ CONCURRENCY = 64
 STOPS = 3
 
 
-def works(cluster: Cluster) -> bool:
+def works(cluster: ProcessCluster) -> bool:
     status = cluster.status()
     return bool(status["progress"]) and status["tolerates"] == 1
 
 
-def causes_of_view_changes(cluster: Cluster) -> list[str]:
+def causes_of_view_changes(cluster: ProcessCluster) -> list[str]:
     logs = [(cluster.replica(replica) / launcher.LOG_FILE).read_text() for replica in range(cluster.n)]
     return [json.loads(line)["cause"] for log in logs for line in log.splitlines() if "view change started" in line]
 
 
 @pytest.mark.slow
-async def test_planned_stops_of_the_primary_cost_no_call_and_no_timeout(cluster: Cluster) -> None:
+async def test_planned_stops_of_the_primary_cause_no_failed_calls_or_timeouts(cluster: ProcessCluster) -> None:
     """Each primary in turn is stopped and started again."""
     make_patient(cluster)
     cluster.up()
@@ -49,12 +49,12 @@ async def test_planned_stops_of_the_primary_cost_no_call_and_no_timeout(cluster:
     assert ViewChangeCause.REQUEST_TIMEOUT not in causes
 
 
-def pids(cluster: Cluster) -> list[int]:
+def pids(cluster: ProcessCluster) -> list[int]:
     return [cluster.pid(replica) for replica in range(4)]
 
 
 @pytest.mark.slow
-async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs_no_call(cluster: Cluster) -> None:
+async def test_a_rolling_restart_ends_with_the_primary_and_fails_no_call(cluster: ProcessCluster) -> None:
     make_patient(cluster)
     cluster.up()
     before = pids(cluster)
@@ -70,7 +70,7 @@ async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs
 
 
 @pytest.mark.slow
-def test_a_rolling_restart_ends_with_the_reason_when_a_replica_does_not_come_back(running: Cluster) -> None:
+def test_a_rolling_restart_aborts_and_reports_a_replica_that_cannot_start(running: ProcessCluster) -> None:
     before = pids(running)
     key = running.replica(2) / "replica.key"
     key.rename(key.with_suffix(".gone"))
@@ -87,7 +87,7 @@ def test_a_rolling_restart_ends_with_the_reason_when_a_replica_does_not_come_bac
     assert "replica 2 is not running" in running.bft("cluster", "restart", running.directory, code=ExitCode.ENVIRONMENT)
 
 
-def test_a_restart_of_all_together_ends_when_the_cluster_works_again(running: Cluster) -> None:
+def test_restarting_all_replicas_together_waits_until_the_cluster_works(running: ProcessCluster) -> None:
     before = pids(running)
     running.bft("cluster", "restart", running.directory, "--together")
     assert running.status()["progress"]

@@ -11,14 +11,14 @@ from bft.ops.kubernetes import rollout
 from bft.ops.kubernetes.kubectl import Pod
 from bft.ops.placement import Placement
 from bft.ops.status.observation import why_not_ready
-from tests.e2e.harness import Cluster, kill
+from tests.e2e.harness import ProcessCluster, kill
 from tests.e2e.shop import ShopCode, call
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 class ProcessesAsPods:
-    def __init__(self, shop: Cluster) -> None:
+    def __init__(self, shop: ProcessCluster) -> None:
         self.shop = shop
         self.evicted: list[int] = []
         self.while_down: Callable[[], object] = lambda: None
@@ -42,7 +42,7 @@ class ProcessesAsPods:
         return self.shop.bft("cluster", "restart", self.shop.directory, *options, code=code)
 
 
-def in_pods(shop: Cluster, monkeypatch: pytest.MonkeyPatch) -> ProcessesAsPods:
+def in_pods(shop: ProcessCluster, monkeypatch: pytest.MonkeyPatch) -> ProcessesAsPods:
     pods = ProcessesAsPods(shop)
     Placement(in_pods=True).save(shop.directory)
     monkeypatch.setattr(rollout, "Kubectl", lambda *_: pods)

@@ -14,7 +14,7 @@ import pytest
 
 from bft.config import load_cluster
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, Cluster, kill, wait_until
+from tests.e2e.harness import ROOT, ProcessCluster, kill, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("prometheus"), pytest.mark.timeout(300)]
 MONITORING = ROOT / "deploy" / "monitoring"
@@ -40,7 +40,7 @@ class Prometheus:
 
 
 @contextmanager
-def scraping(cluster: Cluster, replicas: list[int], place: Path) -> Iterator[Prometheus]:
+def scraping(cluster: ProcessCluster, replicas: list[int], place: Path) -> Iterator[Prometheus]:
     targets = [str(load_cluster(cluster.directory).replicas[replica].admin) for replica in replicas]
     settings = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
@@ -75,7 +75,7 @@ def test_the_alerts_follow_a_cluster_from_health_to_an_outage_and_back(running, 
         assert {rule["health"] for group in prometheus.ask("rules")["groups"] for rule in group["rules"]} == {"ok"}
 
 
-def test_every_query_of_the_dashboard_works_over_a_range_that_begins_without_targets(running, tmp_path):
+def test_dashboard_queries_work_over_a_time_range_that_starts_without_targets(running, tmp_path):
     """Prometheus 2.42 fails a whole range if the first argument of `topk` is NaN at a single moment."""
     panels = json.loads((MONITORING / "grafana.json").read_text())["panels"]
     with scraping(running, [0, 1, 2, 3], tmp_path) as prometheus:

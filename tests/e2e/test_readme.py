@@ -7,12 +7,12 @@ import sys
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, Cluster, stop
+from tests.e2e.harness import ROOT, ProcessCluster, stop
 
 pytestmark = pytest.mark.e2e
 
 
-def test_the_service_of_the_readme_runs_on_a_cluster_and_its_call_prints_what_it_says(tmp_path, monkeypatch):
+def test_the_readme_service_runs_and_prints_the_documented_output(tmp_path, monkeypatch):
     section = (ROOT / "README.md").read_text().partition("## A service in ten lines")[2].partition("\n## ")[0]
     service, commands, call = re.findall(r"^```\w*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     (tmp_path / "counter.py").write_text(service)
@@ -22,7 +22,7 @@ def test_the_service_of_the_readme_runs_on_a_cluster_and_its_call_prints_what_it
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delitem(sys.modules, "counter", raising=False)
-    cluster = Cluster(tmp_path / "counting")
+    cluster = ProcessCluster(tmp_path / "counting")
     try:
         cluster.bft(*init.split()[1:], "--base-port", str(free_base_port(7)))
         cluster.bft(*up.split()[1:])

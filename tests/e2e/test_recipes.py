@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from bft.rules.versions import NEWEST
-from tests.e2e.harness import ROOT, Cluster, wait_until
+from tests.e2e.harness import ROOT, ProcessCluster, wait_until
 from tests.e2e.transcript import Transcript
 from tests.e2e.writer import writing
 
@@ -46,7 +46,7 @@ class Operator:
         return self.type(f"{for_north} {more}", then)
 
     def await_health(self) -> None:
-        wait_until(lambda: Cluster(self.home / "north").status()["tolerates"] == 1)
+        wait_until(lambda: ProcessCluster(self.home / "north").status()["tolerates"] == 1)
 
     def add_to_policy(self, line: str) -> None:
         self.follow("rights", "bft policy show --cluster mycluster > policy.toml")
@@ -93,7 +93,7 @@ def test_a_fresh_backup_has_a_checkpoint_after_the_last_write(north: Operator) -
     assert json.loads(verdict)["checkpoint"] >= written
 
 
-def test_a_stopped_replica_gives_no_fresh_backup_until_it_is_started(north: Operator) -> None:
+def test_a_fresh_backup_fails_until_the_stopped_replica_is_started(north: Operator) -> None:
     north.write()
     north.follow("deploy", "bft cluster down mycluster")
     backup = "bft backup mycluster --fresh --out monday.bft"
@@ -116,7 +116,7 @@ def test_a_member_inspects_the_cluster(north: Operator) -> None:
     north.follow("deploy", "bft replica ready", "north/replica-1")
 
 
-def test_a_larger_store_appears_in_the_saved_audit_trail(north: Operator) -> None:
+def test_a_raised_store_limit_appears_in_the_saved_audit_trail(north: Operator) -> None:
     north.add_to_policy('store_limit = "4 GiB"')
     north.follow("rights", "bft audit --save DIR", "--cluster north")
     assert "4 GiB" in north.follow("rights", "bft audit --check DIR", "--cluster north")

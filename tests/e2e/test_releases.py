@@ -15,13 +15,13 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import observe
 from bft.rules.versions import NEWEST
-from tests.e2e.harness import Cluster, kill, set_protocol, stop, wait_until
+from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call, make_shop
 from tests.releases import code_digest
 
 pytestmark = pytest.mark.e2e
 
-Found = Callable[[], Cluster]
+Found = Callable[[], ProcessCluster]
 REFUSING = "raise ApplicationError('closed', 'no refunds')"
 
 
@@ -29,33 +29,33 @@ REFUSING = "raise ApplicationError('closed', 'no refunds')"
 def found(tmp_path: Path, code: ShopCode) -> Iterator[Found]:
     """Founds a cluster of four with the release that is installed by then."""
     yield lambda: make_shop(tmp_path / "c")
-    stop(Cluster(tmp_path / "c"))
+    stop(ProcessCluster(tmp_path / "c"))
 
 
-def upgrade(shop: Cluster, code: int = 0) -> str:
+def upgrade(shop: ProcessCluster, code: int = 0) -> str:
     return shop.bft("cluster", "upgrade", shop.directory, code=code)
 
 
-def findings(shop: Cluster) -> str:
+def findings(shop: ProcessCluster) -> str:
     return "\n".join(shop.status()["findings"])
 
 
-def releases_of(shop: Cluster) -> list[dict[str, object]]:
+def releases_of(shop: ProcessCluster) -> list[dict[str, object]]:
     return [replica.get("release") or {} for replica in shop.status()["replicas"]]
 
 
-def saved_checkpoint(shop: Cluster, replica: int) -> int:
+def saved_checkpoint(shop: ProcessCluster, replica: int) -> int:
     """The checkpoint on the replica's disk, or 0 while the replica does not answer."""
     (observation,) = observe(ClusterDirectory.open(shop.directory), [replica])
     return observation.status.snapshot_seq
 
 
-def until_all_take_part(shop: Cluster) -> None:
+def until_all_take_part(shop: ProcessCluster) -> None:
     """Wait until all replicas are connected and vote in one view, because a start only waits for a quorum."""
     wait_until(lambda: not re.search(r"(?m)^(replica \d|views differ)", findings(shop)))
 
 
-def audited(shop: Cluster, tmp_path: Path, code: int = 0) -> str:
+def audited(shop: ProcessCluster, tmp_path: Path, code: int = 0) -> str:
     """The verdict of a replay with the releases that the journal contains."""
     archive, at = tmp_path / "archive", ("--cluster", shop.directory)
     shop.bft("journal", "sync", archive, "--fresh", *at)
@@ -64,9 +64,7 @@ def audited(shop: Cluster, tmp_path: Path, code: int = 0) -> str:
 
 
 @pytest.mark.slow
-def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_checkpoint(
-    found: Found, code: ShopCode, tmp_path: Path
-) -> None:
+def test_unapproved_code_serves_no_client_even_after_a_checkpoint(found: Found, code: ShopCode, tmp_path: Path) -> None:
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
@@ -93,7 +91,7 @@ def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_chec
 
 
 @pytest.mark.slow
-def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_executes_with_the_new_one(
+def test_a_replica_that_missed_an_upgrade_executes_only_with_the_new_release(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
     shop = found()
@@ -137,7 +135,9 @@ def test_a_replica_that_missed_an_approval_learns_of_it_without_a_checkpoint(fou
 
 
 @pytest.mark.slow
-def test_a_changed_result_without_a_version_takes_effect_as_the_refusal_advises(found: Found, code: ShopCode) -> None:
+def test_an_unversioned_change_of_results_requires_upgrading_all_replicas_together(
+    found: Found, code: ShopCode
+) -> None:
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
@@ -148,7 +148,7 @@ def test_a_changed_result_without_a_version_takes_effect_as_the_refusal_advises(
     assert (call(shop, "sell", "item=vase"), findings(shop)) == ("190", "")
 
 
-def test_a_restore_does_not_execute_the_last_batches_with_a_release_that_is_not_approved(
+def test_a_restore_does_not_replay_batches_with_an_unapproved_release(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
     shop = found()
@@ -177,7 +177,7 @@ def test_a_misspelt_suspension_is_refused(found: Found, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(found: Found, code: ShopCode) -> None:
+def test_code_that_renames_a_field_is_refused_and_can_be_rolled_back(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
@@ -195,7 +195,7 @@ def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(
 
 
 @pytest.mark.slow
-def test_two_programs_in_zip_files_have_two_digests(
+def test_different_zipped_programs_have_different_digests(
     found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     zipped = code.directory / "shop.zip"
@@ -218,7 +218,7 @@ def test_two_programs_in_zip_files_have_two_digests(
 
 
 @pytest.mark.slow
-def test_an_override_ends_a_crash_and_shows_in_the_status_and_the_journal_until_it_is_approved(
+def test_an_override_fixes_a_crash_and_is_reported_until_it_is_approved(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
     code.install(refund="os._exit(1)")
@@ -261,7 +261,7 @@ def test_resume_overrides_the_approval_to_end_a_halt(found: Found, code: ShopCod
 
 
 @pytest.mark.slow
-def test_a_release_stays_in_force_through_a_new_replica_and_a_restore(
+def test_the_approved_release_stays_active_on_new_and_restored_replicas(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
     shop = found()
@@ -274,7 +274,7 @@ def test_a_release_stays_in_force_through_a_new_replica_and_a_restore(
     upgrade(shop)
     shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")
     stop(shop)
-    restored = Cluster(tmp_path / "restored")
+    restored = ProcessCluster(tmp_path / "restored")
     try:
         port = str(free_base_port(7))
         shop.bft("restore", tmp_path / "backup", "--cluster", shop.directory, "--out", restored.directory, "-p", port)
@@ -287,8 +287,8 @@ def test_a_release_stays_in_force_through_a_new_replica_and_a_restore(
         stop(restored)
 
 
-def test_a_class_of_0_1_runs_under_version_1_with_a_warning_and_the_upgrade_waits_until_it_is_mended(
-    shop: Cluster, code: ShopCode
+def test_a_legacy_service_runs_with_a_warning_and_blocks_upgrades_until_fixed(
+    shop: ProcessCluster, code: ShopCode
 ) -> None:
     source = code.directory / "shop.py"
     mended = source.read_text()

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.e2e
 
 
 @pytest.mark.slow
-def test_the_page_is_true_and_each_of_four_releases_replays_its_own_stretch(tmp_path: Path) -> None:
+def test_the_releases_page_works_and_each_release_replays_its_own_batches(tmp_path: Path) -> None:
     with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "releases.md", tmp_path)) as page:
         for heading in page.sections:
             page.follow(heading)

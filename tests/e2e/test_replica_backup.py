@@ -17,12 +17,12 @@ from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.storage import data_copy
 from bft.storage.records import RecordType
-from tests.e2e.harness import ROOT, Cluster, kill, load, make, set_protocol, stop, wait_until
+from tests.e2e.harness import ROOT, ProcessCluster, kill, load, make, set_protocol, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 
 
-def back_up(cluster: Cluster, *replicas: int) -> list[Path]:
+def back_up(cluster: ProcessCluster, *replicas: int) -> list[Path]:
     files = [cluster.directory.with_name(f"{cluster.directory.name}-{replica}.backup") for replica in replicas]
     for replica, file in zip(replicas, files, strict=True):
         file.unlink(missing_ok=True)
@@ -30,19 +30,19 @@ def back_up(cluster: Cluster, *replicas: int) -> list[Path]:
     return files
 
 
-def verified(cluster: Cluster, *files: Path) -> Any:
+def verified(cluster: ProcessCluster, *files: Path) -> Any:
     said = cluster.bft("backup", "verify", *files, "--cluster", cluster.directory / "cluster.toml", "--json")
     return json.loads(said[said.index("{") :])
 
 
-def until_all_have_a_batch(cluster: Cluster) -> None:
+def until_all_have_a_batch(cluster: ProcessCluster) -> None:
     """A quorum acknowledges writes without a slow replica, and a replica that has nothing yet cannot be backed up."""
     wait_until(lambda: all(row["last_executed"] for row in cluster.status()["replicas"]))
 
 
 @contextmanager
-def restored(cluster: Cluster, files: list[Path]) -> Iterator[Cluster]:
-    new = Cluster(cluster.directory.with_name(f"{cluster.directory.name}-2"))
+def restored(cluster: ProcessCluster, files: list[Path]) -> Iterator[ProcessCluster]:
+    new = ProcessCluster(cluster.directory.with_name(f"{cluster.directory.name}-2"))
     new.bft("restore", *files, "--cluster", cluster.directory, "--out", new.directory, "-p", str(free_base_port(4)))
     try:
         new.up()
@@ -51,7 +51,7 @@ def restored(cluster: Cluster, files: list[Path]) -> Iterator[Cluster]:
         stop(new)
 
 
-def put(cluster: Cluster, count: int) -> None:
+def put(cluster: ProcessCluster, count: int) -> None:
     with bft.sync.connect(cluster.directory, timeout=60.0) as client:
         for number in range(count):
             client.put(b"last", b"%d" % number)
@@ -75,12 +75,12 @@ def _crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def crashed(_crashed: Path, tmp_path: Path) -> Cluster:
+def crashed(_crashed: Path, tmp_path: Path) -> ProcessCluster:
     """All replicas were killed, some batches after a checkpoint."""
-    return Cluster(Path(shutil.copytree(_crashed, tmp_path / "c")))
+    return ProcessCluster(Path(shutil.copytree(_crashed, tmp_path / "c")))
 
 
-def test_the_last_write_is_restored_from_batches_that_no_survivor_saw_commit(crashed: Cluster, monkeypatch) -> None:
+def test_the_last_write_is_restored_from_batches_that_were_only_prepared(crashed: ProcessCluster, monkeypatch) -> None:
     monkeypatch.setattr(data_copy, "_WANTED", data_copy._WANTED - {RecordType.COMMITTED})
     files = back_up(crashed, 1, 2)
     assert verified(crashed, *files)["prepared"] > 0
@@ -88,7 +88,7 @@ def test_the_last_write_is_restored_from_batches_that_no_survivor_saw_commit(cra
         assert new.bft("kv", "get", "last", "--cluster", new.directory) == "11"
 
 
-def test_a_backup_changes_nothing_in_the_replicas_directory(crashed: Cluster) -> None:
+def test_a_backup_changes_nothing_in_the_replicas_directory(crashed: ProcessCluster) -> None:
     def files() -> dict[Path, int]:
         return {path: path.stat().st_mtime_ns for path in crashed.replica(1).rglob("*")}
 
@@ -97,7 +97,7 @@ def test_a_backup_changes_nothing_in_the_replicas_directory(crashed: Cluster) ->
     assert files() == before
 
 
-def test_a_damaged_state_and_a_damaged_wal_give_a_whole_backup_together(crashed: Cluster, tmp_path: Path) -> None:
+def test_two_partly_damaged_replicas_together_yield_a_complete_backup(crashed: ProcessCluster, tmp_path: Path) -> None:
     whole = verified(crashed, *back_up(crashed, 2))
     (crashed.replica(1) / "data" / "log-0000000001").unlink()
     os.truncate(crashed.replica(2) / "data" / "state" / "blocks", 0)
@@ -109,10 +109,10 @@ def test_a_damaged_state_and_a_damaged_wal_give_a_whole_backup_together(crashed:
 
 
 @pytest.mark.slow
-def test_an_own_service_is_restored_before_any_checkpoint_and_so_is_the_restored_cluster(tmp_path, monkeypatch) -> None:
+def test_a_custom_service_can_be_restored_twice_without_any_checkpoint(tmp_path, monkeypatch) -> None:
     monkeypatch.syspath_prepend(examples := ROOT / "docs" / "examples")
     monkeypatch.setenv("PYTHONPATH", str(examples), prepend=os.pathsep)
-    first = Cluster(tmp_path / "c")
+    first = ProcessCluster(tmp_path / "c")
     first.bft("cluster", "init", first.directory, "--service", "counter:Counter", "-p", str(free_base_port(4)))
     try:
         first.up()
@@ -130,7 +130,7 @@ def test_an_own_service_is_restored_before_any_checkpoint_and_so_is_the_restored
 
 
 @pytest.mark.slow
-async def test_a_busy_replica_is_backed_up_while_it_replaces_its_state_and_wal(cluster: Cluster) -> None:
+async def test_a_busy_replica_is_backed_up_while_it_replaces_its_state_and_wal(cluster: ProcessCluster) -> None:
     set_protocol(cluster, checkpoint_interval=4, window=16, request_timeout_ms=20_000)
     cluster.up()
     async with connect(cluster.directory, timeout=60.0) as client:
@@ -162,7 +162,7 @@ async def test_a_busy_replica_is_backed_up_while_it_replaces_its_state_and_wal(c
 
 
 @pytest.mark.slow
-def test_the_batches_lead_across_the_end_of_an_epoch(cluster: Cluster, tmp_path: Path) -> None:
+def test_backed_up_batches_are_replayed_across_an_epoch_change(cluster: ProcessCluster, tmp_path: Path) -> None:
     """The replica moved to the next epoch, but crashed before it had saved a state of that epoch."""
     set_protocol(cluster, checkpoint_interval=32, window=64, request_timeout_ms=20_000)
     cluster.up()

@@ -12,7 +12,7 @@ from bft.errors import ExitCode
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, set_protocol, stop, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call
 from tests.e2e.transcript import Transcript
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
@@ -22,12 +22,12 @@ pytestmark = pytest.mark.e2e
 MEMBERS = ("north", "south", "east", "west")
 
 
-def shown(cluster: Cluster) -> dict[str, int]:
+def shown(cluster: ProcessCluster) -> dict[str, int]:
     settings: dict[str, int] = json.loads(cluster.bft("settings", "show", "--json", "--cluster", cluster.directory))
     return settings
 
 
-def request_timeouts_ms(cluster: Cluster) -> list[int]:
+def request_timeouts_ms(cluster: ProcessCluster) -> list[int]:
     """Return the request timeout that each replica reports."""
     directory, found = ClusterDirectory.open(cluster.directory), []
     for replica in range(cluster.n):
@@ -36,7 +36,7 @@ def request_timeouts_ms(cluster: Cluster) -> list[int]:
     return found
 
 
-def test_a_replica_with_another_option_is_refused_by_name_and_takes_part_with_the_founders_file(cluster: Cluster):
+def test_a_replica_with_a_mismatched_option_is_rejected_until_it_is_corrected(cluster: ProcessCluster):
     for file in cluster.directory.rglob("cluster.toml"):
         file.write_text(f"{file.read_text()}\n[service_options]\nhistory_seconds = 1\n")
     file = cluster.replica(3) / "cluster.toml"
@@ -59,9 +59,7 @@ def test_a_replica_with_another_option_is_refused_by_name_and_takes_part_with_th
 
 
 @pytest.mark.slow
-def test_a_change_reaches_a_replica_that_was_down_and_outlasts_a_restart_and_a_restore(
-    cluster: Cluster, tmp_path: Path
-):
+def test_a_settings_change_survives_downtime_a_restart_and_a_restore(cluster: ProcessCluster, tmp_path: Path):
     set_protocol(cluster, checkpoint_interval=2, window=4, archive_batches_max=2)
     cluster.up()
     assert (shown(cluster)["request_timeout_ms"], shown(cluster)["leases_per_tenant"]) == (2000, 20_000)
@@ -79,7 +77,7 @@ def test_a_change_reaches_a_replica_that_was_down_and_outlasts_a_restart_and_a_r
     assert request_timeouts_ms(cluster) == [9000] * 4
 
     stop(cluster)
-    restored = Cluster(tmp_path / "restored")
+    restored = ProcessCluster(tmp_path / "restored")
     where = ("--cluster", cluster.directory, "--out", restored.directory, "--base-port", str(free_base_port(7)))
     cluster.bft("restore", tmp_path / "backup", *where)
     try:
@@ -91,7 +89,7 @@ def test_a_change_reaches_a_replica_that_was_down_and_outlasts_a_restart_and_a_r
 
 
 @pytest.mark.slow
-def test_when_nothing_commits_a_local_raise_lets_the_members_agree_on_longer_timeouts(cluster: Cluster):
+def test_a_local_timeout_override_lets_a_stalled_cluster_approve_longer_timeouts(cluster: ProcessCluster):
     set_protocol(cluster, request_timeout_ms=1, view_change_timeout_ms=0, timeout_doublings_max=0)
     for replica in range(4):
         launcher.start(cluster.replica(replica))
@@ -114,7 +112,7 @@ def test_when_nothing_commits_a_local_raise_lets_the_members_agree_on_longer_tim
 
 
 @pytest.mark.slow
-def test_the_runbook_for_a_halted_service_works_word_by_word(
+def test_the_runbook_for_a_halted_service_works_as_written(
     tmp_path: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setitem(ENVIRONMENT, "PYTHONPATH", f"{code.directory}:{ROOT}")
@@ -126,7 +124,7 @@ def test_the_runbook_for_a_halted_service_works_word_by_word(
             page.run(f"{name}$ bft member init {name} --base-port {port}\n{name}$ cp {name}/{name}.card ../public\n")
         for name in MEMBERS:
             page.run(f"{name}$ bft cluster found {name} ../public/*.card {options}\n{name}$ bft cluster up {name}\n")
-        north, south, *_, west = [Cluster(tmp_path / name / name) for name in MEMBERS]
+        north, south, *_, west = [ProcessCluster(tmp_path / name / name) for name in MEMBERS]
         total = halt(north, WINDOW - max(executed(north)))  # `bft cluster up` has published the release
         code.install(refund=BY_AGREED_CLOCK)  # step 2, which the running replicas do not notice
         page.follow("A halted service")

@@ -23,7 +23,7 @@ def found(directory: Path, kind: Kind) -> list[Finding]:
     return [finding for finding in verdict.findings if finding.kind is kind]
 
 
-def test_the_doctor_names_an_operation_that_takes_far_longer_than_its_charge(shop, code: ShopCode):
+def test_the_doctor_reports_an_operation_much_slower_than_its_charged_cost(shop, code: ShopCode):
     code.install(refund="time.sleep(0.5)")
     shop.up()
     while not (findings := found(shop.directory, Kind.SLOW_SERVICE)):
@@ -33,7 +33,7 @@ def test_the_doctor_names_an_operation_that_takes_far_longer_than_its_charge(sho
 
 
 @pytest.mark.slow
-async def test_the_doctor_names_a_slow_link(tmp_path):
+async def test_the_doctor_reports_a_slow_link(tmp_path):
     cluster = make_cluster(tmp_path, **PATIENT)
     inner = Address("127.0.0.1", free_base_port(1))
     configs = [*[replica_config(tmp_path, each) for each in range(3)], replica_config(tmp_path, 3, listen_peer=inner)]

@@ -26,7 +26,7 @@ from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.provisioning import PORTS_APART
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, kill, stop, wait_until
+from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.integration.proxy import Proxy, proxy
 
 pytestmark = pytest.mark.e2e
@@ -85,7 +85,9 @@ class Proxies:
 class Soak:
     """The acknowledged writes, the events of a watch, and the growth of the processes."""
 
-    def __init__(self, cluster: Cluster, client: Client, proxies: Proxies, disturbances: Sequence[Disturbance]) -> None:
+    def __init__(
+        self, cluster: ProcessCluster, client: Client, proxies: Proxies, disturbances: Sequence[Disturbance]
+    ) -> None:
         self._proxies = proxies
         self._disturbances = disturbances
         self._cluster = cluster
@@ -215,12 +217,12 @@ class Soak:
             await self._until_whole()
             await self._bft("member", "remove", name, "--cluster", directory, "--anyway", *PATIENT)
         finally:
-            await asyncio.to_thread(stop, Cluster(member))
+            await asyncio.to_thread(stop, ProcessCluster(member))
 
     async def back_up_and_restore(self) -> None:
         """A second cluster begins with a fresh backup, and is read once."""
         directory, revision = self._cluster.directory, (await self._client.store_status()).revision
-        file, restored = directory.parent / "backup", Cluster(directory.parent / "restored")
+        file, restored = directory.parent / "backup", ProcessCluster(directory.parent / "restored")
         await self._bft("backup", directory, "--fresh", "--out", file)
         place = ("--out", restored.directory, "--base-port", free_base_port(4))
         await self._bft("restore", file, "--cluster", directory, *place)
@@ -303,7 +305,7 @@ OPERATIONS: Final = (
 
 
 async def soak(directory: Path, seconds: float, disturbances: Sequence[Disturbance]) -> None:
-    cluster, proxies = Cluster(directory / "c"), Proxies()
+    cluster, proxies = ProcessCluster(directory / "c"), Proxies()
     place = ("--base-port", str(proxies.peer_ports[0]), "--host", ADVERTISED, "--listen", LISTEN)
     cluster.bft("cluster", "init", cluster.directory, *place)
     try:
@@ -320,12 +322,12 @@ async def soak(directory: Path, seconds: float, disturbances: Sequence[Disturban
         stop(cluster)
 
 
-async def test_a_cluster_that_works_through_faults_loses_no_write_and_no_event(tmp_path):
+async def test_a_short_soak_with_faults_loses_no_writes_or_events(tmp_path):
     await soak(tmp_path, 10, FAULTS)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 * MINUTES + 900)
-async def test_a_cluster_that_works_for_long_loses_no_write_and_no_event(tmp_path):
+async def test_a_long_soak_with_faults_loses_no_writes_or_events(tmp_path):
     """`make soak MINUTES=30`."""
     await soak(tmp_path, 60 * MINUTES, (*FAULTS, *FAULTS, Soak.freeze_connections, *OPERATIONS))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import ENVIRONMENT, Cluster
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster
 
 pytestmark = pytest.mark.e2e
 
@@ -15,8 +15,8 @@ START = (Path(__file__).parents[2] / "docs" / "start.md").read_text()
 
 
 @pytest.mark.slow
-def test_on_the_first_page_a_killed_primary_is_replaced_and_a_lying_one_is_convicted(
-    running: Cluster, tmp_path: Path
+def test_the_start_page_attacks_replace_a_dead_primary_and_expose_a_liar(
+    running: ProcessCluster, tmp_path: Path
 ) -> None:
     killed, lying = (
         next(block for block in re.findall(r"^```\n(.*?)^```$", START, re.MULTILINE | re.DOTALL) if word in block)

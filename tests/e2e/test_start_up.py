@@ -41,11 +41,11 @@ def kv_get(tmp_path_factory) -> set[str]:
         cluster.bft("cluster", "down", cluster.directory)
 
 
-def test_the_modules_of_a_client_have_not_grown_by_a_tenth():
+def test_the_clients_module_count_has_grown_less_than_ten_percent():
     assert count_ours(modules_after("from bft import connect")) < 1.1 * CLIENT_MODULES, ADVICE
 
 
-def test_the_modules_of_kv_get_have_not_grown_by_a_tenth(kv_get):
+def test_the_module_count_of_kv_get_has_grown_less_than_ten_percent(kv_get):
     assert count_ours(kv_get) < 1.1 * KV_GET_MODULES, ADVICE
 
 

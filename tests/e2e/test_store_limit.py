@@ -7,20 +7,24 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, stop, wait_until
+from tests.e2e.harness import ProcessCluster, stop, wait_until
 
 pytestmark = pytest.mark.e2e
 
 VALUE = "x" * 400_000  # two fit into 1 MiB
 
 
-def limits(cluster: Cluster) -> list[int | None]:
+def limits(cluster: ProcessCluster) -> list[int | None]:
     return [(row.get("store") or {}).get("bytes_max") for row in cluster.status()["replicas"]]
 
 
 @pytest.mark.slow
-def test_a_raised_limit_outlives_a_restart_a_new_replica_and_a_restore(tmp_path: Path) -> None:
-    cluster, restored, backup = Cluster(tmp_path / "small"), Cluster(tmp_path / "restored"), tmp_path / "backup"
+def test_a_raised_limit_survives_a_restart_a_new_replica_and_a_restore(tmp_path: Path) -> None:
+    cluster, restored, backup = (
+        ProcessCluster(tmp_path / "small"),
+        ProcessCluster(tmp_path / "restored"),
+        tmp_path / "backup",
+    )
     at = ("--cluster", cluster.directory)
     cluster.bft("cluster", "init", cluster.directory, "--store-mib", "1", "--base-port", str(free_base_port(4)))
     try:

@@ -8,18 +8,18 @@ import pytest
 
 import bft
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ROOT, Cluster, kill, stop
+from tests.e2e.harness import ROOT, ProcessCluster, kill, stop
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
-async def test_a_subscription_gets_each_event_once_through_a_crash_of_all_and_a_new_epoch(tmp_path, monkeypatch):
+async def test_a_subscription_delivers_each_event_once_across_crashes_and_epoch_changes(tmp_path, monkeypatch):
     code = tmp_path / "code"  # the whole package `tests` is too large for a release
     code.mkdir()
     shutil.copy(ROOT / "tests" / "emitter.py", code)
     monkeypatch.setenv("PYTHONPATH", str(code))
     monkeypatch.syspath_prepend(code)
-    cluster = Cluster(tmp_path / "c")
+    cluster = ProcessCluster(tmp_path / "c")
     service = "emitter:Emitter"
     cluster.bft("cluster", "init", cluster.directory, "--service", service, "--base-port", str(free_base_port(7)))
 

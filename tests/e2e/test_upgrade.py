@@ -9,7 +9,7 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, wait_until
+from tests.e2e.harness import ProcessCluster, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call
 from tests.releases import code_digest
 
@@ -17,8 +17,8 @@ pytestmark = pytest.mark.e2e
 
 
 @pytest.mark.slow
-def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_and_goes_on_with_new_code(
-    shop: Cluster, code: ShopCode
+def test_an_outdated_replica_stops_executing_until_the_new_version_is_installed(
+    shop: ProcessCluster, code: ShopCode
 ) -> None:
     upgrade = ("cluster", "upgrade", shop.directory)
     shop.up()
@@ -50,14 +50,14 @@ def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_an
     assert launcher.find(shop.directory / "replica-1-new") is None
 
 
-def approve(member: Cluster) -> str:
+def approve(member: ProcessCluster) -> str:
     with mock.patch("sys.stdin", io.StringIO("y\n")):
         return member.bft("approve", "--cluster", member.directory)
 
 
 @pytest.mark.slow
-def test_an_approver_sees_whether_the_code_is_its_own_and_other_code_is_refused_afterwards(
-    members: list[Cluster], code: ShopCode
+def test_approvers_see_code_mismatches_and_unapproved_code_is_later_refused(
+    members: list[ProcessCluster], code: ShopCode
 ) -> None:
     east, north, south, west = members
     for member in members:
@@ -79,9 +79,7 @@ def test_an_approver_sees_whether_the_code_is_its_own_and_other_code_is_refused_
 
 
 @pytest.mark.slow
-def test_a_patch_that_keeps_the_version_is_installed_by_a_rolling_restart_and_then_approved(
-    shop: Cluster, code: ShopCode
-) -> None:
+def test_a_same_version_patch_is_rolled_out_and_then_approved(shop: ProcessCluster, code: ShopCode) -> None:
     shop.up()
     code.install(refund="pass  # a patch")
     assert shop.bft("cluster", "restart", shop.directory).count("warning: the service's code has changed") == 1

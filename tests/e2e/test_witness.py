@@ -12,7 +12,7 @@ import pytest
 from bft import sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, set_protocol, wait_until
+from tests.e2e.harness import ProcessCluster, set_protocol, wait_until
 
 WITNESS = os.environ.get("WITNESS", "")
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.skipif(not WITNESS, reason="run `make witness`")]
@@ -24,13 +24,15 @@ def is_listening(port: int) -> bool:
     return False
 
 
-def write(cluster: Cluster, value: str, count: int) -> None:
+def write(cluster: ProcessCluster, value: str, count: int) -> None:
     with sync.connect(cluster.directory, timeout=120) as client:
         for _ in range(count):
             client.put("owner", value)
 
 
-def test_two_auditors_that_require_one_witness_cannot_be_shown_two_histories(cluster: Cluster, tmp_path: Path) -> None:
+def test_two_auditors_that_require_one_witness_cannot_be_shown_two_histories(
+    cluster: ProcessCluster, tmp_path: Path
+) -> None:
     environment = os.environ | {"AICS_WITNESS_CONFIG": str(tmp_path / "witness.json")}
 
     def configure(*words: str) -> str:

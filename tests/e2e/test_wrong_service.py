@@ -12,7 +12,7 @@ from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.running import supervisor
 from bft.ops.status.observation import observe
-from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
+from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
 
@@ -22,15 +22,15 @@ REFUSING = "raise ApplicationError('closed', 'no refunds')"
 REFUND = r"request \d+ of default \(refund\) in batch \d+"
 
 
-def doctor(cluster: Cluster, code: int = ExitCode.UNAVAILABLE) -> str:
+def doctor(cluster: ProcessCluster, code: int = ExitCode.UNAVAILABLE) -> str:
     return cluster.bft("doctor", cluster.directory, code=code)
 
 
-def runs(cluster: Cluster) -> list[bool]:
+def runs(cluster: ProcessCluster) -> list[bool]:
     return [launcher.find(cluster.replica(replica)) is not None for replica in range(cluster.n)]
 
 
-def are_wals_written(cluster: Cluster) -> bool:
+def are_wals_written(cluster: ProcessCluster) -> bool:
     """A replica can execute a batch on its peers' COMMITs while its own records still wait for the disk."""
     queues = [each.status.queues for each in observe(ClusterDirectory.open(cluster.directory))]
     return all(each.get("rounds_waiting_for_disk") == 0 for each in queues)
@@ -39,8 +39,8 @@ def are_wals_written(cluster: Cluster) -> bool:
 # --- changed code
 
 
-def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_starts_again(
-    shop: Cluster, code: ShopCode
+def test_changed_results_abort_a_rolling_restart_and_the_old_code_still_starts(
+    shop: ProcessCluster, code: ShopCode
 ) -> None:
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
@@ -59,8 +59,8 @@ def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_sta
     assert call(shop, "sell", "item=vase") == "200"
 
 
-def test_a_rolling_restart_ends_at_the_first_replica_that_differs_and_its_way_back_works(
-    shop: Cluster, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+def test_a_rolling_restart_stops_at_the_first_divergence_and_can_be_reverted(
+    shop: ProcessCluster, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sell_and_start(cluster: ClusterDirectory, replica: int) -> launcher.Launch:
         """The replay has nothing to compare: the only sale comes while the replica is down."""
@@ -86,8 +86,8 @@ def test_a_rolling_restart_ends_at_the_first_replica_that_differs_and_its_way_ba
 
 
 @pytest.mark.slow
-def test_replicas_that_were_killed_start_with_other_results_only_once_those_are_accepted(
-    shop: Cluster, code: ShopCode
+def test_killed_replicas_refuse_to_start_until_changed_results_are_accepted(
+    shop: ProcessCluster, code: ShopCode
 ) -> None:
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
@@ -106,8 +106,8 @@ def test_replicas_that_were_killed_start_with_other_results_only_once_those_are_
 
 
 @pytest.mark.slow
-def test_changed_writes_of_the_last_batch_before_a_crash_stop_the_replica_although_its_wal_lacks_the_commits(
-    shop: Cluster, code: ShopCode
+def test_a_restart_detects_changed_writes_in_the_last_batch_before_a_crash(
+    shop: ProcessCluster, code: ShopCode
 ) -> None:
     code.install(refund="self.refunded.put(ctx, item, 100)")
     shop.up()
@@ -121,7 +121,7 @@ def test_changed_writes_of_the_last_batch_before_a_crash_stop_the_replica_althou
 
 
 @pytest.mark.slow
-def test_a_replica_that_stopped_for_its_wrong_state_starts_with_the_right_code(shop: Cluster, code: ShopCode) -> None:
+def test_a_replica_stopped_by_divergence_restarts_with_the_correct_code(shop: ProcessCluster, code: ShopCode) -> None:
     set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
     shop.up()
     code.install(price=90)
@@ -137,14 +137,12 @@ def test_a_replica_that_stopped_for_its_wrong_state_starts_with_the_right_code(s
 # --- a halt
 
 
-def resume(cluster: Cluster, *options: str, code: int = 0) -> str:
+def resume(cluster: ProcessCluster, *options: str, code: int = 0) -> str:
     return cluster.bft("cluster", "resume", cluster.directory, *options, code=code)
 
 
 @pytest.mark.slow
-def test_the_doctor_names_the_cause_of_a_halt_and_resume_ends_the_halt_once_the_service_is_corrected(
-    shop: Cluster, code: ShopCode
-) -> None:
+def test_the_doctor_explains_a_halt_and_resume_works_after_a_fix(shop: ProcessCluster, code: ShopCode) -> None:
     set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
     code.install(refund=BY_LOCAL_CLOCK)
     shop.up()
@@ -164,7 +162,7 @@ def test_the_doctor_names_the_cause_of_a_halt_and_resume_ends_the_halt_once_the_
 
 
 @pytest.mark.slow
-def test_resume_forestalls_a_halt_also_after_a_correction_that_did_not_help(shop: Cluster, code: ShopCode) -> None:
+def test_resume_prevents_a_halt_even_after_an_unsuccessful_first_attempt(shop: ProcessCluster, code: ShopCode) -> None:
     set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
     code.install(refund=BY_LOCAL_CLOCK)
     shop.up()
@@ -179,7 +177,9 @@ def test_resume_forestalls_a_halt_also_after_a_correction_that_did_not_help(shop
 
 
 @pytest.mark.slow
-def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: list[Cluster], code: ShopCode) -> None:
+def test_a_consortiums_halt_ends_when_a_quorum_of_members_resumes(
+    members: list[ProcessCluster], code: ShopCode
+) -> None:
     east, north, south, west = members
     code.install(refund=BY_LOCAL_CLOCK)
     for member in members:
@@ -217,8 +217,8 @@ def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: l
     ids=["MemoryError", "exit", "crash"],
 )
 @pytest.mark.slow
-def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_start_before_a_correction(
-    shop: Cluster, code: ShopCode, deadly: str, finding: str
+def test_the_doctor_identifies_a_crashing_request_and_advises_fixing_the_service_first(
+    shop: ProcessCluster, code: ShopCode, deadly: str, finding: str
 ) -> None:
     code.install(refund=deadly)
     shop.up()
@@ -242,7 +242,7 @@ def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_sta
     ids=["asleep", "holding the interpreter"],
 )
 def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
-    shop: Cluster, code: ShopCode, endless: str
+    shop: ProcessCluster, code: ShopCode, endless: str
 ) -> None:
     code.install(refund=f"os.nice(19)\n        {endless}")
     shop.up()
@@ -257,14 +257,14 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     assert call(shop, "sell", "item=vase") == "100"
 
 
-def test_nested_input_is_refused_by_all_replicas_and_again_in_their_replay(shop: Cluster) -> None:
+def test_nested_input_is_refused_by_all_replicas_and_again_in_their_replay(shop: ProcessCluster) -> None:
     shop.up()
     assert call(shop, "parse", "text=" + "[" * 5000, code=ExitCode.FAILED).startswith("error: too_deep")
     shop.bft("cluster", "restart", shop.directory, "--together")
     assert call(shop, "parse", "text=[[], []]") == "2"
 
 
-def test_a_refusal_gets_its_receipt(shop: Cluster, code: ShopCode, tmp_path: Path) -> None:
+def test_a_refused_call_has_a_receipt(shop: ProcessCluster, code: ShopCode, tmp_path: Path) -> None:
     code.install(refund=REFUSING)
     shop.up()
     call(shop, "refund", "item=vase", "--receipt", str(tmp_path / "receipt"), code=ExitCode.FAILED)
@@ -274,7 +274,7 @@ def test_a_refusal_gets_its_receipt(shop: Cluster, code: ShopCode, tmp_path: Pat
 # --- a failing timer
 
 
-def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, code: ShopCode) -> None:
+def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: ProcessCluster, code: ShopCode) -> None:
     code.install(remind="1 // 0")
     shop.up()
     call(shop, "order")
@@ -287,7 +287,7 @@ def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, cod
 
 
 @pytest.mark.slow
-def test_a_failing_timer_runs_once_an_upgrade_corrects_it(shop: Cluster, code: ShopCode) -> None:
+def test_a_failing_timer_runs_once_an_upgrade_corrects_it(shop: ProcessCluster, code: ShopCode) -> None:
     code.install(remind="1 // 0")
     shop.up()
     call(shop, "order")

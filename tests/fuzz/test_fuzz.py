@@ -13,14 +13,14 @@ from tests.fuzz.search import Run
 
 @pytest.mark.essential
 @pytest.mark.parametrize("seed", range(3))
-def test_a_generated_service_and_its_successors_do_what_the_model_does(seed):
+def test_generated_services_match_the_model_across_upgrades(seed):
     Run(seed, Counter()).run()
 
 
 @pytest.mark.parametrize(
     ("owner", "method"), [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to")]
 )
-def test_the_search_notices_a_step_that_is_left_out(owner, method, monkeypatch):
+def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
     def search() -> None:
         for seed in range(40):
             Run(seed, Counter()).run()

@@ -22,7 +22,7 @@ from bft.ops.founding import new_cluster, provisioning
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft_crypto.keys import PrivateKey
-from tests.e2e.harness import Cluster, kill, stop, wait_until
+from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.golden.files import key_of
 from tests.golden.history import FOR_EVER_DAYS, valid_since_2020
 
@@ -57,7 +57,7 @@ class Tally(StateMachine):
 """
 
 
-def unpack(archive: Path, directory: Path) -> Cluster:
+def unpack(archive: Path, directory: Path) -> ProcessCluster:
     with tarfile.open(archive) as file:
         file.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python 3.11.3 has none
         file.extractall(directory)  # noqa: S202 (the repository's own file)
@@ -68,7 +68,7 @@ def unpack(archive: Path, directory: Path) -> Cluster:
     shift = free_base_port(4) - min(map(int, re.findall(r':(\d+)"', text)))
     for path in directory.rglob("cluster.toml"):
         path.write_text(re.sub(r':(\d+)"', lambda port: f':{int(port[1]) + shift}"', text))
-    return Cluster(directory, len(list(directory.glob("replica-*"))))
+    return ProcessCluster(directory, len(list(directory.glob("replica-*"))))
 
 
 def finding_service_in(directory: Path) -> dict[str, str]:
@@ -117,14 +117,14 @@ def record_own_service(archive: Path) -> None:
         cluster.bft("cluster", "down", cluster.directory)
 
 
-def _all_have(cluster: Cluster, position: str) -> bool:
+def _all_have(cluster: ProcessCluster, position: str) -> bool:
     return len({replica[position] for replica in cluster.status()["replicas"]}) == 1
 
 
 @contextmanager
-def _recorded(archive: Path, service: str, *, replicas: int) -> Iterator[Cluster]:
+def _recorded(archive: Path, service: str, *, replicas: int) -> Iterator[ProcessCluster]:
     with TemporaryDirectory() as temporary:
-        cluster = Cluster(Path(temporary, "golden"), replicas)
+        cluster = ProcessCluster(Path(temporary, "golden"), replicas)
         with (
             valid_since_2020(),
             patch.object(provisioning, "LEAF_DAYS", FOR_EVER_DAYS),

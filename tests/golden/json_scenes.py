@@ -15,7 +15,7 @@ from unittest.mock import patch
 from bft.config.cluster import KEY_VALUE
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, make, make_patient, stop, wait_until
+from tests.e2e.harness import ProcessCluster, make, make_patient, stop, wait_until
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN
 from tests.golden.json_fields import Fields
@@ -86,7 +86,7 @@ def fields_of(scene: Callable[[Fields, Path], None]) -> Promises:
             scene(fields, Path(temporary))
         finally:
             for directory in Path(temporary).iterdir():
-                stop(Cluster(directory))
+                stop(ProcessCluster(directory))
     return fields.promises()
 
 
@@ -166,7 +166,7 @@ def _leases(fields: Fields, at: tuple[str | Path, ...]) -> None:
     fields.run("kv lease revoke", LEASE, *at)
 
 
-def _administration(fields: Fields, cluster: Cluster, at: tuple[str | Path, ...]) -> None:
+def _administration(fields: Fields, cluster: ProcessCluster, at: tuple[str | Path, ...]) -> None:
     policy = cluster.directory / "policy.toml"
     policy.write_text(_POLICY)
     cluster.bft("policy", "apply", policy, *at)
@@ -187,7 +187,7 @@ def _administration(fields: Fields, cluster: Cluster, at: tuple[str | Path, ...]
 
 def own_service(fields: Fields, directory: Path) -> None:
     (directory / "bell.py").write_text(_BELL)
-    cluster = Cluster(directory / "cluster")
+    cluster = ProcessCluster(directory / "cluster")
     with patch.dict(os.environ, finding_service_in(directory)), patch("sys.path", [str(directory), *sys.path]):
         cluster.bft("cluster", "init", cluster.directory, "--service", "bell:Bell", "-p", str(free_base_port(4)))
         make_patient(cluster)

@@ -17,7 +17,7 @@ from bft.ops.restore.backup import open_backups, restore_alone
 from bft.proofs.epochs import load_epochs
 from bft.protocol.parameters import Parameters
 from bft.storage.recent_results import RecentResults
-from tests.e2e.harness import Cluster, stop
+from tests.e2e.harness import ProcessCluster, stop
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN
 from tests.golden.promises import recorded_files
@@ -30,11 +30,11 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """Afterwards, stops the clusters below `tmp_path`."""
     yield request.param
     for directory in tmp_path.iterdir():
-        stop(Cluster(directory))
+        stop(ProcessCluster(directory))
 
 
 @pytest.mark.e2e
-def test_a_killed_cluster_of_a_release_has_all_its_data_and_goes_on(release: Path, tmp_path: Path) -> None:
+def test_a_killed_cluster_from_each_release_restarts_with_all_its_data(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     cluster.up("--timeout", str(WAIT_S))
     with sync.connect(cluster.directory, timeout=WAIT_S) as client:
@@ -48,13 +48,13 @@ def test_a_killed_cluster_of_a_release_has_all_its_data_and_goes_on(release: Pat
         assert [key for key, _ in client.range(b"order/", b"order0").items] == [b"order/1", b"order/2", b"order/3"]
 
 
-def test_a_receipt_of_a_release_verifies(release: Path, tmp_path: Path) -> None:
+def test_a_receipt_from_each_release_still_verifies(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     said = cluster.bft("receipt", "verify", cluster.directory / "put.receipt", "--cluster", cluster.directory)
     assert "put(key='order/1', value='before the checkpoint'" in said
 
 
-def test_the_journal_of_a_release_verifies_and_replays(release: Path, tmp_path: Path) -> None:
+def test_the_journal_from_each_release_still_verifies_and_replays(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     archive, at = cluster.directory / "archive", ("--cluster", cluster.directory)
     verified = re.search(r"valid: all (\d\d+) batches", cluster.bft("journal", "verify", archive, *at))
@@ -64,8 +64,8 @@ def test_the_journal_of_a_release_verifies_and_replays(release: Path, tmp_path: 
 
 
 @pytest.mark.e2e
-def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
-    old, new = unpack(release / "key-value.tar.xz", tmp_path / "old"), Cluster(tmp_path / "new", 1)
+def test_a_backup_from_each_release_can_still_be_restored(release: Path, tmp_path: Path) -> None:
+    old, new = unpack(release / "key-value.tar.xz", tmp_path / "old"), ProcessCluster(tmp_path / "new", 1)
     with open_backups([old.directory / "state.backup"], load_epochs(old.directory)) as backup:
         restore_alone(backup, new.directory, MemberPlan(replicas=1, base_port=free_base_port(1)), Terms())
     new.up("--timeout", str(WAIT_S))
@@ -76,7 +76,7 @@ def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
-def test_an_own_service_of_a_release_goes_on(release: Path, tmp_path: Path) -> None:
+def test_a_custom_service_from_each_release_still_runs(release: Path, tmp_path: Path) -> None:
     """The replica starts only if the replay produces exactly the results and writes that the release recorded."""
     cluster = unpack(release / "own-service.tar.xz", tmp_path / "old")
     assert RecentResults(cluster.replica(0) / "data", Parameters(n=1).checkpoint_interval, None).digests()

@@ -44,11 +44,11 @@ def test_every_public_name_command_and_option_is_listed_in_a_golden_file(name: s
     assert unrecorded(name, interface.FILES[name]()) == [], "run `make golden`"
 
 
-def test_a_recorded_history_uses_every_name_member_and_parameter_of_the_api_for_services(usage: Usage) -> None:
+def test_the_recorded_histories_cover_the_whole_service_api(usage: Usage) -> None:
     assert [subject for subject in subjects_of_services() if not usage.includes(subject)] == [], ADVICE
 
 
-def test_a_new_method_is_unused_even_if_another_class_has_one_of_that_name(usage: Usage, monkeypatch) -> None:
+def test_api_coverage_distinguishes_methods_with_the_same_name_in_different_classes(usage: Usage, monkeypatch) -> None:
     monkeypatch.setattr(Index, "has", lambda self: None, raising=False)
     assert "bft.service.Index.has" in subjects_of_services()
     assert not usage.includes("bft.service.Index.has")
@@ -115,12 +115,12 @@ def test_every_scalar_is_recorded() -> None:
 
 
 @pytest.mark.parametrize("declared", REFUSED, ids=str)
-def test_a_type_that_is_not_recorded_as_a_row_cannot_be_declared(declared: object) -> None:
+def test_an_unrecorded_row_type_cannot_be_declared(declared: object) -> None:
     with pytest.raises(TypeError):
         Codec(declared, "a row")
 
 
-def test_a_type_that_is_not_recorded_as_a_key_cannot_be_one() -> None:
+def test_an_unrecorded_key_type_cannot_be_declared() -> None:
     for declared in (*REFUSED, *[sample.declared for sample in SAMPLES.values() if not sample.is_key]):
         with pytest.raises(TypeError):
             key_part(declared, "a table", is_last=True)

@@ -14,6 +14,6 @@ ADVICE = (
 
 @pytest.mark.parametrize("name", RECORDINGS)
 @pytest.mark.parametrize("version", RELEASE_OF_VERSION)
-def test_a_version_of_execution_gives_what_was_recorded(version: int, name: str) -> None:
+def test_each_execution_version_reproduces_its_recording(version: int, name: str) -> None:
     if found := difference(name, version):
         pytest.fail(f"{found}\n{ADVICE}", pytrace=False)

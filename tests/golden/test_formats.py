@@ -103,7 +103,7 @@ def test_every_kind_of_proof_has_a_golden_file() -> None:
         *("config/north.card", "config/cluster.toml", "config/replica.toml", "config/policy.toml"),
     ],
 )
-def test_a_file_of_a_newer_format_is_called_so_whatever_follows_the_version(name: str, tmp_path: Path) -> None:
+def test_a_file_in_a_newer_format_reports_its_unsupported_version(name: str, tmp_path: Path) -> None:
     beginnings = {"proofs": rb"\x94.bft-[a-z]+", "state": rb"bft-back\0\0\0"}
     beginning = re.match(beginnings.get(name.partition("/")[0], b""), RECORDED[name].read_bytes())
     assert beginning is not None
@@ -117,7 +117,7 @@ def test_a_file_of_a_newer_format_is_called_so_whatever_follows_the_version(name
 
 
 @pytest.mark.needs("node")
-def test_the_page_verifies_the_proofs_of_every_release_and_gives_no_verdict_by_a_newer_cluster_file() -> None:
+def test_the_verifier_page_accepts_old_proofs_but_not_newer_cluster_formats() -> None:
     cluster = RECORDED["config/cluster.toml"].read_bytes()
     paths = [path for release in RELEASES for path in release.glob("formats/proofs/*")]
     paths = [

@@ -35,20 +35,20 @@ def test_every_recorded_promise_is_kept(name: str) -> None:
         pytest.fail(text, pytrace=False)
 
 
-def test_every_command_that_prints_json_runs_in_a_scene() -> None:
+def test_every_command_that_prints_json_is_covered_by_a_scenario() -> None:
     with_json = {name for name, command in all_commands() if any("--json" in each.opts for each in command.params)}
     missing = with_json - commands_with_a_scene()
     assert not missing, "run the command in a scene of tests/golden/json_scenes.py, so that its fields get recorded"
 
 
-def test_every_reason_that_the_sdk_matches_is_promised() -> None:
+def test_every_error_reason_that_the_sdk_matches_is_in_the_stable_interface() -> None:
     sources = [path.read_text() for path in (ROOT / "bft" / "client").rglob("*.py")]
     matched = {name for source in sources for name in re.findall(r"\bRejection\.([A-Z_]+)", source)}
     assert "OVERLOADED" in matched
     assert not matched - {*REFUSAL_REASONS}, "add the reason to REFUSAL_REASONS in tests/golden/texts.py"
 
 
-def test_the_reference_lists_exactly_the_promised_part_of_bft_kv() -> None:
+def test_the_reference_lists_exactly_the_stable_api_of_bft_kv() -> None:
     page = (ROOT / "docs" / "reference" / "api.md").read_text()
     assert sorted(re.findall(r"(?m)^\.\. \w+:: bft\.kv\.(\w+)(?:\(.*)?$", page)) == sorted(KV_NAMES)
 

@@ -47,6 +47,6 @@ def test_a_change_that_breaks_old_programs_is_reported_once(old: str, new: str, 
     assert said in change
 
 
-def test_a_withdrawn_subject_may_go_with_all_its_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_withdrawn_command_may_be_removed_with_all_its_options(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(promises, "WITHDRAWN", ("bft put",))
     assert changes(RECORDED, "") == []

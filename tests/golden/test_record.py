@@ -24,5 +24,5 @@ def test_overwrite_leaves_the_folder_of_a_released_version_alone(
     assert recorded.read_text() == "released"
 
 
-def test_the_folder_of_a_new_minor_version_is_not_released_during_its_development() -> None:
+def test_a_minor_version_in_development_does_not_count_as_released() -> None:
     assert not is_released("0.2.0.dev0")

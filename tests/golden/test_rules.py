@@ -113,7 +113,7 @@ def place(path: Path, node: ast.expr | ast.stmt) -> str:
     return f"{path.relative_to(PRODUCT)}:{node.lineno}"
 
 
-def test_execution_makes_no_refusal_outside_the_rules() -> None:
+def test_every_refusal_is_defined_in_the_rules_package() -> None:
     encoder = PRODUCT / "service" / "results.py"
     made = [
         place(path, call)
@@ -124,7 +124,7 @@ def test_execution_makes_no_refusal_outside_the_rules() -> None:
     assert made == [], "add the refusal to bft/rules/refusals.py"
 
 
-def test_no_refusal_has_words_in_its_fields() -> None:
+def test_refusal_fields_contain_no_hard_coded_text() -> None:
     """Otherwise a part of the sentence would be frozen without the warning."""
     worded = [
         place(path, call)
@@ -137,7 +137,7 @@ def test_no_refusal_has_words_in_its_fields() -> None:
     assert worded == []
 
 
-def test_execution_charges_no_number_outside_the_rules() -> None:
+def test_every_price_is_defined_in_the_rules_package() -> None:
     def is_work(node: ast.AST) -> bool:
         return isinstance(node, ast.AugAssign) and ast.unparse(node.target).endswith("work")
 
@@ -151,7 +151,7 @@ def test_execution_charges_no_number_outside_the_rules() -> None:
     assert charged == [], "add the price to bft/rules/prices.py"
 
 
-def test_execution_defines_no_limit_outside_the_rules() -> None:
+def test_every_limit_is_defined_in_the_rules_package() -> None:
     defined = []
     for path in EXECUTION:
         relative = path.relative_to(PRODUCT)

@@ -40,9 +40,7 @@ def send_to_operator(node, directory, frame: bytes) -> None:
     connection.transport.flush()
 
 
-async def test_replies_to_another_program_with_the_same_key_are_not_mistaken_for_an_answer(
-    tmp_path, cluster, nodes, admin
-):
+async def test_replies_to_another_program_with_the_same_key_are_ignored(tmp_path, cluster, nodes, admin):
     async with RawClient(tmp_path, cluster, "operator") as client:
         client.writers.pop(3).close()
         await client.register()

@@ -5,7 +5,7 @@ from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of
 
 
-async def test_the_probe_for_a_full_history_is_one_ordered_operation_whatever_it_finds(tmp_path):
+async def test_the_history_probe_never_uses_fast_reads(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         session = SdkSession(client, ordered_reads=False)

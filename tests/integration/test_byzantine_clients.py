@@ -51,7 +51,7 @@ async def strike(mallory: RawClient, name: str, heard: list[Authenticated[Reques
         await asyncio.sleep(0.02)
 
 
-async def test_no_behaviour_of_a_client_stops_another_or_outgrows_a_table(tmp_path):
+async def test_byzantine_clients_cannot_block_others_or_exceed_table_limits(tmp_path):
     """The simulator shows that none of them makes a timer expire; here that would depend on the machine's speed."""
     cluster = make_cluster(tmp_path, durability="os", **PATIENT)
     add_client(tmp_path, "mallory")

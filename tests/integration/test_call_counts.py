@@ -64,7 +64,7 @@ async def fewest_calls(act: Callable[[], Awaitable[object]], nodes: Sequence[Nod
 
 
 @pytest.mark.parametrize("case", RECORDED)
-async def test_the_number_of_calls_is_within_a_tenth_of_the_recorded_one(case: str, tmp_path: Path, monkeypatch):
+async def test_the_python_call_count_is_within_ten_percent_of_the_baseline(case: str, tmp_path: Path, monkeypatch):
     clock = SimpleNamespace(monotonic_ns=monotonic_ns, time_ns=time_ns, thread_time_ns=lambda: 0)
     monkeypatch.setattr("bft.node.node.time", clock)
     monkeypatch.setattr("bft.net.schedule.time", clock)

@@ -22,7 +22,7 @@ def shown(nodes: Sequence[Node]) -> dict[str, Any]:
     return Figures().update([up(node.core.id, **node.status()) for node in nodes])
 
 
-async def test_a_dashboard_that_starts_later_shows_earlier_batches_and_the_proposals_that_are_still_open(tmp_path):
+async def test_a_newly_started_dashboard_shows_earlier_batches_and_open_proposals(tmp_path):
     make_cluster(tmp_path, members=("north", "south"), threshold=2)
     home, began = home_of(tmp_path, "north"), time.monotonic()
     key = PrivateKey.load(home / "administrator.key")

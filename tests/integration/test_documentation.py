@@ -54,7 +54,7 @@ def snippets() -> list[str]:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("snippet", snippets(), ids=range(len(snippets())))
-def test_a_snippet_of_the_manual_runs_as_it_is_printed_and_prints_what_it_says(home, snippet):
+def test_each_snippet_in_the_manual_prints_its_documented_output(home, snippet):
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-c", snippet]
     ran = subprocess.run(command, cwd=home, env=environment, capture_output=True, text=True, timeout=100, check=False)
@@ -62,14 +62,14 @@ def test_a_snippet_of_the_manual_runs_as_it_is_printed_and_prints_what_it_says(h
     assert ran.stdout.splitlines() == re.findall(r"  # prints (.*)$", snippet, re.MULTILINE)
 
 
-def test_the_manual_has_snippets_that_say_what_they_print():
+def test_the_manual_has_snippets_with_expected_output():
     assert sum("# prints" in snippet for snippet in snippets()) >= 2
 
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("line", re.findall(r"^bft kv [^\n|]*--cluster mycluster\b", START, re.MULTILINE))
 @pytest.mark.needs("bash")
-def test_a_kv_command_of_the_first_page_is_one_that_there_is(home, line):
+def test_every_kv_command_on_the_start_page_is_valid(home, line):
     """Exit code 1 is allowed: the page's lines run out of order here, so a read may find nothing."""
     script = f'bft() {{ {sys.executable} -m bft.cli.main "$@"; }}; number=0; {line}'
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
@@ -88,7 +88,7 @@ METHODS = {
 
 
 @pytest.mark.parametrize("name", METHODS)
-def test_every_public_method_has_an_example_that_does_what_it_says(home, name):
+def test_every_public_method_has_a_working_example(home, name):
     text = inspect.cleandoc(METHODS[name].__doc__ or "")
     assert ">>>" in text
     examples = doctest.DocTestParser().get_examples(text)

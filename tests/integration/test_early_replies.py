@@ -27,7 +27,7 @@ def is_commit(effect: fx.Effect) -> bool:
     return isinstance(message, Authenticated) and isinstance(message.message, Commit)
 
 
-async def test_a_read_after_an_early_reply_sees_the_write_that_no_replica_has_executed(tmp_path):
+async def test_a_read_after_an_early_reply_sees_the_still_unexecuted_write(tmp_path):
     make_cluster(tmp_path, durability="memory", **PATIENT)
     commits = Commits()
     async with AsyncExitStack() as stack:

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.e2e
 
 
 @dataclass
-class World:
+class TwoBanks:
     """Two independent clusters, each with an account that holds 100."""
 
     home: bft.Client
@@ -36,7 +36,7 @@ class World:
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
+async def world(tmp_path: Path) -> AsyncIterator[TwoBanks]:
     async with AsyncExitStack() as stack:
         clients = []
         configs = []
@@ -46,7 +46,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
             configs.append(make_cluster(directory, n, name=name, service="two_phase_commit:Ledger", durability="os"))
             await stack.enter_async_context(running_cluster(directory, n))
             clients.append(await stack.enter_async_context(bft.connect(directory, identity="test")))
-        world = World(clients[0], clients[1], configs[0])
+        world = TwoBanks(clients[0], clients[1], configs[0])
         for client, account in zip(clients, (b"a", b"b"), strict=True):
             await tpc.found(client, world.config)
             await client.call(b"open %s 100" % account)
@@ -56,18 +56,18 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
 PAY = tpc.Transfer(tx=b"t1", giver=b"a", taker=b"b", amount=30)
 
 
-async def test_a_transfer_between_clusters_happens_on_both_sides(world: World) -> None:
+async def test_a_transfer_between_clusters_happens_on_both_sides(world: TwoBanks) -> None:
     assert await tpc.transfer(world.home, world.away, PAY) == tpc.COMMIT
     assert await world.balances() == (70, 130)
 
 
-async def test_a_transfer_without_cover_happens_on_neither_side(world: World) -> None:
+async def test_a_transfer_with_insufficient_funds_happens_on_neither_side(world: TwoBanks) -> None:
     too_much = tpc.Transfer(tx=b"t1", giver=b"a", taker=b"b", amount=101)
     assert await tpc.transfer(world.home, world.away, too_much) == tpc.ABORT
     assert await world.balances() == (100, 100)
 
 
-async def test_a_coordinator_that_dies_undecided_blocks_nobody(world: World) -> None:
+async def test_a_coordinator_that_dies_before_deciding_blocks_nobody(world: TwoBanks) -> None:
     """Any client can release the reservation: nothing was decided, so that client's "abort" is the decision."""
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="prepare")
@@ -76,7 +76,7 @@ async def test_a_coordinator_that_dies_undecided_blocks_nobody(world: World) -> 
     assert await world.balances() == (100, 100)
 
 
-async def test_what_a_dead_coordinator_decided_stands_whatever_others_ask_for(world: World) -> None:
+async def test_the_decision_of_a_dead_coordinator_cannot_be_overturned(world: TwoBanks) -> None:
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="decide")
     assert await tpc.resolve(world.home, world.away, PAY.tx) == tpc.COMMIT
@@ -84,7 +84,7 @@ async def test_what_a_dead_coordinator_decided_stands_whatever_others_ask_for(wo
     assert await world.balances() == (70, 130)
 
 
-async def test_a_coordinator_that_was_only_slow_finds_the_decision_of_others(world: World) -> None:
+async def test_a_slow_coordinator_adopts_the_decision_made_by_others(world: TwoBanks) -> None:
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="prepare")
     await tpc.resolve(world.home, world.away, PAY.tx)
@@ -92,7 +92,7 @@ async def test_a_coordinator_that_was_only_slow_finds_the_decision_of_others(wor
     assert await world.balances() == (100, 100)
 
 
-async def test_nobody_commits_without_a_receipt_of_the_home_cluster(world: World) -> None:
+async def test_committing_requires_a_receipt_from_the_home_cluster(world: TwoBanks) -> None:
     """A bare claim, another transaction's receipt and the away cluster's own "decision" are all rejected."""
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="prepare")
@@ -105,7 +105,7 @@ async def test_nobody_commits_without_a_receipt_of_the_home_cluster(world: World
     assert await world.balances() == (70, 100)
 
 
-async def test_the_story_of_two_phase_commit_ends_as_it_says(world: World, tmp_path: Path, capsys) -> None:
+async def test_the_two_phase_commit_example_ends_as_documented(world: TwoBanks, tmp_path: Path, capsys) -> None:
     """Runs `python docs/examples/two_phase_commit.py HOME AWAY`, and again on the same clusters."""
     for _ in range(2):
         await tpc.main(str(tmp_path / "home"), str(tmp_path / "away"), identity="test")
@@ -118,7 +118,7 @@ async def test_the_story_of_two_phase_commit_ends_as_it_says(world: World, tmp_p
         ]
 
 
-async def test_classic_two_phase_commit_blocks_when_its_coordinator_dies(world: World) -> None:
+async def test_classic_two_phase_commit_blocks_when_its_coordinator_dies(world: TwoBanks) -> None:
     """The promise is never released, because only the coordinator may decide, and it is gone."""
     coordinator = tpc.Blocking()
     await world.home.call(b"prepare t1 a -30")
@@ -129,7 +129,9 @@ async def test_classic_two_phase_commit_blocks_when_its_coordinator_dies(world: 
     assert await world.balances() == (70, 100)
 
 
-async def test_three_phase_commit_splits_where_the_cluster_does_not(world: World, tmp_path: Path, capsys) -> None:
+async def test_a_partition_splits_three_phase_commit_but_not_the_cluster(
+    world: TwoBanks, tmp_path: Path, capsys
+) -> None:
     await three_phase_commit.main(str(tmp_path / "home"), identity="test")
     told = capsys.readouterr().out
     assert "17 ways to crash: 0 participants that live have to wait" in told
@@ -137,7 +139,7 @@ async def test_three_phase_commit_splits_where_the_cluster_does_not(world: World
     assert told.endswith("The cluster decides, 12 partitions: 0 times.\n")
 
 
-async def test_the_counter_of_the_readme_counts_on_a_real_cluster(tmp_path: Path) -> None:
+async def test_the_readme_counter_works_on_a_real_cluster(tmp_path: Path) -> None:
     make_cluster(tmp_path, service="counter:Counter", durability="os")
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="test") as client:
         assert await counter.count_visit(client) == 1

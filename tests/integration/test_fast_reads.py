@@ -68,7 +68,7 @@ class MakesUp(AlteredReads):
         return encode_ok(msgpack.packb([[], None, 1, 1, None, 0]))
 
 
-async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
+async def test_a_fast_read_skips_ordering_and_is_reported_as_unordered(tmp_path):
     make_cluster(tmp_path, durability="memory", **PATIENT)
     connecting = bft.connect(tmp_path, identity="test", timeout=60)
     async with running_cluster(tmp_path) as nodes, connecting as client:
@@ -87,7 +87,7 @@ async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
         assert (status.fast_reads, status.fast_read_fallbacks) == (1, 0)
 
 
-async def test_a_client_that_only_reads_has_nothing_ordered_not_even_a_session(tmp_path):
+async def test_a_read_only_client_needs_no_ordering_and_no_session(tmp_path):
     make_cluster(tmp_path, durability="memory", **PATIENT)
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as writer:
         await writer.put(b"a", b"1")
@@ -116,7 +116,7 @@ async def test_fast_reads_alone_see_a_key_expire_on_an_idle_cluster(tmp_path):
         assert client.status().fast_read_fallbacks == 0
 
 
-async def test_many_reads_of_large_and_small_values_beside_a_liar_get_their_own_results(tmp_path):
+async def test_concurrent_reads_of_mixed_sizes_are_correct_despite_a_lying_replica(tmp_path):
     make_cluster(tmp_path, durability="memory", **PATIENT)
     values = {b"%d" % number: bytes([number]) * size for number, size in enumerate([1, 2000, 700_000, 700_000, 50])}
     async with AsyncExitStack() as stack:
@@ -224,7 +224,7 @@ async def history_of(directory, liar: type[ReplicatedState]) -> tuple[list[Recor
 
 
 @pytest.mark.parametrize("liar", [LivesInThePast, MakesUp])
-async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, liar):
+async def test_a_history_with_a_lying_and_a_lagging_replica_is_linearizable(tmp_path, liar):
     make_cluster(tmp_path, checkpoint_interval=8, window=16, **PATIENT)
     history, fast = await history_of(tmp_path, liar)
     verdict = check(history)
@@ -232,7 +232,7 @@ async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, lia
     assert fast > 0
 
 
-async def test_how_far_the_store_is_never_misses_a_completed_write_and_is_not_ordered(tmp_path):
+async def test_a_fast_read_of_the_revision_reflects_every_completed_write(tmp_path):
     """This holds although f + 1 replies complete a write.  Replica 3 lies, and replica 1 restarts."""
     make_cluster(tmp_path, checkpoint_interval=8, window=16, **PATIENT)
     completed, asked = 0, 0
@@ -289,7 +289,7 @@ async def test_a_stale_read_is_proven_by_one_replica_and_verifies_offline(tmp_pa
     assert (proven.key, proven.seq) == (kv.stored_key(b"a"), found.seq)
 
 
-async def test_a_replica_that_proves_nothing_true_is_passed_over(tmp_path, monkeypatch):
+async def test_a_replica_that_sends_invalid_proofs_is_skipped(tmp_path, monkeypatch):
     make_cluster(tmp_path, durability="memory", checkpoint_interval=4, window=8)
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(running(replica_config(tmp_path, replica))) for replica in range(4)]

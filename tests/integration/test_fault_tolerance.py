@@ -106,7 +106,7 @@ async def breakable(directory: Path, n: int, chance: random.Random) -> AsyncIter
 
 
 @pytest.mark.parametrize("seed", [*range(4), *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 60)]])
-async def test_the_cluster_still_writes_without_a_replica_that_the_status_lets_stop(tmp_path, seed):
+async def test_writes_continue_after_stopping_a_replica_reported_as_safe_to_stop(tmp_path, seed):
     chance = random.Random(seed)
     n = chance.choice((4, 7))
     async with breakable(tmp_path, n, chance) as cluster, bft.connect(tmp_path, identity="test", timeout=60) as client:
@@ -125,7 +125,7 @@ async def test_the_cluster_still_writes_without_a_replica_that_the_status_lets_s
             await client.put(b"key", b"after", timeout=60)
 
 
-async def test_readiness_metrics_and_status_agree_on_an_idle_replica_with_a_wrong_clock(tmp_path):
+async def test_readiness_metrics_and_status_all_detect_an_idle_replicas_wrong_clock(tmp_path):
     async with breakable(tmp_path, 4, random.Random(0)) as cluster:
         nodes = cluster.nodes.values()
         cluster.clocks[3].skew_ns = -300 * SECOND
@@ -136,7 +136,7 @@ async def test_readiness_metrics_and_status_agree_on_an_idle_replica_with_a_wron
         await until(lambda: cluster.verdict().tolerates == 1 and not any(node.why_not_ready() for node in nodes))
 
 
-async def test_a_replica_is_not_ready_once_it_hears_no_quorum(tmp_path):
+async def test_a_replica_becomes_unready_when_it_cannot_reach_a_quorum(tmp_path):
     async with breakable(tmp_path, 4, random.Random(0)) as cluster:
         await cluster.stop(2)
         await cluster.stop(3)

@@ -41,7 +41,7 @@ async def is_admitted(directory, name: str) -> bool:
     return True
 
 
-async def test_a_cutoff_ends_a_connection_that_has_outlived_its_certificate(tmp_path):
+async def test_a_revocation_cutoff_closes_a_connection_whose_certificate_has_expired(tmp_path):
     make_cluster(tmp_path, versions=Versions(3, 1))
     add_renewed(tmp_path, "portal", 5)
     async with running_cluster(tmp_path):
@@ -57,7 +57,7 @@ async def test_a_cutoff_ends_a_connection_that_has_outlived_its_certificate(tmp_
                 await anext(watch)
 
 
-async def test_a_name_that_was_cut_off_gets_a_new_key_but_no_renewal(tmp_path):
+async def test_a_client_revoked_by_a_cutoff_needs_a_new_key(tmp_path):
     make_cluster(tmp_path, versions=Versions(3, 1))
     add_renewed(tmp_path, "portal", 5)
     sign(tmp_path, "portal")

@@ -15,7 +15,7 @@ from tests.integration.sdk_clients import client_of
 
 
 @pytest.mark.essential
-async def test_a_receipt_proves_the_callers_operation_and_shows_no_operation_of_another_caller(tmp_path):
+async def test_a_receipt_proves_one_operation_without_revealing_those_of_other_callers(tmp_path):
     make_cluster(tmp_path, durability="memory", service="tests.emitter:Emitter")
     async with (
         running_cluster(tmp_path),

@@ -15,7 +15,7 @@ from bft.ops.status import observation
 from tests.integration.harness import identity_of, make_cluster, running_cluster
 
 
-async def test_the_status_comes_over_the_clients_port_with_an_administrators_certificate(tmp_path):
+async def test_an_administrator_can_read_the_status_over_the_client_port(tmp_path):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path):
         elsewhere = tmp_path / "elsewhere"
@@ -29,7 +29,7 @@ async def test_the_status_comes_over_the_clients_port_with_an_administrators_cer
             assert [o.asked for o in found] == [entry.client for entry in cluster.replicas]
 
 
-async def test_no_client_reads_the_status(tmp_path):
+async def test_an_ordinary_client_cannot_read_the_status(tmp_path):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path):
         client = identity_of(tmp_path, "test")
@@ -37,7 +37,7 @@ async def test_no_client_reads_the_status(tmp_path):
             await inspect(cluster, 0, client)
 
 
-async def test_a_replica_in_the_place_of_another_is_not_taken_for_it(tmp_path):
+async def test_a_replica_answering_at_the_wrong_address_is_not_misidentified(tmp_path):
     cluster = make_cluster(tmp_path)
     who = identity_of(tmp_path, "admin")
     async with running_cluster(tmp_path):
@@ -46,7 +46,7 @@ async def test_a_replica_in_the_place_of_another_is_not_taken_for_it(tmp_path):
             await inspect(replace(cluster, replicas=(misled, *cluster.replicas[1:])), 0, who)
 
 
-async def test_a_client_is_not_told_that_a_cluster_is_dead_which_only_administrators_see(tmp_path, capsys):
+async def test_a_missing_admin_certificate_is_not_reported_as_a_cluster_outage(tmp_path, capsys):
     make_cluster(tmp_path)
     shutil.rmtree(tmp_path / "clients" / "admin")
     for replica in range(4):
@@ -56,9 +56,7 @@ async def test_a_client_is_not_told_that_a_cluster_is_dead_which_only_administra
         assert " NAME --admin` on the machine" in capsys.readouterr().err
 
 
-async def test_a_replica_that_hangs_up_once_in_the_greeting_is_not_said_to_refuse_the_certificate(
-    tmp_path, monkeypatch
-):
+async def test_one_dropped_handshake_is_not_reported_as_a_rejected_certificate(tmp_path, monkeypatch):
     """At the end of an epoch all replicas close the connections that are not open yet."""
     cluster, say, hung_up = make_cluster(tmp_path, n=1), TlsConnection._say, list[TlsConnection]()
 

@@ -54,7 +54,7 @@ def test_get_and_range_show_the_store_as_it_was_at_a_revision(client, command):
     assert missing == f"error: there is no key ab at revision {revision}\n"
 
 
-def test_range_prints_the_keys_alone_or_their_number(client, command):
+def test_range_can_print_only_the_keys_or_only_the_count(client, command):
     client.txn([], [kv.Put(key, b"value") for key in (b"a/1", b"a/2", b"b")])
     assert command("range", "--prefix", "a/", "--keys-only") == "a/1\na/2\n"
     assert "value" not in json.loads(command("range", "--keys-only", "--json"))["items"][0]
@@ -62,7 +62,7 @@ def test_range_prints_the_keys_alone_or_their_number(client, command):
     assert json.loads(command("range", "--count", "--json"))["count"] == 3
 
 
-def test_a_read_before_a_compaction_names_the_oldest_revision(client, command):
+def test_reading_a_compacted_revision_reports_the_oldest_available_one(client, command):
     first, second = client.put(b"a", b"1"), client.put(b"a", b"2")
     assert command("compact", second) == f"compacted up to revision {second}\n"
     assert f"begins with revision {second};" in command("get", "a", "--revision", first, code=ExitCode.FAILED)
@@ -80,12 +80,12 @@ def test_a_read_before_a_compaction_names_the_oldest_revision(client, command):
         ("lease b == 0", True),
     ],
 )
-def test_a_condition_is_about_a_key_a_prefix_or_a_range(client, command, condition, holds):
+def test_a_condition_can_apply_to_a_key_a_prefix_or_a_range(client, command, condition, holds):
     client.txn([], [kv.Put(b"a/1", b"1"), kv.Put(b"a/2", b"2"), kv.Put(b"b", b"")])
     command("txn", "--if", condition, "--then", "get b", code=ExitCode.OK if holds else ExitCode.FAILED)
 
 
-def test_a_nested_transaction_takes_a_branch_of_its_own(client, command):
+def test_a_nested_transaction_chooses_its_own_branch(client, command):
     nested = "txn --if 'exists a' --then 'get a' --then 'get b' --else 'put a 1'"
     done = json.loads(command("txn", "--then", nested, "--json"))
     revision = done["revision"]
@@ -94,13 +94,13 @@ def test_a_nested_transaction_takes_a_branch_of_its_own(client, command):
     assert command("txn", "--then", nested) == f"{nested}\tthen (1; there is no such key)\n"
 
 
-def test_a_grant_prints_the_number_that_the_cluster_chose(client, command):
+def test_granting_a_lease_prints_the_id_chosen_by_the_cluster(client, command):
     number = int(command("lease", "grant", 60))
     command("put", "a", "", "--lease", number)
     assert client.get(b"a").lease == number
 
 
-def test_a_lease_may_have_a_negative_number(client, command):
+def test_a_lease_may_have_a_negative_id(client, command):
     client.call(kv.encode_lease_grant(-5, 60))
     command("put", "a", "", "--lease", -5)
     command("txn", "--if", "lease a == -5", "--then", "put b '' lease=-5")
@@ -110,7 +110,7 @@ def test_a_lease_may_have_a_negative_number(client, command):
 
 
 @pytest.mark.parametrize("expiring", [0, 256], ids=["by the command", "by the cluster meanwhile"])
-def test_a_revocation_returns_when_all_keys_are_gone(client, command, monkeypatch, expiring):
+def test_revoking_a_lease_waits_until_all_its_keys_are_deleted(client, command, monkeypatch, expiring):
     client.call(kv.encode_lease_grant(7, 60))
     client.txn([], [kv.Put(b"%d" % number, b"", lease=7) for number in range(12)])
     assert client.get(b"0")  # waits for the execution, which an early reply does not

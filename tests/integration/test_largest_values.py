@@ -16,7 +16,7 @@ KEY = b"k" * kv.KEY_BYTES_MAX
 LARGEST = b"v" * kv.VALUE_BYTES_MAX
 
 
-async def test_the_largest_value_is_written_read_watched_and_proven_and_reaches_a_replica_that_was_away(tmp_path):
+async def test_the_largest_value_works_in_reads_watches_proofs_and_catch_up(tmp_path):
     make_cluster(tmp_path, checkpoint_interval=4, window=8, archive_batches_max=4)
     async with AsyncExitStack() as stack:
         for replica in range(3):

@@ -51,7 +51,7 @@ def ends(process: int) -> bool:
     return False
 
 
-def test_the_command_runs_with_a_token_and_its_exit_code_is_that_of_the_whole(cluster):
+def test_the_command_receives_a_token_and_its_exit_code_is_propagated(cluster):
     with cluster_on_a_thread(cluster):
         with start(cluster, "lock", "l", "--", "sh", "-c", 'echo "$BFT_LOCK_TOKEN"; exit 3') as locked:
             told, errors = locked.communicate(timeout=60)
@@ -60,7 +60,7 @@ def test_the_command_runs_with_a_token_and_its_exit_code_is_that_of_the_whole(cl
         assert code_of(cluster, "holder", "l") == 1
 
 
-def test_a_command_that_is_to_end_takes_its_children_with_it_and_frees_the_lock(cluster):
+def test_terminating_the_command_stops_its_children_and_releases_the_lock(cluster):
     with cluster_on_a_thread(cluster):
         with start(cluster, "lock", "l", "--", "sh", "-c", SLEEPER) as locked:
             assert locked.stdout is not None
@@ -74,7 +74,7 @@ def test_a_command_that_is_to_end_takes_its_children_with_it_and_frees_the_lock(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", [signal.SIGQUIT, signal.SIGKILL, signal.SIGSTOP], ids=lambda each: each.name)
-def test_no_signal_to_the_holder_lets_a_descendant_run_beside_the_next_holder(cluster, ending):
+def test_signalling_the_holder_never_leaves_a_child_running_under_the_next_holder(cluster, ending):
     stubborn = "trap '' TERM; setsid sleep 100 & echo $!; wait"
     with cluster_on_a_thread(cluster), start(cluster, "lock", "l", "--ttl", "5", "--", "sh", "-c", stubborn) as locked:
         assert locked.stdout is not None
@@ -86,7 +86,7 @@ def test_no_signal_to_the_holder_lets_a_descendant_run_beside_the_next_holder(cl
             locked.kill()
 
 
-def test_a_command_without_a_cluster_is_killed_with_its_children(cluster):
+def test_losing_the_cluster_kills_the_command_and_its_children(cluster):
     with ExitStack() as running:
         running.enter_context(cluster_on_a_thread(cluster))
         with start(cluster, "lock", "l", "--ttl", "2", "--", "sh", "-c", SLEEPER) as locked:

@@ -190,10 +190,10 @@ async def watch_while_one_lies(
 @pytest.mark.parametrize(
     ("liar", "lie"), [(at % 4, lie) for at, lie in enumerate(LIES)], ids=lambda value: getattr(value, "__name__", None)
 )
-async def test_what_a_replica_makes_up_is_not_told_and_what_it_hides_is(tmp_path, liar, lie):
+async def test_a_lying_replica_can_neither_invent_nor_hide_watch_events(tmp_path, liar, lie):
     await watch_while_one_lies(tmp_path, liar, lambda service: LiesToWatchers(service, lie))
 
 
 @pytest.mark.parametrize("said", SAYS)
-async def test_a_replica_that_says_there_is_nothing_to_watch_ends_no_watch(tmp_path, said):
+async def test_one_replica_cannot_end_a_watch_with_a_false_answer(tmp_path, said):
     await watch_while_one_lies(tmp_path, 3, lambda service: Says(service, SAYS[said]))

@@ -28,7 +28,7 @@ from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epoch
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
-from tests.unit.proofs.epochs import FOUR, World
+from tests.unit.proofs.epochs import FOUR, ClusterWithKeys
 
 
 class Rotated:
@@ -36,7 +36,7 @@ class Rotated:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.world = world = World(directory, members=FOUR, threshold=3)
+        self.world = world = ClusterWithKeys(directory, members=FOUR, threshold=3)
         self.first = self.epochs = Epochs((world.config,))
         self.changes = []
         for member, entry in zip(world.config.members, world.config.replicas, strict=True):
@@ -74,14 +74,14 @@ def rotated(tmp_path_factory) -> Rotated:
     return Rotated(tmp_path_factory.mktemp("rotated"))
 
 
-async def test_a_client_with_the_first_cluster_toml_follows_although_it_knows_no_present_key(rotated, tmp_path):
+async def test_the_original_cluster_file_still_works_after_all_keys_are_rotated(rotated, tmp_path):
     async with rotated.replicas(rotated.epochs.since(0)), rotated.client(tmp_path) as client:
         assert (await client.call(b"a")).value == b"a"
         assert client.cluster == rotated.epochs.current
     assert load_epochs(tmp_path) == rotated.epochs
 
 
-async def test_a_client_has_saved_the_proofs_when_it_is_closed_however_slow_the_disk(rotated, tmp_path, monkeypatch):
+async def test_closing_a_client_waits_until_its_epoch_proofs_are_saved(rotated, tmp_path, monkeypatch):
     may_save, save = threading.Event(), Epochs.save
 
     def save_late(epochs: Epochs, store: Path) -> None:
@@ -103,7 +103,7 @@ async def test_a_client_has_saved_the_proofs_when_it_is_closed_however_slow_the_
     [({"approvers": 2}, "2 members approved"), ({"signers": 2}, "expected between 3"), (None, "any known CA")],
     ids=["no threshold", "no quorum", "no proof"],
 )
-async def test_strangers_at_all_addresses_get_no_request_from_a_client(rotated, tmp_path, lacking, reason):
+async def test_a_client_sends_no_requests_to_impostor_replicas(rotated, tmp_path, lacking, reason):
     if lacking is None:
         strangers = rotated.replicas(b"", replace(rotated.epochs.current, epoch=0))
     else:
@@ -119,19 +119,19 @@ async def test_strangers_at_all_addresses_get_no_request_from_a_client(rotated, 
     assert not store_beside(tmp_path).exists()
 
 
-async def test_discovery_takes_the_true_proofs_of_a_single_replica(rotated):
+async def test_discovery_accepts_valid_proofs_from_a_single_replica(rotated):
     async with rotated.replicas(rotated.false_proofs(approvers=2)) as replicas:
         assert await discover(rotated.first, rotated.alice) == rotated.first
         replicas.proofs[2] = rotated.epochs.since(0)
         assert await discover(rotated.first, rotated.alice) == rotated.epochs
 
 
-async def test_discovery_keeps_the_known_epochs_if_nobody_answers_and_leaves_no_task(rotated):
+async def test_unanswered_discovery_keeps_the_known_epochs_and_leaks_no_task(rotated):
     assert await discover(rotated.first, rotated.alice) == rotated.first
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
-async def test_discovery_does_not_wait_for_a_silent_replica_once_a_quorum_is_in_the_known_epoch(rotated, monkeypatch):
+async def test_discovery_returns_as_soon_as_a_quorum_confirms_the_known_epoch(rotated, monkeypatch):
     monkeypatch.setattr("bft.client._discovery._WAIT_S", 3600)
     monkeypatch.setattr("bft.net.connection.TICK_S", 3600)
     address = rotated.epochs.current.replicas[0].client
@@ -151,7 +151,7 @@ async def serving(directory: Path, *replicas: int, **options: Any) -> AsyncItera
             task.cancel()
 
 
-async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path):
+async def test_a_renumbered_replica_keeps_working_and_retains_its_data_after_a_restart(tmp_path):
     """North leaves, so replica 3 becomes replica 1.  Once replica 2 stops, every quorum needs the new replica 1."""
     first = make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
     west = tmp_path / "west"
@@ -184,7 +184,7 @@ async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("disk", ["empty", "old copy"])
-async def test_a_renumbered_replica_that_lost_its_votes_signs_nothing_until_they_no_longer_matter(tmp_path, disk):
+async def test_a_renumbered_replica_abstains_until_its_lost_votes_are_obsolete(tmp_path, disk):
     """Replica 3 becomes replica 1, and votes.  Then it starts with files that know only the number 3."""
     make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
     data, copy, cores = replica_config(tmp_path, 3).data, tmp_path / "copy", []
@@ -214,7 +214,7 @@ async def test_a_renumbered_replica_that_lost_its_votes_signs_nothing_until_they
             assert cores[-1].view > 0
 
 
-async def test_a_replica_keeps_nothing_of_the_core_of_an_earlier_epoch(tmp_path):
+async def test_a_replica_frees_the_core_of_an_earlier_epoch(tmp_path):
     """Otherwise each change of the members would add the requests, batches and results of one core to the memory."""
     make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
     cores: list[weakref.ref[Replica]] = []

@@ -50,7 +50,7 @@ def keeping(directory: Path, *replicas: int) -> bytes:
     return MemberChange(1, card=Card.signed(cluster.members[0], staying, key, made_ns=0)).encode()
 
 
-async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_others_to_the_next(tmp_path, monkeypatch):
+async def test_a_replica_saves_the_final_state_before_leaving_an_epoch(tmp_path, monkeypatch):
     """A faulty replica could show the next epoch to all peers simultaneously.
 
     The peers used to drop the state then, so no copy was left.
@@ -84,9 +84,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
 
 
 @pytest.mark.parametrize("amnesiac", [False, True])
-async def test_a_lost_disk_is_remembered_in_the_next_epoch_until_the_replica_has_spoken_again(
-    tmp_path, monkeypatch, amnesiac
-):
+async def test_the_lost_disk_marker_survives_an_epoch_change_only_during_recovery(tmp_path, monkeypatch, amnesiac):
     """Regression: a replica that had rejoined long ago reported amnesia after a restart in the next epoch."""
     epochs = Epochs((make_cluster(tmp_path),))
     config = replica_config(tmp_path, 0)
@@ -101,7 +99,7 @@ async def test_a_lost_disk_is_remembered_in_the_next_epoch_until_the_replica_has
     assert (config.data / LOST).exists() is amnesiac
 
 
-async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_it_before(tmp_path):
+async def test_an_epoch_change_needs_no_recovery_and_interrupts_no_client(tmp_path):
     """No replica asks for earlier votes or opens the data again, and no client is refused.
 
     A later start finds all data on disk.

@@ -36,7 +36,7 @@ def silent(effects: list[Effect], _: Instant) -> list[Effect]:
     return [e for e in effects if not isinstance(e, fx.Send | fx.Broadcast | fx.SendReply)]
 
 
-async def test_what_was_put_is_read_and_all_replicas_reach_one_state(tmp_path):
+async def test_writes_can_be_read_back_and_all_replicas_converge(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, **PATIENT)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
@@ -48,7 +48,7 @@ async def test_what_was_put_is_read_and_all_replicas_reach_one_state(tmp_path):
         assert nodes[0].counters.executed_operations == nodes[3].counters.executed_operations == 42
 
 
-async def test_a_session_hears_also_the_replicas_that_knew_only_another_connection_of_its_client_when_it_was_opened(
+async def test_a_new_session_receives_replies_from_replicas_that_it_connects_to_later(
     tmp_path,
 ):
     """Two processes have one identity, and the second opened a session before reaching all replicas."""
@@ -70,7 +70,7 @@ async def test_a_session_hears_also_the_replicas_that_knew_only_another_connecti
         assert connections == [2, 2]
 
 
-async def test_one_silent_backup_hinders_nobody(tmp_path):
+async def test_one_silent_backup_does_not_block_progress(tmp_path):
     cluster = make_cluster(tmp_path, **PATIENT)
     async with AsyncExitStack() as stack:
         for i in range(4):
@@ -96,7 +96,7 @@ async def test_a_silent_primary_is_replaced(tmp_path):
 
 
 @pytest.mark.parametrize("interval", [4, 128], ids=["from a snapshot", "from the log alone"])
-async def test_a_cluster_that_stopped_goes_on_where_it_was(tmp_path, interval):
+async def test_a_restarted_cluster_resumes_where_it_stopped(tmp_path, interval):
     cluster = make_cluster(tmp_path, checkpoint_interval=interval, window=2 * interval, **PATIENT)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
@@ -123,7 +123,7 @@ async def test_a_primary_that_is_about_to_stop_saves_its_state(tmp_path):
         assert nodes[0].status()["snapshot_seq"] == 8
 
 
-async def test_records_read_from_the_wal_at_the_start_are_not_kept(tmp_path):
+async def test_wal_records_read_at_startup_are_not_kept_in_memory(tmp_path):
     """A window of batches, up to hundreds of megabytes, used to stay in memory until the next restart."""
 
     def held() -> list[Recovered]:
@@ -175,7 +175,7 @@ async def test_a_forged_request_is_counted_and_executed_nowhere(tmp_path):
         assert value_of((await client.call(encode_get(b"a")))[0]) is None
 
 
-async def test_a_replica_whose_disk_fails_stops_and_says_no_more(tmp_path, monkeypatch):
+async def test_a_replica_whose_disk_fails_stops_and_sends_nothing_more(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, **PATIENT)
     async with AsyncExitStack() as stack:
         for i in range(3):

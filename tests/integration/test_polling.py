@@ -81,7 +81,7 @@ async def lines_of(action: Callable[[], object]) -> int:
     return count
 
 
-async def test_no_page_does_more_work_with_many_changed_keys_and_waiting_requests(tmp_path, node, server):
+async def test_the_cost_of_replica_monitoring_does_not_grow_with_load(tmp_path, node, server):
     pages = {path: page for path, page in server._server._pages.items() if path != "/status?root"}
     await write(tmp_path, node, 1)
     before = {path: await lines_of(page) for path, page in pages.items()}
@@ -95,7 +95,7 @@ async def test_no_page_does_more_work_with_many_changed_keys_and_waiting_request
     assert max(growth.values()) < 1000, growth
 
 
-async def test_no_page_of_a_gateway_causes_more_work_with_many_changed_keys(tmp_path, node):
+async def test_the_cost_of_gateway_monitoring_does_not_grow_with_changed_keys(tmp_path, node):
     async with bft.connect(tmp_path, identity="test", timeout=60) as client:
         maintenance = MaintenanceService(Gateway(client, name="test", address="http://localhost"))
         of_etcd = Monitoring(maintenance, Calls(maintenance.status)).pages
@@ -114,14 +114,14 @@ async def test_no_page_of_a_gateway_causes_more_work_with_many_changed_keys(tmp_
         assert node.executor.unhashed_bytes >= unhashed_bytes  # only a first attempt would have done that work
 
 
-async def test_the_dashboard_gets_no_expensive_root_on_either_port(tmp_path, node, server):
+async def test_dashboard_polling_does_not_compute_an_expensive_state_root(tmp_path, node, server):
     await write(tmp_path, node, 1000)
     (local,) = await asyncio.to_thread(Observer(ClusterDirectory.open(tmp_path)).observe)
     remote = await inspect(node.config.cluster, 0, identity_of(tmp_path, "admin"))
     assert (local.reachable, local.status.state_root, remote["state_root"]) == (True, None, None)
 
 
-async def test_commands_of_this_release_and_of_0_2_get_the_live_root(tmp_path, node, server):
+async def test_current_and_0_2_commands_receive_the_live_state_root(tmp_path, node, server):
     await write(tmp_path, node, 1000)
     statuses = [
         json.loads(await fetch(node, "GET /status HTTP/1.0\r\nHost: 127.0.0.1:7300")),

@@ -13,7 +13,7 @@ from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
 
 
-async def test_a_replica_is_not_ready_while_a_running_peer_still_dials_its_old_address(tmp_path):
+async def test_a_replica_is_unready_while_a_peer_dials_its_old_address(tmp_path):
     cluster = make_cluster(tmp_path)
     *others, last = cluster.replicas
     moved = replace(last, peer=Address("127.0.0.1", free_base_port(1)))

@@ -95,7 +95,7 @@ class Names(StateMachine):
 """
 
 
-async def test_other_settings_replay_the_wal_of_a_users_service_only_to_the_same_state(tmp_path, monkeypatch):
+async def test_a_replica_refuses_to_start_if_changed_settings_alter_its_wal_replay(tmp_path, monkeypatch):
     (tmp_path / "names.py").write_text(NAMES)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     monkeypatch.setenv("UNICODE", "14")
@@ -138,7 +138,7 @@ async def test_four_processes_serve_survive_a_kill_of_the_primary_and_stop_clean
             assert "Traceback" not in said
 
 
-async def test_a_replica_outlives_its_terminal_and_the_rotation_of_its_log(tmp_path):
+async def test_a_replica_survives_a_closed_terminal_and_log_rotation(tmp_path):
     """Both send SIGHUP, which by default ends a process silently, as if nothing were wrong."""
     cluster = make_cluster(tmp_path)
     process = launch(tmp_path, 0)
@@ -151,7 +151,7 @@ async def test_a_replica_outlives_its_terminal_and_the_rotation_of_its_log(tmp_p
 
 
 @pytest.mark.e2e
-async def test_nothing_acknowledged_is_lost_when_all_replicas_are_killed_at_once(tmp_path):
+async def test_no_acknowledged_write_is_lost_when_all_replicas_are_killed_together(tmp_path):
     cluster = make_cluster(tmp_path)
     async with cluster_of_processes(tmp_path, cluster) as processes, RawClient(tmp_path, cluster) as client:
         await client.register()
@@ -181,7 +181,7 @@ async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
         assert (await status(cluster, 1))["view"] == 0
 
 
-def test_a_replica_whose_log_lines_cannot_be_written_serves_and_keeps_its_exit_code(tmp_path):
+def test_an_unwritable_log_affects_neither_serving_nor_the_exit_code(tmp_path):
     cluster = make_cluster(tmp_path)
     command = [sys.executable, "-m", "bft.node", str(tmp_path / "replica-0")]
     with Path("/dev/full").open("w") as full, subprocess.Popen(command, cwd=REPOSITORY, stderr=full) as process:
@@ -265,7 +265,7 @@ def test_a_replica_that_cannot_start_says_why_in_one_line(tmp_path, break_it, co
 
 
 @pytest.mark.parametrize("port", ["peer", "client", "admin"])
-def test_a_port_in_use_is_said_in_one_line(tmp_path, port):
+def test_a_port_in_use_causes_a_one_line_error(tmp_path, port):
     import socket
 
     cluster = make_cluster(tmp_path)
@@ -278,7 +278,7 @@ def test_a_port_in_use_is_said_in_one_line(tmp_path, port):
     assert f"listen_{port}" in line
 
 
-def test_a_missing_directory_is_said_in_one_line(tmp_path):
+def test_a_missing_directory_causes_a_one_line_error(tmp_path):
     code, (line,) = fail_to_start(tmp_path)
     assert code == ExitCode.ENVIRONMENT
     assert "replica.toml: No such file" in line

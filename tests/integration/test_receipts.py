@@ -45,7 +45,7 @@ def signs_badly(effects: list[fx.Effect], _: object) -> list[fx.Effect]:
     return [spoil(effect) for effect in effects]
 
 
-async def test_every_result_of_many_callers_is_proven_offline(tmp_path):
+async def test_the_receipts_of_many_concurrent_callers_all_verify_offline(tmp_path):
     make_cluster(tmp_path, durability="memory")
     public = public_half(tmp_path, tmp_path / "public")
     async with (
@@ -71,7 +71,7 @@ def test_the_blocking_client_gives_receipts_too(tmp_path: Path) -> None:
     assert [each.verify(tmp_path).is_query for each in (written.receipt, receipt)] == [False, True]
 
 
-async def test_a_replica_that_signs_badly_does_not_keep_others_from_proving(tmp_path):
+async def test_bad_signatures_from_one_replica_do_not_prevent_a_receipt(tmp_path):
     make_cluster(tmp_path, durability="memory")
     filters: list[EffectsFilter | None] = [signs_badly, None, None, None]
     async with AsyncExitStack() as stack:
@@ -102,7 +102,7 @@ async def test_the_example_of_the_documentation_runs_as_printed(tmp_path):
     assert b"greeting" in out
 
 
-async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
+async def test_the_command_line_saves_and_verifies_receipts(tmp_path, capfd):
     make_cluster(tmp_path, durability="memory")
     public = public_half(tmp_path, tmp_path / "public")
     where = ("--cluster", tmp_path, "--as", "test", "--receipt", tmp_path / "r")
@@ -136,7 +136,7 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
 
 
 @pytest.mark.parametrize("commands", [("put", "k", "v"), ("get", "k")])
-async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path, capfd, monkeypatch, commands):
+async def test_the_command_line_reports_when_it_cannot_obtain_a_valid_receipt(tmp_path, capfd, monkeypatch, commands):
     make_cluster(tmp_path, durability="memory")
     monkeypatch.setattr("bft.client._vouchers.LATE_REPLIES_S", 0.1)
     async with AsyncExitStack() as stack:

@@ -49,14 +49,14 @@ def register(name: str) -> bytes:
 # --- the SDK
 
 
-async def test_a_call_gets_its_receipt_afterwards(client, cluster):
+async def test_a_receipt_can_be_fetched_after_the_call(client, cluster):
     result = await client.call(register("vase"))
     [receipt] = await client.receipts(result.seq, fresh=True)
     proven = bft.Receipt.decode(receipt.encode()).verify(cluster)
     assert (proven.operation, proven.result, proven.seq) == (register("vase"), bft.Ok(result.value), result.seq)
 
 
-async def test_another_client_gets_no_receipt_of_the_call(client, cluster):
+async def test_another_client_cannot_fetch_the_receipt_of_a_call(client, cluster):
     result = await client.call(register("cup"))
     async with client_of(cluster) as other:
         with pytest.raises(bft.ApplicationError) as refused:
@@ -64,7 +64,7 @@ async def test_another_client_gets_no_receipt_of_the_call(client, cluster):
     assert refused.value.code == "permission_denied"
 
 
-def test_a_subscriber_proves_a_typed_event_in_one_line(cluster):
+def test_a_subscriber_can_fetch_the_receipt_of_a_typed_event(cluster):
     with bft.sync.connect(cluster) as client:
         registry, offset = client.service(Registry), client.next_offset()
         registry.register("rose", Item(2))
@@ -74,7 +74,7 @@ def test_a_subscriber_proves_a_typed_event_in_one_line(cluster):
 
 
 @pytest.mark.slow
-async def test_an_idle_cluster_signs_by_itself_while_the_client_waits(tmp_path):
+async def test_an_idle_cluster_signs_its_journal_while_a_client_awaits_a_receipt(tmp_path):
     make_cluster(tmp_path, journal_interval_ns=500 * MS, **SMALL)
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         await client.put(b"greeting", b"hello")
@@ -99,7 +99,7 @@ def command(cluster, capfd) -> Callable[..., str]:
     return run
 
 
-def test_the_offset_that_subscribe_prints_leads_to_a_receipt(command, cluster, tmp_path):
+def test_the_offset_printed_by_subscribe_can_be_used_to_fetch_a_receipt(command, cluster, tmp_path):
     with bft.sync.connect(cluster) as client:
         client.call(register("desk"))
     offset = command("subscribe", "changes/desk/", "--offset", 1, "--count", 1).split()[0]
@@ -108,7 +108,7 @@ def test_the_offset_that_subscribe_prints_leads_to_a_receipt(command, cluster, t
     assert command("receipt", "verify", tmp_path / "file") == said
 
 
-async def test_a_call_that_is_not_signed_yet_says_so_and_its_remedy_works(
+async def test_requesting_a_receipt_too_early_fails_with_advice_that_works(
     client, command: Callable[..., str], tmp_path
 ):
     called = await asyncio.to_thread(command, "call", "register", "name=pen", 'item={"count":1}', "--json")
@@ -126,7 +126,7 @@ async def test_several_operations_of_one_batch_are_listed_to_choose_from(client,
     assert "reveals all 2 operations" in said
 
 
-def test_a_number_that_lies_ahead_is_refused_without_waiting(command, tmp_path):
+def test_a_future_sequence_number_is_rejected_without_waiting(command, tmp_path):
     said = command("receipt", "get", "--seq", 10**6, "--out", tmp_path / "file", code=ExitCode.FAILED)
     assert "has not reached batch 1000000" in said
 
@@ -153,7 +153,7 @@ async def fetched(http: aiohttp.ClientSession, path: str) -> bytes | tuple[int, 
         return await response.read() if response.ok else (response.status, (await response.json())["code"])
 
 
-async def test_the_path_in_a_response_gives_the_receipt_also_after_a_restart_of_the_gateway(client, cluster, tmp_path):
+async def test_a_receipt_url_still_works_after_the_gateway_restarts(client, cluster, tmp_path):
     async with gateway(client, tmp_path / "s") as http:
         path = await called(http, "lamp")
     async with gateway(client, tmp_path / "t") as http:
@@ -162,7 +162,7 @@ async def test_the_path_in_a_response_gives_the_receipt_also_after_a_restart_of_
     assert bft.Receipt.decode(file).verify(cluster).operation == register("lamp")
 
 
-async def test_no_caller_gets_a_receipt_without_the_calls_own_ticket(client, tmp_path):
+async def test_fetching_a_receipt_requires_the_ticket_of_that_call(client, tmp_path):
     async with gateway(client, tmp_path / "s") as http, gateway(client, tmp_path / "t", b"guess") as guessing:
         victim, own = await called(http, "ring"), await called(http, "box")
         seq = victim.partition("&")[0]
@@ -172,7 +172,7 @@ async def test_no_caller_gets_a_receipt_without_the_calls_own_ticket(client, tmp
         assert await fetched(http, seq) == (400, "bad_request")
 
 
-async def test_a_call_that_shares_its_request_has_no_receipt_at_the_gateway(client, tmp_path, monkeypatch):
+async def test_the_gateway_serves_no_receipt_for_a_call_bundled_with_others(client, tmp_path, monkeypatch):
     call: Callable[[bytes], Awaitable[bft.Result]] = client.call
 
     async def with_another(operation: bytes) -> bft.Result:

@@ -25,7 +25,7 @@ def status_from_afar(directory: Path, identity: Path) -> bool:
     return bool(cluster_status(open_present(afar, str(identity)))["reachable"])
 
 
-async def test_a_revoked_administrator_is_told_so_and_another_one_sees_the_cluster(tmp_path):
+async def test_a_revoked_administrator_sees_the_reason_and_others_keep_their_access(tmp_path):
     make_cluster(tmp_path, durability="memory")
     add_client(tmp_path, "old", Role.ADMIN)
     old = tmp_path / "clients/old"
@@ -40,7 +40,7 @@ async def test_a_revoked_administrator_is_told_so_and_another_one_sees_the_clust
         assert await asyncio.to_thread(status_from_afar, tmp_path, tmp_path / "clients/admin")
 
 
-async def test_a_certificate_of_an_unknown_ca_or_of_a_client_is_named_as_the_reason(tmp_path):
+async def test_the_error_identifies_an_unknown_ca_or_a_non_admin_certificate(tmp_path):
     make_cluster(tmp_path, durability="memory")
     CertificateAuthority.create(tmp_path / "stranger/ca", "owner")
     add_client(tmp_path / "stranger", "admin", Role.ADMIN)

@@ -84,7 +84,7 @@ async def busy_client(directory: Path) -> AsyncIterator[bft.Client]:
 
 
 @pytest.mark.parametrize("new_key", [False, True])
-async def test_a_busy_client_takes_a_new_certificate_so_that_the_old_can_be_revoked(tmp_path, new_key):
+async def test_a_busy_client_reloads_its_certificate_and_survives_revoking_the_old_one(tmp_path, new_key):
     make_cluster(tmp_path, 1)
     old = certificate_in(tmp_path / "clients" / "test" / "client.crt").serial
     async with running_cluster(tmp_path, 1) as nodes, busy_client(tmp_path) as client:
@@ -103,7 +103,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("wrong", WRONG)
-async def test_a_wrong_file_is_reported_once_and_harms_not_even_new_connections(tmp_path, caplog, wrong):
+async def test_an_invalid_certificate_file_is_reported_once_and_breaks_no_connection(tmp_path, caplog, wrong):
     make_cluster(tmp_path, 1)
     async with running_cluster(tmp_path, 1) as (node,), busy_client(tmp_path) as client:
         session = client.status().session
@@ -116,7 +116,7 @@ async def test_a_wrong_file_is_reported_once_and_harms_not_even_new_connections(
     assert [record.levelno for record in caplog.records if record.name == "bft.client"] == [logging.WARNING]
 
 
-async def test_a_client_returns_to_its_certificate_if_the_new_one_is_revoked(tmp_path, caplog):
+async def test_a_client_falls_back_when_its_new_certificate_is_revoked(tmp_path, caplog):
     make_cluster(tmp_path, 1)
     file = tmp_path / "clients" / "test" / "client.crt"
     good, serial = file.read_bytes(), reissue(tmp_path)
@@ -146,7 +146,7 @@ def let_expire(monkeypatch, file: Path) -> None:
     monkeypatch.setattr("bft.client.identity.time", SimpleNamespace(time_ns=lambda: now_ns))
 
 
-async def test_calls_and_watches_that_an_expired_certificate_cuts_off_say_so_until_it_is_renewed(tmp_path, monkeypatch):
+async def test_calls_and_watches_report_an_expired_certificate_until_it_is_renewed(tmp_path, monkeypatch):
     make_cluster(tmp_path, 1)
     home = tmp_path / "clients" / "test"
     async with running_cluster(tmp_path, 1):
@@ -169,7 +169,7 @@ async def test_calls_and_watches_that_an_expired_certificate_cuts_off_say_so_unt
         await client.close()
 
 
-async def test_a_dashboard_outlasts_a_half_written_certificate_and_names_an_expired_one(tmp_path, monkeypatch):
+async def test_a_dashboard_survives_a_half_written_certificate_and_reports_an_expired_one(tmp_path, monkeypatch):
     make_cluster(tmp_path, 1)
     elsewhere = tmp_path / "elsewhere"
     shutil.copytree(tmp_path / "clients", elsewhere / "clients")
@@ -187,7 +187,7 @@ async def test_a_dashboard_outlasts_a_half_written_certificate_and_names_an_expi
         assert "expired at" in await trouble()
 
 
-async def test_a_replica_shows_a_new_certificate_for_its_key_and_keeps_it_if_the_file_is_wrong(tmp_path):
+async def test_a_replica_presents_its_renewed_certificate_and_ignores_an_invalid_file(tmp_path):
     cluster = make_cluster(tmp_path, 1)
     config = replica_config(tmp_path, 0)
     key, authority = PrivateKey.load(config.key).public, CertificateAuthority.load(tmp_path / "ca")
@@ -209,7 +209,7 @@ async def test_a_replica_shows_a_new_certificate_for_its_key_and_keeps_it_if_the
         assert await shown() == Certificate.from_pem(new).serial
 
 
-async def test_a_replica_with_a_half_written_certificate_begins_an_epoch_and_admits_the_new_ca(tmp_path):
+async def test_a_half_written_certificate_does_not_block_switching_to_a_new_ca(tmp_path):
     cluster = make_cluster(tmp_path, 1)
     config = replica_config(tmp_path, 0)
     identity = OwnIdentity(config)

@@ -33,7 +33,7 @@ def revoked_at(node) -> int:
     return sum(len(listed.serials) for listed in node.executor.admin_commands.revocations.lists.values())
 
 
-async def test_a_revoked_client_loses_everything_and_the_others_nothing(tmp_path):
+async def test_a_revoked_client_loses_all_access_and_others_are_unaffected(tmp_path):
     make_cluster(tmp_path, checkpoint_interval=4, window=8)
     for name in ("alice", "bob"):
         add_client(tmp_path, name)
@@ -65,7 +65,7 @@ async def test_a_revoked_client_loses_everything_and_the_others_nothing(tmp_path
                 pass
 
 
-async def test_the_command_tells_the_cluster_and_mends_a_ca_directory_that_is_an_old_copy(tmp_path, capfd):
+async def test_revoking_updates_the_cluster_and_repairs_an_outdated_ca_directory(tmp_path, capfd):
     make_cluster(tmp_path)
     for name in ("alice", "eve", "bob"):
         add_client(tmp_path, name)
@@ -88,7 +88,7 @@ async def test_the_command_tells_the_cluster_and_mends_a_ca_directory_that_is_an
                     pass
 
 
-async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobody_in_again(tmp_path):
+async def test_an_outdated_ca_with_a_higher_list_number_cannot_undo_revocations(tmp_path):
     make_cluster(tmp_path)
     for name in ("alice", "eve", "mallory", "bob"):
         add_client(tmp_path, name)
@@ -102,7 +102,7 @@ async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobod
         await until(lambda: all(revoked_at(node) == 3 for node in nodes))
 
 
-async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_path, monkeypatch, capfd):
+async def test_the_doctor_reports_differing_revocation_lists_in_the_cluster_and_ca(tmp_path, monkeypatch, capfd):
     """If `bft ca revoke` was killed or got no answer, `bft ca show` says revoked but alice is still admitted."""
     make_cluster(tmp_path)
     add_client(tmp_path, "alice")
@@ -136,9 +136,7 @@ async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp
 
 
 @pytest.mark.parametrize("question", [Query(1, (encode_get(b"a"),)), Watch(0, 1, encode_get(b"a"))])
-async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_later_write(
-    tmp_path, monkeypatch, question
-):
+async def test_a_replica_catching_up_leaks_no_later_writes_to_a_revoked_client(tmp_path, monkeypatch, question):
     monkeypatch.setattr("bft.rounds.turns.PEER_NS", 1 << 60)
     cluster = make_cluster(tmp_path, durability="memory")
     add_client(tmp_path, "alice")
@@ -162,7 +160,7 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
     assert not any(b"secret" in encode_frame(answer) for answer in alice.answers)
 
 
-async def test_a_revoked_administrator_reads_no_state(tmp_path):
+async def test_a_revoked_administrator_cannot_read_the_state(tmp_path):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
         await Admin(client).revoke(sign(tmp_path, "admin"))
@@ -172,7 +170,7 @@ async def test_a_revoked_administrator_reads_no_state(tmp_path):
             await reader.read()
 
 
-async def test_a_replica_that_was_away_refuses_clients_that_the_fetched_state_revokes(tmp_path):
+async def test_a_replica_enforces_revocations_received_by_state_transfer(tmp_path):
     make_cluster(tmp_path, checkpoint_interval=4, window=8, archive_batches_max=4)
     add_client(tmp_path, "alice")
     async with AsyncExitStack() as stack:

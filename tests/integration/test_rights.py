@@ -30,7 +30,7 @@ async def apply(directory, policy: str) -> None:
     assert await asyncio.to_thread(main.run, command) == ExitCode.OK
 
 
-async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, capfd):
+async def test_companies_can_read_and_write_only_as_the_policy_allows(tmp_path, capfd):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     for name in ("north", "south"):
         add_client(tmp_path, name)
@@ -96,7 +96,7 @@ async def look_at_the_audit_trail(directory, capfd):
     assert "valid: these are all changes from line 3 on, until" in await audit(keys, "--check", saved)
 
 
-async def test_an_administrator_that_may_not_read_all_keys_reads_no_backup(tmp_path):
+async def test_a_backup_requires_permission_to_read_all_keys(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, policy=Policy([("access-control",)]))
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="admin", timeout=60):
         with pytest.raises(NotAuthorised, match="a backup takes the right to read all keys"):
@@ -104,7 +104,7 @@ async def test_an_administrator_that_may_not_read_all_keys_reads_no_backup(tmp_p
 
 
 @pytest.mark.parametrize("is_shown", [True, False], ids=["printed by show", "written by hand"])
-async def test_a_file_from_before_another_change_gives_no_right_back(tmp_path, capfd, is_shown):
+async def test_an_outdated_policy_file_cannot_restore_a_removed_permission(tmp_path, capfd, is_shown):
     async def policy(*words: object) -> tuple[int, str]:
         capfd.readouterr()
         code = await asyncio.to_thread(main.run, ["policy", *map(str, words), "--cluster", str(tmp_path)])

@@ -18,9 +18,7 @@ from tests.integration.harness import give_new_key, make_cluster, replica_config
 from tests.unit.governance.consortium import FOUR
 
 
-async def test_a_member_that_withdraws_its_own_removal_just_before_another_seconds_it_prevents_nothing(
-    tmp_path, monkeypatch
-):
+async def test_a_member_cannot_block_its_removal_by_withdrawing_its_own_proposal(tmp_path, monkeypatch):
     make_cluster(tmp_path, members=FOUR, threshold=3)
     removal = MemberChange(2, leaves="west").encode()
     async with (
@@ -46,7 +44,7 @@ class _Mute:
     on_readable = on_written = on_closed = on_open
 
 
-async def test_a_newcomer_keeps_one_connection_of_each_replica(tmp_path):
+async def test_a_newcomer_keeps_one_connection_per_replica(tmp_path):
     cluster = make_cluster(tmp_path)
     config, limits = replica_config(tmp_path, 3), Limits.of(cluster.parameters)
     entry = replace(cluster.replicas[3], public_key=give_new_key(tmp_path, 3).public.raw)

@@ -29,7 +29,7 @@ def reorder(node, swapped: list[tuple[int, int]]) -> None:
     node.core.absorb = absorb_in_pairs
 
 
-async def test_bundles_in_flight_that_the_primary_reorders_execute_once_each(tmp_path):
+async def test_bundles_reordered_by_the_primary_execute_exactly_once(tmp_path):
     make_cluster(tmp_path, durability="memory", **PATIENT)
     settings = ClientSettings(bundles_max=4, bundle_operations_max=1)
     swapped: list[tuple[int, int]] = []

@@ -50,7 +50,7 @@ async def cancel_at_random(client: Client, rng: random.Random, operations: list[
     return ended
 
 
-async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tmp_path):
+async def test_ten_thousand_randomly_cancelled_calls_leave_the_session_intact(tmp_path):
     cluster = make_cluster(tmp_path)
     rng = random.Random(7)
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
@@ -74,7 +74,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
 
 
 @pytest.mark.slow
-async def test_what_was_cancelled_executes_at_most_once_and_costs_the_replicas_nothing(tmp_path):
+async def test_cancelled_calls_execute_at_most_once_and_leak_nothing(tmp_path):
     make_cluster(tmp_path, durability="memory")
     rng = random.Random(8)
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:

@@ -68,7 +68,7 @@ async def test_a_client_that_opens_promptly_logs_nothing(tmp_path, cluster, capl
         assert not caplog.messages
 
 
-async def test_a_client_that_gets_no_session_logs_once_what_it_tries(tmp_path, cluster, caplog, monkeypatch):
+async def test_a_client_that_cannot_open_a_session_logs_its_attempt_once(tmp_path, cluster, caplog, monkeypatch):
     monkeypatch.setattr("bft.client._cluster_connection._SLOW_OPEN_S", 0)
     caplog.set_level(logging.INFO, "bft.client")
     async with FakeReplicas(tmp_path, cluster, [silent(replica) for replica in range(4)]):
@@ -78,20 +78,20 @@ async def test_a_client_that_gets_no_session_logs_once_what_it_tries(tmp_path, c
     assert all(str(replica.client) in line for replica in cluster.replicas)
 
 
-async def test_a_primary_that_takes_no_request_is_got_round(tmp_path, cluster):
+async def test_a_client_bypasses_a_primary_that_ignores_requests(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         replicas.deaf = {0}
         assert (await client.call(b"a")).value == b"a"
 
 
-async def test_concurrent_calls_travel_in_few_bundles_and_a_lone_one_by_itself(tmp_path, cluster):
+async def test_concurrent_calls_are_bundled_and_a_single_call_is_sent_alone(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         await client.call(b"lone")
         await asyncio.gather(*(client.call(b"%d" % i) for i in range(200)))
         assert [len(bundle.operations) for bundle in replicas.bundles] == [1, 200]
 
 
-async def test_in_the_normal_case_the_primary_is_sent_the_request_once_and_nobody_twice(tmp_path, cluster):
+async def test_a_request_normally_goes_to_the_primary_without_being_resent(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path, retry=LATE_RETRY) as client:
         await until(lambda: all(replica.connected for replica in client.status().replicas))
         before = list(replicas.received)
@@ -102,7 +102,7 @@ async def test_in_the_normal_case_the_primary_is_sent_the_request_once_and_nobod
 
 
 @pytest.mark.parametrize("behaviour", [lying, silent, session_denying, refusing])
-async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
+async def test_a_client_does_not_wait_for_a_faulty_backup(tmp_path, cluster, behaviour):
     """Nothing is resent, because the client accepts f+1 correct replies before it times out on the faulty replica."""
     answers = [behaviour(replica) if replica == 3 else honest(replica) for replica in range(4)]
     async with FakeReplicas(tmp_path, cluster, answers) as replicas, client_of(tmp_path, retry=LATE_RETRY) as client:
@@ -116,9 +116,7 @@ async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
         assert backups[0] < 20
 
 
-async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_again_and_again(
-    tmp_path, cluster, monkeypatch
-):
+async def test_a_slowly_arriving_reply_does_not_cause_repeated_resends(tmp_path, cluster, monkeypatch):
     monkeypatch.setattr("bft.net.connection.TICK_S", 3600)  # these replicas would put a HEARTBEAT between the halves
     unsaid: dict[int, bytes] = {}
 
@@ -147,7 +145,7 @@ async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_ag
         assert (await call).value == b"a"
 
 
-async def test_a_replica_with_another_key_than_the_pinned_one_is_not_believed(tmp_path, cluster):
+async def test_a_replica_without_the_pinned_key_is_not_trusted(tmp_path, cluster):
     give_new_key(tmp_path, 3)
     async with FakeReplicas(tmp_path, cluster), client_of(tmp_path) as client:
         assert (await client.call(b"a")).value == b"a"
@@ -155,7 +153,7 @@ async def test_a_replica_with_another_key_than_the_pinned_one_is_not_believed(tm
         assert not client.status().replicas[3].connected
 
 
-async def test_a_replica_at_the_address_of_another_is_not_believed(tmp_path, cluster):
+async def test_a_replica_at_another_replicas_address_is_not_trusted(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster, homes=(0, 1, 2, 2)), client_of(tmp_path) as client:
         await until(lambda: cluster.replica_keys[2].hex()[:8] in client.status().replicas[3].last_error)
         assert not client.status().replicas[3].connected
@@ -172,18 +170,18 @@ async def test_a_client_started_before_the_replicas_waits_for_them(tmp_path, clu
         assert await early == b"a"
 
 
-async def test_a_client_that_reaches_nobody_says_whom_and_why(tmp_path, cluster):
+async def test_a_client_that_cannot_connect_reports_each_replica_and_the_reason(tmp_path, cluster):
     await assert_no_quorum(tmp_path, r"0 of 4 .*needs 2.*replicas 0, 1, 2, 3: ")
     assert only_this_task_is_left()
 
 
-async def test_a_client_whose_replicas_keep_silent_gives_up_opening(tmp_path, cluster):
+async def test_opening_a_client_times_out_if_all_replicas_are_silent(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster, [silent(replica) for replica in range(4)]):
         with pytest.raises(bft.Timeout):
             await client_of(tmp_path, timeout=2).__aenter__()
 
 
-async def test_connections_that_break_are_made_again(tmp_path, cluster):
+async def test_broken_connections_are_reestablished(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         await client.call(b"a")
         for connections in replicas.connections:
@@ -192,7 +190,7 @@ async def test_connections_that_break_are_made_again(tmp_path, cluster):
         assert (await client.call(b"b")).value == b"b"
 
 
-async def test_an_outage_ends_calls_as_not_executed_and_later_calls_work(tmp_path, cluster):
+async def test_calls_fail_as_not_executed_during_an_outage_and_succeed_afterwards(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         await client.call(b"before")
         await replicas.stop()
@@ -205,14 +203,14 @@ async def test_an_outage_ends_calls_as_not_executed_and_later_calls_work(tmp_pat
         assert [bundle.operations for bundle in replicas.bundles] == [(b"before",), (b"after",)]
 
 
-async def test_more_callers_than_allowed_wait_their_turn(tmp_path, cluster):
+async def test_callers_over_the_concurrency_limit_wait_their_turn(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path, calls_max=3) as client:
         results = await asyncio.gather(*(client.call(b"%d" % i) for i in range(30)))
         assert [result.value for result in results] == [b"%d" % i for i in range(30)]
         assert max(len(bundle.operations) for bundle in replicas.bundles) <= 3
 
 
-async def test_a_call_that_gets_no_turn_was_not_sent(tmp_path, cluster):
+async def test_a_call_that_times_out_in_the_queue_is_reported_as_unsent(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path, calls_max=1) as client:
         replicas.answers = [silent(replica) for replica in range(4)]
         first = asyncio.create_task(client.call(b"first", timeout=60))
@@ -223,7 +221,7 @@ async def test_a_call_that_gets_no_turn_was_not_sent(tmp_path, cluster):
         first.cancel()
 
 
-async def test_closing_ends_calls_under_way_and_leaves_no_task(tmp_path, cluster):
+async def test_closing_fails_pending_calls_and_leaks_no_task(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas:
         client = client_of(tmp_path)
         async with client:
@@ -238,7 +236,7 @@ async def test_closing_ends_calls_under_way_and_leaves_no_task(tmp_path, cluster
         assert only_this_task_is_left()
 
 
-async def test_a_misused_call_is_refused_before_anything_is_sent(tmp_path, cluster):
+async def test_an_invalid_call_is_rejected_before_anything_is_sent(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         with pytest.raises(TypeError, match="bytes"):
             await client.call("text")  # type: ignore[arg-type]
@@ -262,12 +260,12 @@ async def _awaited(ask):
     return await ask()
 
 
-def test_an_identity_that_does_not_exist_is_named(tmp_path, cluster):
+def test_a_missing_identity_is_named_in_the_error(tmp_path, cluster):
     with pytest.raises(EnvironmentFailure, match=r"clients/nobody/client\.crt"):
         bft.connect(tmp_path, identity="nobody")
 
 
-async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_no_session(tmp_path, cluster):
+async def test_a_client_from_an_unknown_ca_reports_the_likely_cause_of_failure(tmp_path, cluster):
     make_member(tmp_path, "west")
     async with FakeReplicas(tmp_path, cluster) as replicas:
         identity = tmp_path / "west" / "clients" / "test"
@@ -275,7 +273,7 @@ async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_n
         assert replicas.received == [0] * 4
 
 
-async def test_a_replica_that_resets_every_connection_after_its_handshake_does_not_end_the_client(tmp_path, cluster):
+async def test_a_client_survives_a_replica_that_resets_every_connection(tmp_path, cluster):
     context = replica_identity(tmp_path, 3).server_context()
     async with FakeReplicas(tmp_path, cluster) as replicas:
         replicas.close_port(3)
@@ -285,7 +283,7 @@ async def test_a_replica_that_resets_every_connection_after_its_handshake_does_n
                 assert (await client.call(b"a")).value == b"a"
 
 
-async def test_a_replica_that_hangs_up_as_soon_as_the_connection_is_open_is_dialled_less_and_less(tmp_path, cluster):
+async def test_a_client_backs_off_from_a_replica_that_keeps_hanging_up(tmp_path, cluster):
     """Each reconnection costs the client a handshake, and all pending requests are resent."""
     hung_up: set[object] = set()
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:

@@ -15,7 +15,7 @@ from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
 
-async def test_waiters_get_the_lock_in_order_with_growing_tokens(tmp_path):
+async def test_waiters_acquire_the_lock_in_order_with_increasing_tokens(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(client_of(tmp_path)) for _ in range(3)]
@@ -42,7 +42,7 @@ async def test_waiters_get_the_lock_in_order_with_growing_tokens(tmp_path):
         assert [token for _, token in holders] == sorted({token for _, token in holders})
 
 
-async def test_a_holder_that_is_cut_off_stops_before_the_next_one_begins(tmp_path):
+async def test_a_disconnected_lock_holder_stops_before_the_next_holder_starts(tmp_path):
     make_cluster(tmp_path, durability="memory")
     stopped_at = 0.0
     async with running_cluster(tmp_path), client_of(tmp_path) as cut_off, client_of(tmp_path) as other:
@@ -69,7 +69,7 @@ async def test_a_holder_that_is_cut_off_stops_before_the_next_one_begins(tmp_pat
             await holding
 
 
-async def test_a_free_lock_can_be_had_whatever_other_keys_begin_with_its_name(tmp_path):
+async def test_unrelated_keys_with_the_same_prefix_do_not_block_a_lock(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client, client.lock(b"db/users") as other:
         await client.put(b"db/0", b"data")
@@ -87,7 +87,7 @@ def lose(client: SyncClient) -> None:
             time.sleep(0.1)
 
 
-def test_a_lock_without_an_event_loop_is_held_by_one_thread_at_a_time(tmp_path):
+def test_a_blocking_lock_is_held_by_one_thread_at_a_time(tmp_path):
     make_cluster(tmp_path, durability="memory")
     with cluster_on_a_thread(tmp_path), bft.sync.connect(tmp_path, identity="test", timeout=60) as client:
         with client.lock(b"l"), pytest.raises(bft.LockHeld), client.lock(b"l", wait=0.2):
@@ -99,7 +99,7 @@ def test_a_lock_without_an_event_loop_is_held_by_one_thread_at_a_time(tmp_path):
         assert client.get(b"k") is None
 
 
-def test_strings_timedeltas_and_a_lease_itself_are_taken_wherever_bytes_seconds_and_its_number_are(
+def test_the_api_accepts_strings_timedeltas_and_lease_objects_as_arguments(
     tmp_path: Path,
 ) -> None:
     make_cluster(tmp_path, durability="memory")

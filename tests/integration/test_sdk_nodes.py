@@ -56,7 +56,7 @@ async def test_every_operation_of_the_key_value_service_returns_its_own_type(tmp
             await client.call(b"not an operation")
 
 
-async def test_the_newer_operations_of_the_key_value_service_return_their_own_types_too(tmp_path):
+async def test_the_newer_key_value_operations_return_their_own_result_types(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         keys = [b"u/%d" % number for number in range(5)]
@@ -74,7 +74,7 @@ async def test_the_newer_operations_of_the_key_value_service_return_their_own_ty
         assert (status.revision, status.oldest, status.expiring) == (moved.revision, 1, 1)
 
 
-async def test_two_sessions_of_one_identity_and_one_of_another_do_not_disturb_each_other(tmp_path):
+async def test_sessions_of_the_same_or_different_identities_do_not_interfere(tmp_path):
     make_cluster(tmp_path, durability="memory")
     add_client(tmp_path, "other")
     async with AsyncExitStack() as stack:
@@ -86,7 +86,7 @@ async def test_two_sessions_of_one_identity_and_one_of_another_do_not_disturb_ea
         assert len((await clients[2].range()).items) == len(puts)
 
 
-async def test_an_identity_with_too_many_connections_is_told_so_and_gets_in_when_one_ends(tmp_path, monkeypatch):
+async def test_an_identity_at_its_connection_limit_is_rejected_until_one_closes(tmp_path, monkeypatch):
     monkeypatch.setattr(connections, "CONNECTIONS_PER_CLIENT_MAX", 1)
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes:
@@ -98,7 +98,7 @@ async def test_an_identity_with_too_many_connections_is_told_so_and_gets_in_when
         await (await next_one).close()
 
 
-async def test_each_compare_and_swap_of_many_callers_wins_once(tmp_path):
+async def test_concurrent_compare_and_swap_increments_lose_no_update(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         await client.put(b"counter", b"0")
@@ -220,7 +220,7 @@ async def test_a_stale_read_needs_one_replica_and_everything_else_waits_for_a_qu
 
 
 @pytest.mark.parametrize("value", [b"2", bytes(100_000)], ids=["small", "large"])
-async def test_a_session_that_the_replicas_evicted_ends_with_an_error_and_is_opened_anew(tmp_path, monkeypatch, value):
+async def test_an_evicted_session_raises_an_error_and_is_reopened(tmp_path, monkeypatch, value):
     monkeypatch.setattr(dispatcher, "IDLE_S", math.inf)
     make_cluster(tmp_path, durability="memory", sessions_per_client_max=1)
     async with running_cluster(tmp_path), client_of(tmp_path) as evicted:
@@ -237,9 +237,7 @@ async def test_a_session_that_the_replicas_evicted_ends_with_an_error_and_is_ope
 
 
 @pytest.mark.parametrize("behind", [{0, 1}, {1, 2}], ids=["with the primary", "two backups"])
-async def test_a_large_call_that_replicas_refuse_only_because_they_are_behind_executes_once(
-    tmp_path, monkeypatch, behind
-):
+async def test_a_large_call_refused_by_lagging_replicas_executes_exactly_once(tmp_path, monkeypatch, behind):
     make_cluster(tmp_path, durability="memory")
     refusal, refused = PendingRequests.refusal, set()
 
@@ -258,9 +256,7 @@ async def test_a_large_call_that_replicas_refuse_only_because_they_are_behind_ex
         assert (entry.version, refused) == (1, behind)
 
 
-async def test_an_idle_client_whose_session_the_replicas_evicted_opens_another_one_and_no_call_fails(
-    tmp_path, monkeypatch
-):
+async def test_an_idle_client_transparently_reopens_an_evicted_session(tmp_path, monkeypatch):
     monkeypatch.setattr(dispatcher, "IDLE_S", 0.0)
     make_cluster(tmp_path, durability="memory", sessions_per_client_max=1)
     async with running_cluster(tmp_path), client_of(tmp_path) as idle:
@@ -271,7 +267,7 @@ async def test_an_idle_client_whose_session_the_replicas_evicted_opens_another_o
         assert idle.status().session != first
 
 
-def test_the_blocking_client_serves_many_threads_and_ends_its_own(tmp_path):
+def test_the_blocking_client_serves_many_threads_and_stops_its_background_thread(tmp_path):
     make_cluster(tmp_path, durability="memory")
     with cluster_on_a_thread(tmp_path):
         with bft.sync.connect(tmp_path, identity="test") as client:
@@ -292,7 +288,7 @@ def test_the_blocking_client_serves_many_threads_and_ends_its_own(tmp_path):
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns about fork with threads
-def test_the_blocking_client_is_closed_in_a_process_that_was_forked_and_serves_on_in_the_other(tmp_path):
+def test_forking_closes_the_blocking_client_in_the_child_but_not_the_parent(tmp_path):
     make_cluster(tmp_path, durability="memory")
     with cluster_on_a_thread(tmp_path), bft.sync.connect(tmp_path, identity="test") as client:
         forked = os.fork()

@@ -33,7 +33,7 @@ class Liar(AlteredReads):
         return Poll(encode_ok(encode_answer(lies.get(topic, 1 << 60))))
 
 
-async def test_a_lying_replica_invents_no_event_hides_none_and_ends_no_subscription(tmp_path):
+async def test_a_lying_replica_cannot_invent_or_hide_events_or_end_a_subscription(tmp_path):
     make_cluster(tmp_path, durability="memory", service=SERVICE)
     async with AsyncExitStack() as stack:
         for replica in range(4):
@@ -48,7 +48,7 @@ async def test_a_lying_replica_invents_no_event_hides_none_and_ends_no_subscript
                     assert await event == (int(emitted.value), topic, data)
 
 
-async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_without_a_pause(tmp_path, monkeypatch):
+async def test_a_subscription_starts_now_or_catches_up_from_an_offset_without_pausing(tmp_path, monkeypatch):
     monkeypatch.setattr(_watch, "POLL_PAUSE_S", 1000)
     monkeypatch.setattr(_watch, "PAUSE_MAX_S", 1000)
     make_cluster(tmp_path, durability="memory", service=SERVICE)

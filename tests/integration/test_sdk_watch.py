@@ -24,7 +24,7 @@ from tests.integration.sdk_clients import QUICK, client_of, cluster_on_a_thread
 from tests.integration.watching import take
 
 
-async def test_a_watch_tells_every_change_since_a_revision_in_order(tmp_path):
+async def test_a_watch_reports_every_change_since_a_revision_in_order(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         await client.put(b"x/before", b"")
@@ -40,7 +40,7 @@ async def test_a_watch_tells_every_change_since_a_revision_in_order(tmp_path):
         assert [event.revision for event in told] == sorted(event.revision for event in told)
 
 
-async def test_a_watch_without_a_revision_begins_now_and_one_key_is_not_its_neighbour(tmp_path):
+async def test_a_key_watch_reports_only_new_changes_to_that_key_by_default(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         await client.put(b"k", b"before")
@@ -55,7 +55,7 @@ async def test_a_watch_without_a_revision_begins_now_and_one_key_is_not_its_neig
         await until(lambda: not any(len(node.rounds.answers.watches) for node in nodes))
 
 
-async def test_a_watch_with_progress_tells_how_far_only_other_keys_have_changed(tmp_path, monkeypatch):
+async def test_a_watch_can_report_progress_when_only_other_keys_change(tmp_path, monkeypatch):
     monkeypatch.setattr(_watch, "PROGRESS_S", 0.05)
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client, asyncio.timeout(60):
@@ -68,7 +68,7 @@ async def test_a_watch_with_progress_tells_how_far_only_other_keys_have_changed(
         assert [event.revision for event in await plain] == [revision]
 
 
-async def test_a_watch_goes_on_over_the_restart_of_every_replica(tmp_path):
+async def test_a_watch_survives_the_restart_of_every_replica(tmp_path):
     make_cluster(tmp_path)
     async with AsyncExitStack() as outer:
         async with running_cluster(tmp_path):
@@ -89,7 +89,7 @@ async def take_some(changes, count: int) -> list[bft.Event]:
         return [event for _ in range(count) for event in (await anext(changes)).events]
 
 
-async def test_a_reader_that_goes_on_after_the_last_change_neither_loses_nor_repeats_part_of_a_transaction(tmp_path):
+async def test_resuming_a_watch_neither_loses_nor_repeats_part_of_a_transaction(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         for number in range(3):
@@ -108,7 +108,7 @@ async def test_a_reader_that_goes_on_after_the_last_change_neither_loses_nor_rep
         ]
 
 
-async def test_a_watch_goes_on_over_a_view_change(tmp_path):
+async def test_a_watch_survives_a_view_change(tmp_path):
     make_cluster(tmp_path, durability="memory", **QUICK)
     async with AsyncExitStack() as others, AsyncExitStack() as primary:
         for replica in range(4):
@@ -124,7 +124,7 @@ async def test_a_watch_goes_on_over_a_view_change(tmp_path):
         await until(lambda: client.status().view >= 1)  # early replies carry no view
 
 
-async def test_an_expired_key_is_told_on_a_cluster_where_nothing_else_happens(tmp_path):
+async def test_a_watch_reports_an_expired_key_on_an_idle_cluster(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         revision = await client.put(b"lease", b"", ttl=1)
@@ -132,14 +132,14 @@ async def test_an_expired_key_is_told_on_a_cluster_where_nothing_else_happens(tm
         assert [event.kind.name for event in told] == ["PUT", "EXPIRE"]
 
 
-async def test_a_watch_from_a_revision_that_no_number_can_be_is_refused(tmp_path):
+async def test_a_watch_revision_beyond_64_bits_is_rejected(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         with pytest.raises(ValueError, match="64 bits"):
             await take(client.watch(since=1 << 64), 1)
 
 
-async def test_a_watch_from_a_revision_that_is_gone_says_what_is_left(tmp_path):
+async def test_a_watch_from_a_compacted_revision_reports_the_oldest_available_one(tmp_path):
     make_cluster(tmp_path, durability="memory", service_options={"history_bytes": 20_000})
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         for _ in range(20):
@@ -164,7 +164,7 @@ async def test_a_client_has_a_bounded_number_of_watches(tmp_path):
         assert len(await take(client.watch(since=revision), 1)) == 1
 
 
-async def test_a_replica_holds_a_bounded_number_and_others_make_up_for_it(tmp_path, monkeypatch):
+async def test_a_watch_over_the_replicas_limit_raises_overloaded_without_affecting_others(tmp_path, monkeypatch):
     monkeypatch.setattr(accounts, "TENANT_MAX", accounts.TENANT_MAX._replace(waiting=1000))
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:

@@ -33,7 +33,7 @@ async def fill(client: RawClient, count: int) -> None:
         await client.call(encode_put(b"k%d" % number, b"v%d" % number))
 
 
-async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp_path):
+async def test_a_diverged_state_is_reported_repaired_and_served_again(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
@@ -57,7 +57,7 @@ async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp
         await until(lambda: agree(nodes))
 
 
-async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monkeypatch):
+async def test_a_replica_that_diverges_again_stops_with_an_error(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     async with (
         running(replica_config(tmp_path, 0)),
@@ -93,7 +93,7 @@ async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monke
 
 
 @pytest.mark.parametrize("text", [b"found by nobody else", b"kkey"], ids=["in a value", "in a key"])
-async def test_a_bit_that_flips_on_disk_is_found_by_the_scrub_and_healed_from_the_peers(tmp_path, monkeypatch, text):
+async def test_the_scrub_finds_a_flipped_bit_and_repairs_it_from_peers(tmp_path, monkeypatch, text):
     monkeypatch.setattr(scrub, "_PASS_INTERVAL_S", 0.1)
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     config, value = replica_config(tmp_path, 3), b"found by nobody else" * 30
@@ -120,7 +120,7 @@ async def test_a_bit_that_flips_on_disk_is_found_by_the_scrub_and_healed_from_th
             assert [each.core.evidence for each in nodes] == [[]] * 3
 
 
-async def test_replicas_whose_states_were_all_salvaged_for_nothing_go_on_by_themselves(tmp_path):
+async def test_replicas_resume_automatically_after_a_false_damage_report_on_all_of_them(tmp_path):
     """When one bug crashes all replicas, each of them checks its state."""
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:

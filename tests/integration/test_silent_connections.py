@@ -53,7 +53,7 @@ async def behind_proxies(directory: Path, port: str, n: int) -> AsyncIterator[tu
         ("peer", 4, ()),
     ],
 )
-async def test_a_write_and_a_watch_outlast_proxies_that_hang(tmp_path, port, n, directions):
+async def test_a_write_and_a_watch_survive_hanging_proxies(tmp_path, port, n, directions):
     async with behind_proxies(tmp_path, port, n) as (nodes, proxies), bft.connect(tmp_path, identity="test") as client:
         before = await client.put(b"before", b"")
         await until(lambda: all(len(node.rounds.connections.of_clients) for node in nodes))
@@ -69,7 +69,7 @@ async def test_a_write_and_a_watch_outlast_proxies_that_hang(tmp_path, port, n, 
         assert not any(node.network.closed_for_cause.total() for node in nodes)
 
 
-async def test_an_administrator_learns_that_the_connection_is_silent(tmp_path):
+async def test_an_admin_connection_detects_a_silent_peer(tmp_path):
     async with (
         behind_proxies(tmp_path, "client", 1) as (_, proxies),
         connected(load_cluster(tmp_path), 0, load_identity(tmp_path / "clients" / "admin")) as admin,
@@ -81,7 +81,7 @@ async def test_an_administrator_learns_that_the_connection_is_silent(tmp_path):
             await admin.ask(Inspect(1))
 
 
-async def test_a_connection_is_kept_while_idle_while_not_read_and_while_the_process_is_stopped(tmp_path):
+async def test_a_connection_survives_idleness_unread_data_and_a_paused_process(tmp_path):
     async with behind_proxies(tmp_path, "client", 1) as (nodes, proxies), bft.connect(tmp_path, identity="test") as one:
         await asyncio.sleep(LONG_S)
         run, nodes[0].rounds.run = nodes[0].rounds.run, lambda: None  # type: ignore[method-assign]
@@ -95,7 +95,7 @@ async def test_a_connection_is_kept_while_idle_while_not_read_and_while_the_proc
         assert proxies[0].connections == 1
 
 
-async def test_a_connection_is_kept_while_a_single_tls_record_takes_many_ticks(tmp_path):
+async def test_a_connection_survives_a_tls_record_that_arrives_very_slowly(tmp_path):
     settings = bft.ClientSettings(retry=bft.RetryPolicy(first_s=20, ceiling_s=20))
     async with (
         behind_proxies(tmp_path, "client", 1) as (_, proxies),

@@ -52,7 +52,7 @@ def named(cluster: ClusterConfig, *hosts: str) -> ClusterConfig:
     return replace(cluster, replicas=tuple(replace(e, client=Address(host, e.client.port)) for e, host in entries))
 
 
-async def test_many_slow_names_hold_up_no_other_name(names):
+async def test_slow_dns_lookups_do_not_delay_other_lookups(names):
     slow = [asyncio.ensure_future(resolver.resolve(Address(f"slow{number}.invalid", 1))) for number in range(64)]
     await asyncio.sleep(0)
     assert await resolver.resolve(Address("quick.invalid", 1)) == ["127.0.0.1"]
@@ -61,7 +61,7 @@ async def test_many_slow_names_hold_up_no_other_name(names):
     await asyncio.gather(*slow)
 
 
-async def test_attempts_share_a_lookup_and_a_late_answer_is_used_once(names, monkeypatch):
+async def test_connection_attempts_share_a_lookup_and_use_a_late_answer_once(names, monkeypatch):
     monkeypatch.setattr(resolver, "TIMEOUT_S", 0.01)
     for _ in range(3):
         with pytest.raises(OSError, match="lookup of slow"):
@@ -73,14 +73,12 @@ async def test_attempts_share_a_lookup_and_a_late_answer_is_used_once(names, mon
     assert names.asked == [SLOW.host] * 2
 
 
-def test_the_timeout_of_a_question_to_an_admin_port_covers_the_lookup(names):
+def test_the_admin_request_timeout_includes_the_dns_lookup(names):
     with pytest.raises(OSError, match="lookup of slow"):
         fetch_json(SLOW, "/status", timeout_s=0.01)
 
 
-async def test_a_client_and_a_backup_go_on_with_the_other_replicas_at_any_of_their_addresses(
-    tmp_path, names, monkeypatch
-):
+async def test_clients_and_backups_use_the_other_replicas_while_a_lookup_hangs(tmp_path, names, monkeypatch):
     monkeypatch.setattr(resolver, "TIMEOUT_S", 3600)
     monkeypatch.setattr("bft.client._stragglers.STRAGGLERS_S", 0.01)
     cluster = named(make_cluster(tmp_path, checkpoint_interval=2), "two.invalid", "b.invalid", "c.invalid", SLOW.host)

@@ -30,7 +30,7 @@ def reader(tmp_path, cluster, said, **options):
     return StateReader(cluster, who, open_certificate, lambda *told: said.append(told), **options)
 
 
-async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_is_kept(tmp_path, monkeypatch):
+async def test_the_reader_abandons_faulty_sources_but_keeps_their_valid_data(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=4)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
@@ -52,7 +52,7 @@ async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_
         assert max(told[1] for told in said if told[0] == 0) < min(told[1] for told in said if told[0] == 2)
 
 
-async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path, monkeypatch):
+async def test_a_trickling_source_cannot_stall_a_backup_forever(tmp_path, monkeypatch):
     """Each answer is valid and on time, but contains only one node out of possibly millions."""
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
@@ -88,7 +88,7 @@ def fail_other_sources(monkeypatch, reason, times):
     monkeypatch.setattr(StateReader, "_read_nodes", failing)
 
 
-async def test_sources_that_were_down_get_another_turn_beside_a_slow_one(tmp_path, monkeypatch):
+async def test_failed_sources_are_retried_when_the_current_source_is_slow(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
@@ -109,7 +109,7 @@ async def test_a_slow_source_cannot_keep_the_reader_in_an_old_epoch(tmp_path, mo
             await reader(tmp_path, cluster, [], time_slice_s=0.1).read()
 
 
-async def test_a_backup_ends_though_each_replica_gives_its_checkpoint_up_again_and_again(tmp_path, monkeypatch):
+async def test_a_backup_completes_although_replicas_keep_releasing_their_checkpoints(tmp_path, monkeypatch):
     """This happens when concurrent backups read other checkpoints."""
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=1)
     async with running_cluster(tmp_path) as nodes:
@@ -125,7 +125,7 @@ async def test_a_backup_ends_though_each_replica_gives_its_checkpoint_up_again_a
         assert len(said) > len(nodes) * state_reader._TRIES
 
 
-async def test_a_silent_replica_is_waited_for_once_and_while_others_answer(tmp_path, monkeypatch):
+async def test_a_silent_replica_is_probed_in_parallel_and_then_skipped(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
@@ -149,7 +149,7 @@ async def test_a_silent_replica_is_waited_for_once_and_while_others_answer(tmp_p
         assert (0, True) not in asked
 
 
-async def test_when_no_replica_helps_each_reason_is_told_with_whose_it_is(tmp_path, monkeypatch):
+async def test_the_error_lists_each_replicas_reason_when_all_sources_fail(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path):
         with pytest.raises(NoQuorum, match="replicas 0, 1, 2, 3: has no stable checkpoint yet"):

@@ -17,7 +17,7 @@ from bft.gateways.listener import GatewayListener
 from bft.governance.policy import Policy
 from bft.governance.versions import Versions
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, stop
+from tests.e2e.harness import ProcessCluster, stop
 from tests.golden.executions.table_reads import POLICY, SCALARS, Yard
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
 from tests.integration.identity_provider import AUDIENCE
@@ -29,8 +29,8 @@ HOSTILE = "\x1b[2J\x9b\u202e[/b]"
 
 
 @pytest.fixture(scope="module")
-def yard(tmp_path_factory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("yard"))
+def yard(tmp_path_factory) -> Iterator[ProcessCluster]:
+    cluster = ProcessCluster(tmp_path_factory.mktemp("yard"))
     make_cluster(cluster.directory, service=SERVICE, policy=Policy(POLICY), versions=Versions(3, 1), **PATIENT)
     add_client(cluster.directory, "ada")
     try:
@@ -43,12 +43,12 @@ def yard(tmp_path_factory) -> Iterator[Cluster]:
         stop(cluster)
 
 
-def table(cluster: Cluster, words: str, code: int = 0) -> str:
+def table(cluster: ProcessCluster, words: str, code: int = 0) -> str:
     return cluster.bft("table", "--cluster", cluster.directory, "--as", "ada", *words.split(), code=code)
 
 
 @asynccontextmanager
-async def gateway(cluster: Cluster, provider: Provider | None = None) -> AsyncIterator[aiohttp.ClientSession]:
+async def gateway(cluster: ProcessCluster, provider: Provider | None = None) -> AsyncIterator[aiohttp.ClientSession]:
     address = f"127.0.0.1:{free_base_port(1)}"
     async with (
         bft.connect(cluster.directory, identity="ada") as client,
@@ -77,7 +77,7 @@ def test_the_command_continues_at_the_cursor_that_it_printed(yard):
 
 
 @pytest.mark.parametrize("form", ["", "--json"])
-def test_a_row_cannot_control_the_terminal(yard, form):
+def test_a_row_cannot_inject_terminal_control_characters(yard, form):
     printed = table(yard, f"crates 7 7 {form}")
     assert "[/b]" in printed
     assert printed.replace("\n", "").isprintable()
@@ -103,7 +103,7 @@ def test_a_policy_with_a_misspelt_table_is_not_proposed(yard, tmp_path):
     assert "no table 'crate'" in yard.bft("policy", "apply", path, "--cluster", yard.directory, code=3)
 
 
-async def test_the_gateway_serves_pages_beside_an_operation_named_tables(yard):
+async def test_an_operation_named_tables_does_not_hide_the_table_endpoints(yard):
     async with gateway(yard) as http:
         built_in = await http.post("/tables/page", json={"limit": 2, "table": "crates"})
         declared = await http.post("/tables", json={"limit": 2})
@@ -130,5 +130,5 @@ async def test_a_gateway_with_users_does_not_recommend_its_disabled_paths(yard, 
 async def test_under_version_2_the_gateway_asks_for_an_upgrade(tmp_path):
     make_cluster(tmp_path, service=SERVICE, versions=Versions(2, 1), **PATIENT)
     add_client(tmp_path, "ada")
-    async with running_cluster(tmp_path), gateway(Cluster(tmp_path)) as http:
+    async with running_cluster(tmp_path), gateway(ProcessCluster(tmp_path)) as http:
         assert "bft cluster upgrade" in await (await http.post("/tables/list")).text()

@@ -44,7 +44,7 @@ async def test_a_query_returns_the_record_that_a_call_stored(client):
     assert await registry.find(name="vase") == item
 
 
-async def test_a_refusal_has_the_services_code(client):
+async def test_a_refusal_carries_the_error_code_of_the_service(client):
     with pytest.raises(bft.ApplicationError) as refused:
         await client.service(Registry).remove("nothing")
     assert (refused.value.code, refused.value.message) == ("unknown", "nothing is not registered")
@@ -61,7 +61,7 @@ async def test_a_receipt_proves_the_call_or_the_query(client, cluster):
     ]
 
 
-async def test_a_subscriber_gets_the_events_of_its_key_also_from_a_timer(client):
+async def test_a_subscriber_receives_events_for_its_key_including_timer_events(client):
     registry, offset = client.service(Registry), await client.next_offset()
     await registry.register("rosebud", Item(1))
     await registry.register("rose", Item(2), seconds=0)
@@ -69,7 +69,7 @@ async def test_a_subscriber_gets_the_events_of_its_key_also_from_a_timer(client)
         assert [(await anext(events))[1:] for _ in range(2)] == [("rose", Item(2)), ("rose", None)]
 
 
-def test_the_blocking_client_has_calls_receipts_and_events(cluster):
+def test_the_blocking_client_supports_calls_receipts_and_events(cluster):
     with bft.sync.connect(cluster) as client:
         registry, offset = client.service(Registry), client.next_offset()
         assert registry.register("desk", Item(1)) == Item(1)
@@ -100,15 +100,15 @@ def test_call_without_an_operation_lists_the_operations(command):
     assert listed in command("call")
 
 
-def test_a_word_becomes_the_type_that_its_argument_declares(command):
+def test_a_command_line_argument_is_converted_to_its_declared_type(command):
     assert command("query", "echo", "number=-30", "text=30", "data=a=b", "flag=true") == '["30","YT1i",-30,true]\n'
 
 
-def test_a_result_cannot_control_the_terminal(command):
+def test_a_result_cannot_inject_terminal_control_characters(command):
     assert command("query", "echo", "text=é\x1b\x9b\u202e") == '["é\\u001b\\u009b\\u202e","",null,false]\n'
 
 
-def test_a_calls_receipt_reads_as_the_call(command, tmp_path):
+def test_a_receipt_displays_the_call_in_readable_form(command, tmp_path):
     printed = command("call", "register", 'item={"count": 30}', "name=south", "--receipt", tmp_path / "r", "--json")
     assert json.loads(printed)["result"]["count"] == 30
     assert " register(name='south', item={'count': 30})\n" in command("receipt", "verify", tmp_path / "r")
@@ -127,7 +127,7 @@ def test_a_calls_receipt_reads_as_the_call(command, tmp_path):
         (["query", "remove", "name=a"], "remove may write"),
     ],
 )
-def test_a_wrong_command_gets_one_line(command, words, text):
+def test_an_invalid_command_causes_a_one_line_error(command, words, text):
     (line,) = command(*words, code=ExitCode.FAILED).splitlines()
     assert text in line
 
@@ -149,7 +149,7 @@ async def answer(http, line: str, body: bytes = b""):
         return response.status, await response.json()
 
 
-async def test_the_gateway_takes_json_in_any_layout_and_the_receipt_has_the_canonical_call(http, cluster):
+async def test_the_gateway_accepts_any_json_layout_and_canonicalises_the_call(http, cluster):
     body = b'{ "item": {"count": 30.0},\n "name": "\\u0063up" }'
     status, document = await answer(http, "POST /register?receipt=json", body)
     assert (status, document["result"]["count"]) == (200, 30)
@@ -157,13 +157,13 @@ async def test_the_gateway_takes_json_in_any_layout_and_the_receipt_has_the_cano
     assert proven.operation == b'["register",{"name":"cup","item":{"count":30}}]'
 
 
-async def test_the_gateway_sends_a_query_as_a_query_and_needs_no_body_for_defaults(http, cluster):
+async def test_the_gateway_forwards_a_query_with_default_arguments_without_a_body(http, cluster):
     _, document = await answer(http, "POST /echo?receipt=json")
     assert document["result"] == ["", "", None, False]
     assert Receipt.decode(b64decode(document["receipt_base64"])).verify(cluster).is_query
 
 
-async def test_a_wrong_request_gets_a_status_that_says_that_nothing_was_executed(http):
+async def test_the_response_to_an_invalid_request_says_that_nothing_was_executed(http):
     wrong = [
         ("POST /expire", b"{}", 404, "not_found"),
         ("GET /names", b"", 405, "bad_method"),
@@ -184,6 +184,6 @@ async def test_a_wrong_request_gets_a_status_that_says_that_nothing_was_executed
     assert [(status, each["code"], each["executed"]) for status, each in answers] == [(*w[2:], "no") for w in wrong]
 
 
-async def test_the_gateway_serves_the_document_with_the_docstrings(http):
+async def test_the_gateway_serves_an_openapi_document_with_the_docstrings(http):
     _, document = await answer(http, "GET /openapi.json")
     assert document["info"] == {"title": "Registry", "description": "Items with names.", "version": "1"}

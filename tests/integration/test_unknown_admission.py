@@ -68,7 +68,7 @@ def cluster(tmp_path):
 
 
 @pytest.mark.usefixtures("cluster")
-async def test_a_replica_that_missed_an_epoch_serves_no_client_until_its_state_transfer_ends(tmp_path):
+async def test_after_missing_an_epoch_a_replica_refuses_clients_until_state_transfer_completes(tmp_path):
     """The replica used to show its saved state to a certificate that the same state revoked."""
     endings = [asyncio.ensure_future(ending(Node(replica_config(tmp_path, replica)))) for replica in range(3)]
     async with bft.connect(tmp_path, identity="test", timeout=60) as client:

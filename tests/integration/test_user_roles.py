@@ -46,7 +46,7 @@ async def gateway(client: bft.Client, issuer: Issuer) -> AsyncIterator[aiohttp.C
         yield session
 
 
-async def test_only_the_right_group_may_call_subscribe_and_get_an_events_receipt(tmp_path, issuer):
+async def test_calls_subscriptions_and_event_receipts_require_the_right_group(tmp_path, issuer):
     async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
         offset = await client.service(Office).pay()
         for line in (
@@ -62,7 +62,7 @@ async def test_only_the_right_group_may_call_subscribe_and_get_an_events_receipt
             assert statuses == [200, 403, 403], line
 
 
-async def test_a_ticket_from_a_proxys_log_is_useless_to_another_user(tmp_path, issuer):
+async def test_a_leaked_ticket_is_useless_to_another_user(tmp_path, issuer):
     async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
         async with http.post("/pay", headers=issuer.bearer(sub="alice", groups=FINANCE)) as response:
             path = f"{response.headers['Bft-Receipt']}&fresh=true"
@@ -80,7 +80,7 @@ async def test_a_gateway_warns_if_the_policy_lets_no_user_call(tmp_path, caplog,
     assert f"no user can call until the policy {remedy}" in caplog.text
 
 
-async def test_a_mapping_gives_no_role_that_the_gateway_does_not_have(tmp_path, issuer, caplog):
+async def test_a_mapping_cannot_grant_a_role_that_the_gateway_does_not_have(tmp_path, issuer, caplog):
     async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
         for path in ("/rights", "/rights?offset=true"):
             async with http.post(path, headers=issuer.bearer(groups=["staff"])) as response:
@@ -95,7 +95,7 @@ async def test_a_hidden_event_is_refused_like_a_missing_one(tmp_path):
             await client.service(Office, user="alice", roles=["clerk"]).payments.receipt(offset, fresh=True)
 
 
-async def test_version_2_refuses_a_selection_instead_of_ignoring_it(tmp_path, issuer):
+async def test_version_2_rejects_a_role_selection_instead_of_ignoring_it(tmp_path, issuer):
     async with portal(tmp_path, 2) as client:
         with pytest.raises(ConfigurationError, match="requires version 3"):
             await gateway(client, issuer).__aenter__()

@@ -171,7 +171,7 @@ async def full(stall, monkeypatch) -> None:
     [("POST /write", LARGE, 503), ("POST /read", b'{"size":20000}', 503), ("POST /announce", b'{"size":20000}', 502)],
     ids=["body", "result of a query", "result of an executed call"],
 )
-async def test_bodies_and_results_count_against_the_bytes_of_their_user(gateway, line, body, status):
+async def test_bodies_and_results_count_towards_the_users_byte_limit(gateway, line, body, status):
     assert [await gateway.status(user, line, body) for user in ("mallory", "alice")] == [status, 200]
 
 

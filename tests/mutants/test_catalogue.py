@@ -13,7 +13,7 @@ from tests.mutants.track_record import SCENARIOS
 _ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_the_text_that_a_mutant_changes_stands_in_its_file_exactly_once():
+def test_the_target_text_of_each_mutant_occurs_exactly_once():
     stale = [mutant.name for mutant in MUTANTS if (_ROOT / mutant.path).read_text().count(mutant.old) != 1]
     assert stale == []
 

@@ -26,7 +26,7 @@ class Slot:
 '''
 
 
-def test_mutants_change_comparisons_thresholds_statements_and_conditions_but_break_no_code() -> None:
+def test_generated_mutants_cover_each_kind_of_edit_without_breaking_the_code() -> None:
     mutants = list(mutants_of("slot.py", _SOURCE))
     assert {mutant.name.partition("Slot.on_vote: ")[2] for mutant in mutants} == {
         "vote is None or vote.is_old -> vote is None",
@@ -42,7 +42,7 @@ def test_mutants_change_comparisons_thresholds_statements_and_conditions_but_bre
     assert mutants[-1].applied_to(_SOURCE).endswith("quorum:\n            pass\n")
 
 
-def test_a_draw_depends_on_its_seed_and_not_on_line_numbers() -> None:
+def test_sampling_depends_on_the_seed_and_not_on_line_numbers() -> None:
     def drawn(source: str, seed: int) -> list[str]:
         return [mutant.id for mutant in draw(list(mutants_of("slot.py", source)), 4, seed)]
 
@@ -50,7 +50,7 @@ def test_a_draw_depends_on_its_seed_and_not_on_line_numbers() -> None:
     assert drawn(_SOURCE, 1) != drawn(_SOURCE, 2)
 
 
-def test_the_search_goes_on_after_a_seed_that_also_fails_without_the_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_search_skips_a_seed_that_also_fails_without_the_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
     results = {
         ("weakened", 1): Find(2, 5, "another bug"),
         ("original", 5): Find(1, 5, "another bug"),

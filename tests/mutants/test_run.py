@@ -30,11 +30,11 @@ def test_wrapped():
         ("crypto/bft_crypto/merkle.py", "tests/unit/crypto/test_crypto_merkle.py"),
     ],
 )
-def test_the_tests_of_the_weakened_package_come_first(weakened, first):
+def test_the_tests_of_the_mutated_package_run_first(weakened, first):
     assert stages_for(weakened)[0][0] == first
 
 
-def test_likely_files_come_early_and_neither_add_nor_remove_a_test():
+def test_likely_files_run_early_without_changing_the_set_of_tests():
     usual = stages_for("bft/core/replica.py")
     hinted = stages_for("bft/core/replica.py", [usual[-1][-1], "tests/e2e/test_crash.py"])
     assert hinted[0][0] == usual[-1][-1]
@@ -42,18 +42,16 @@ def test_likely_files_come_early_and_neither_add_nor_remove_a_test():
 
 
 @pytest.mark.parametrize(("count", "indices"), [(3, [0, 3, 6]), (20, range(9))])
-def test_a_slice_is_spread_over_the_catalogue(count, indices):
+def test_a_sample_is_spread_evenly_over_the_catalogue(count, indices):
     assert spread(MUTANTS[:9], count) == [MUTANTS[index] for index in indices]
 
 
-def test_a_test_that_does_not_pass_without_the_mutant_has_caught_nothing():
+def test_a_test_that_also_fails_without_the_mutant_does_not_count():
     assert failure_without_mutant([Verdict(MUTANTS[0], "tests/spec/test_spec.py::test_that_is_gone")]) is not None
 
 
 @pytest.mark.parametrize(("still_catches", "runs"), [("test_last", 1), ("test_other", 2)])
-def test_the_test_that_caught_a_mutant_last_time_runs_first_and_the_others_only_if_it_passes(
-    monkeypatch, still_catches, runs
-):
+def test_the_test_that_last_caught_a_mutant_runs_first(monkeypatch, still_catches, runs):
     asked = []
 
     def first_failure_of(_tree, _marks, tests):

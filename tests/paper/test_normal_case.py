@@ -11,7 +11,7 @@ from bft.service import Context, StateMachine
 from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 
 
-def test_the_primary_proposes_a_request_at_once(primary: Stage) -> None:
+def test_the_primary_proposes_a_request_immediately(primary: Stage) -> None:
     """§4.2: the primary starts the three-phase protocol on receiving a request."""
     happened = primary.step(ClientRequest(primary.request(7), TENANT))
     (proposal,) = sent(happened, Proposal)
@@ -46,7 +46,7 @@ def test_a_pre_prepare_of_another_view_is_not_accepted(backup: Stage) -> None:
     assert not sent(happened, Prepare)
 
 
-def test_a_second_digest_for_one_view_and_sequence_number_is_proof_against_the_primary(backup: Stage) -> None:
+def test_two_pre_prepares_for_the_same_slot_prove_the_primary_faulty(backup: Stage) -> None:
     """§4.2: a backup accepts a pre-prepare only if it has not accepted a different digest for the same v and n."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     happened = backup.receive(0, backup.proposal(seq=1, batch=backup.batch(2)))
@@ -61,7 +61,7 @@ def test_a_pre_prepare_outside_the_watermarks_is_not_accepted(backup: Stage, seq
     assert not sent(happened, Prepare)
 
 
-def test_a_batch_that_is_not_the_headers_is_not_prepared(backup: Stage) -> None:
+def test_a_batch_that_does_not_match_its_digest_is_rejected(backup: Stage) -> None:
     """§4.2: the digest d in the pre-prepare must be the digest of the request m."""
     header = backup.header(view=0, seq=1, digest=backup.batch(1).digest)
     happened = backup.receive(0, Proposal(header, backup.batch(2)))
@@ -69,20 +69,20 @@ def test_a_batch_that_is_not_the_headers_is_not_prepared(backup: Stage) -> None:
     assert not sent(happened, Prepare)
 
 
-def test_a_fresh_null_batch_is_not_prepared(backup: Stage) -> None:
+def test_a_null_batch_outside_a_new_view_is_rejected(backup: Stage) -> None:
     """§4.4: null requests are created only by a view change."""
     happened = backup.receive(0, backup.proposal(seq=1, batch=NULL_BATCH))
     assert rejections(happened) == [Rejection.BAD_BATCH]
 
 
-def test_a_proposal_far_from_the_local_clock_is_not_prepared(backup: Stage) -> None:
+def test_a_proposal_timestamped_far_from_the_local_clock_is_rejected(backup: Stage) -> None:
     """TOCS'02 §2.4: the backups check the non-deterministic values that the primary proposes."""
     late = Batch(backup.now.wall_ns + backup.parameters.clock_bound_ns + 1, (backup.request(1),))
     happened = backup.receive(0, backup.proposal(seq=1, batch=late))
     assert rejections(happened) == [Rejection.CLOCK]
 
 
-def test_prepared_needs_the_header_and_a_quorum_of_votes_in_all(backup: Stage) -> None:
+def test_prepares_alone_do_not_prepare_a_batch_until_the_pre_prepare_arrives(backup: Stage) -> None:
     """§4.2: "prepared" requires the pre-prepare and 2f matching prepares from different backups."""
     batch = backup.batch()
     early = backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))
@@ -92,7 +92,7 @@ def test_prepared_needs_the_header_and_a_quorum_of_votes_in_all(backup: Stage) -
     assert [c.digest for c in sent(happened, Commit)] == [batch.digest]
 
 
-def test_one_backups_prepare_counts_once() -> None:
+def test_repeated_prepares_from_the_same_backup_count_once() -> None:
     """§4.2: the prepares must come from *different* backups."""
     stage = Stage(n=7, me=1)  # a quorum is 5: the PRE-PREPARE, our own PREPARE and three more
     batch = stage.batch()
@@ -102,7 +102,7 @@ def test_one_backups_prepare_counts_once() -> None:
     assert rejections(happened) == [Rejection.DUPLICATE]
 
 
-def test_the_primary_sends_no_prepare_and_none_of_it_counts(backup: Stage) -> None:
+def test_a_prepare_from_the_primary_is_rejected(backup: Stage) -> None:
     """§4.2: the pre-prepare is already the primary's vote, so a prepare would let it vote twice."""
     batch = backup.batch()
     happened = backup.receive(0, backup.proposal(seq=1, batch=batch))
@@ -111,13 +111,13 @@ def test_the_primary_sends_no_prepare_and_none_of_it_counts(backup: Stage) -> No
     assert not sent(happened, Commit)
 
 
-def test_a_vote_relayed_in_anothers_name_does_not_count(backup: Stage) -> None:
+def test_a_vote_not_signed_by_its_sender_is_rejected(backup: Stage) -> None:
     """A connection authenticates only the replica at the other end."""
     happened = backup.receive(2, backup.prepare(3, seq=1, digest=backup.batch().digest))
     assert rejections(happened) == [Rejection.WRONG_SIGNER]
 
 
-def test_committed_local_needs_a_quorum_of_commits(backup: Stage) -> None:
+def test_a_batch_is_executed_only_after_a_quorum_of_commits(backup: Stage) -> None:
     """§4.2: "committed-local" requires 2f+1 commits, possibly including the replica's own."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
@@ -135,7 +135,7 @@ def test_commits_for_another_digest_do_not_count(backup: Stage) -> None:
         assert executed(backup.receive(replica, backup.commit(replica, seq=1, digest=bytes(32)))) == []
 
 
-def test_execution_follows_the_sequence_numbers(backup: Stage) -> None:
+def test_batches_are_executed_in_sequence_number_order(backup: Stage) -> None:
     """§4.2: a request is executed only after all requests with lower sequence numbers."""
     first, second = backup.batch(1), backup.batch(2)
     backup.receive(0, backup.proposal(seq=2, batch=second))
@@ -146,7 +146,7 @@ def test_execution_follows_the_sequence_numbers(backup: Stage) -> None:
     assert executed(happened) == [1, 2]
 
 
-def test_each_replica_answers_the_client(backup: Stage) -> None:
+def test_a_replica_replies_to_the_client_after_execution(backup: Stage) -> None:
     """§4.2: after executing, replicas send a reply to the client."""
     backup.commit_batch(1)
     replies = [e.reply for e in backup.effects if isinstance(e, effects.SendReply) and isinstance(e.reply, Reply)]
@@ -199,14 +199,14 @@ def commit_proposed(primary: Stage) -> None:
             primary.receive(voter, primary.commit(voter, seq=seq, digest=digest))
 
 
-def test_requests_that_come_while_fewer_are_in_flight_go_out_at_once_in_a_batch_of_their_own(primary: Stage) -> None:
+def test_the_primary_proposes_when_pending_requests_match_the_number_in_flight(primary: Stage) -> None:
     """§5.1.4 (TOCS): every batch costs the same votes, so it should contain as many requests as are in flight."""
     for number in range(1, 9):
         primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 4]
 
 
-def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_executes() -> None:
+def test_leftover_requests_are_proposed_once_the_batches_in_flight_are_executed() -> None:
     """§5.1.4 (TOCS): no request waits longer than it takes one batch to commit."""
     primary = Stage(n=4, me=0, is_first_batch_alone=False)
     for number in range(1, 4):
@@ -216,7 +216,7 @@ def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_execut
     assert batch_sizes(primary) == [1, 1, 1]
 
 
-def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
+def test_batch_sizes_grow_faster_after_a_large_batch() -> None:
     """§5.1.4 (TOCS): clients send a new request after each reply, so a large batch predicts more requests.
 
     The first request is proposed immediately. The next batch waits until it is half the size of recent ones.
@@ -231,7 +231,7 @@ def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
     assert batch_sizes(primary)[5:] == [1, 3]
 
 
-def test_a_full_batch_does_not_wait_whatever_is_in_flight() -> None:
+def test_a_full_batch_does_not_wait_for_the_batches_in_flight() -> None:
     """§5.1.4 (TOCS): this lets a deep pipeline fill up under heavy load."""
     primary = Stage(n=4, me=0, batch_requests_max=2, pipeline_depth=8, is_first_batch_alone=False)
     for number in range(1, 9):

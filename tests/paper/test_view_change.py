@@ -25,14 +25,14 @@ from bft.protocol.rejections import Rejection
 from tests.paper.stage import TENANT, Stage, rejections, sent
 
 
-def test_a_backup_with_a_request_unexecuted_in_time_starts_a_view_change(backup: Stage) -> None:
+def test_a_backup_starts_a_view_change_when_a_request_times_out(backup: Stage) -> None:
     """§4.4: if the timer of backup i expires in view v, the backup moves to view v + 1."""
     backup.step(ClientRequest(backup.request(1), TENANT))
     (vote,) = {v.view for v in sent(backup.wait(3 * SECOND), ViewChange)}
     assert vote == 1
 
 
-def test_the_timer_runs_until_execution_not_until_the_pre_prepare(backup: Stage) -> None:
+def test_a_pre_prepare_does_not_stop_the_request_timer(backup: Stage) -> None:
     """§4.4: waiting for a request means that the request was received *and not executed*."""
     batch = backup.batch()
     backup.step(ClientRequest(batch.requests[0], TENANT))
@@ -52,7 +52,7 @@ def test_the_primary_does_not_suspect_itself(primary: Stage) -> None:
     assert not sent(primary.wait(60 * SECOND), ViewChange)
 
 
-def test_in_a_view_change_nothing_but_checkpoints_and_view_changes_is_accepted(backup: Stage) -> None:
+def test_a_backup_accepts_no_proposal_during_a_view_change(backup: Stage) -> None:
     """§4.4: the backup stops accepting messages other than checkpoint, view-change and new-view."""
     backup.step(ClientRequest(backup.request(1), TENANT))
     backup.wait(3 * SECOND)
@@ -61,7 +61,7 @@ def test_in_a_view_change_nothing_but_checkpoints_and_view_changes_is_accepted(b
     assert not sent(happened, Prepare)
 
 
-def test_the_view_change_carries_what_was_prepared(backup: Stage) -> None:
+def test_a_view_change_message_carries_the_prepared_certificates(backup: Stage) -> None:
     """§4.4: the set P contains a certificate for each request prepared above the stable checkpoint."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
@@ -71,21 +71,21 @@ def test_the_view_change_carries_what_was_prepared(backup: Stage) -> None:
     assert [(c.seq, c.digest) for c in vote.prepared] == [(1, batch.digest)]
 
 
-def test_a_weak_quorum_of_higher_views_is_joined_at_the_smallest(backup: Stage) -> None:
+def test_a_replica_joins_the_lowest_of_f_plus_1_higher_views(backup: Stage) -> None:
     """§4.5.2: after f+1 view-changes for higher views, a replica joins the lowest one without waiting for its timer."""
     assert not sent(backup.receive(2, backup.view_change(2, view=5)), ViewChange)
     happened = backup.receive(3, backup.view_change(3, view=2))
     assert [v.view for v in sent(happened, ViewChange)] == [2]
 
 
-def test_one_replicas_view_changes_move_nobody(backup: Stage) -> None:
+def test_a_single_backup_cannot_force_a_view_change(backup: Stage) -> None:
     """§4.5.2: a faulty replica alone cannot cause a view change."""
     for view in range(1, 50):
         assert not sent(backup.receive(3, backup.view_change(3, view=view)), ViewChange)
     assert backup.replica.view == 0
 
 
-def test_the_new_primary_sends_a_new_view_at_a_quorum(backup: Stage) -> None:
+def test_the_new_primary_sends_new_view_after_a_quorum_of_view_changes(backup: Stage) -> None:
     """§4.4: the new primary needs 2f valid view-changes from other replicas, plus its own."""
     assert not sent(backup.receive(2, backup.view_change(2, view=1)), NewView)
     happened = backup.receive(3, backup.view_change(3, view=1))  # replica 1 joins, which makes three
@@ -94,7 +94,7 @@ def test_the_new_primary_sends_a_new_view_at_a_quorum(backup: Stage) -> None:
     assert backup.replica.active
 
 
-def test_the_new_view_reproposes_what_any_of_its_view_changes_prepared() -> None:
+def test_the_new_view_reproposes_a_batch_that_was_prepared_earlier() -> None:
     """§4.4: if P contains a certificate for sequence number n, the new primary pre-prepares its digest at n."""
     stage = Stage(n=4, me=1)
     batch = stage.batch()
@@ -114,7 +114,7 @@ def test_a_gap_below_a_prepared_request_becomes_a_null_request() -> None:
     assert [p.message.digest for p in message.pre_prepares] == [NULL_DIGEST, batch.digest]
 
 
-def test_of_two_prepared_certificates_that_of_the_higher_view_wins() -> None:
+def test_the_prepared_certificate_from_the_higher_view_wins() -> None:
     """§4.4: the new primary chooses the pre-prepare with the highest view number in P."""
     stage = Stage(n=4, me=3)
     old, new = stage.batch(1), stage.batch(2)
@@ -128,7 +128,7 @@ def test_of_two_prepared_certificates_that_of_the_higher_view_wins() -> None:
     assert [f.digests for f in sent(stage.effects, FetchBodies)] == [(new.digest,)]
 
 
-def test_a_missing_body_is_fetched_and_never_taken_for_null() -> None:
+def test_a_backup_fetches_a_missing_batch_before_voting_for_it() -> None:
     """§4.4: a backup may have to obtain the request from another replica, and sends no PREPARE until it has."""
     stage = Stage(n=4, me=3)
     batch = stage.batch()
@@ -140,7 +140,7 @@ def test_a_missing_body_is_fetched_and_never_taken_for_null() -> None:
 
 
 @pytest.mark.parametrize("defect", ["omits", "nulls", "too few", "twice one sender", "another view", "not primary"])
-def test_a_new_view_that_differs_from_the_recomputed_one_is_refused(defect: str) -> None:
+def test_an_invalid_new_view_message_is_rejected(defect: str) -> None:
     """§4.4: a backup verifies the set O of pre-prepares by repeating the primary's computation."""
     stage = Stage(n=4, me=3)
     batch = stage.batch()
@@ -162,7 +162,7 @@ def test_a_new_view_that_differs_from_the_recomputed_one_is_refused(defect: str)
     assert stage.replica.view == 0
 
 
-def test_a_prepared_claim_without_a_quorum_is_refused(backup: Stage) -> None:
+def test_a_prepared_certificate_without_a_quorum_is_rejected(backup: Stage) -> None:
     """§4.4: only valid view-change messages count."""
     thin = backup.prepared(view=0, seq=1, digest=backup.batch().digest)
     thin = type(thin)(thin.header, thin.prepares[:1])
@@ -198,7 +198,7 @@ def test_a_checkpoint_is_taken_at_each_multiple_of_the_interval(backup: Stage) -
     assert [c.seq for c in sent(backup.effects, Checkpoint)] == [4]
 
 
-def test_a_checkpoint_is_stable_at_a_quorum_of_equal_roots(backup: Stage) -> None:
+def test_a_checkpoint_becomes_stable_once_a_quorum_reports_the_same_root(backup: Stage) -> None:
     """§4.3: the proof consists of 2f+1 checkpoint messages with the same sequence number n and digest d."""
     for seq in range(1, 5):
         backup.commit_batch(seq)
@@ -222,7 +222,7 @@ def test_a_stable_checkpoint_moves_the_watermarks() -> None:
     assert [p.seq for p in sent(happened, Prepare)] == [9]
 
 
-def test_the_wal_is_truncated_only_after_certificate_and_durable_snapshot(backup: Stage) -> None:
+def test_the_wal_is_truncated_only_after_the_stable_checkpoint_is_saved(backup: Stage) -> None:
     """§4.3: the log is discarded up to a stable checkpoint, but only once that state is on the local disk."""
     for seq in range(1, 5):
         backup.commit_batch(seq)
@@ -233,7 +233,7 @@ def test_the_wal_is_truncated_only_after_certificate_and_durable_snapshot(backup
     assert effects.TruncateWal(4) in backup.step(SnapshotSaved(4))
 
 
-def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> None:
+def test_an_accepted_pre_prepare_is_still_binding_after_a_crash(backup: Stage) -> None:
     """The first PRE-PREPARE for a view and sequence number remains binding across restarts."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     backup.restart()
@@ -242,7 +242,7 @@ def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> N
     assert [e.evidence.accused for e in happened if isinstance(e, effects.EvidenceFound)] == [0]
 
 
-def test_after_a_crash_in_a_view_change_it_stays_out_of_the_old_view(backup: Stage) -> None:
+def test_a_replica_that_crashes_during_a_view_change_stays_in_the_view_change(backup: Stage) -> None:
     """A restarted replica must never contradict an earlier statement."""
     backup.step(ClientRequest(backup.request(1), TENANT))
     backup.wait(3 * SECOND)
@@ -252,7 +252,7 @@ def test_after_a_crash_in_a_view_change_it_stays_out_of_the_old_view(backup: Sta
     assert not sent(happened, Prepare)
 
 
-def test_after_a_crash_the_view_change_still_carries_what_was_prepared(backup: Stage) -> None:
+def test_a_view_change_after_a_crash_still_carries_the_prepared_certificates(backup: Stage) -> None:
     """The prepared certificate is on disk before the COMMIT is sent."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
@@ -263,7 +263,7 @@ def test_after_a_crash_the_view_change_still_carries_what_was_prepared(backup: S
     assert [(c.seq, c.digest) for c in vote.prepared] == [(1, batch.digest)]
 
 
-def test_after_a_crash_executed_batches_execute_again_without_a_peer(backup: Stage) -> None:
+def test_a_restarted_replica_replays_its_executed_batches_without_any_peer(backup: Stage) -> None:
     """An acknowledged operation survives even if all replicas crash."""
     for seq in range(1, 4):
         backup.commit_batch(seq)
@@ -279,7 +279,7 @@ def test_a_restarted_primary_does_not_use_a_sequence_number_twice(primary: Stage
     assert [p.header.message.seq for p in sent(happened, Proposal)] == [2]
 
 
-def test_batches_above_the_stable_checkpoint_are_served_whatever_the_archive_limit() -> None:
+def test_batches_above_the_stable_checkpoint_are_served_despite_the_retention_limit() -> None:
     """A liveness bug found by simulation: a lagging replica has no other way to get past the stable checkpoint."""
     stage = Stage(n=4, me=1, archive_batches_max=1)
     for seq in range(1, 8):
@@ -288,7 +288,7 @@ def test_batches_above_the_stable_checkpoint_are_served_whatever_the_archive_lim
     assert [c.seq for c in answer.batches] == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_nothing_is_prepared_in_a_view_before_its_new_view(backup: Stage) -> None:
+def test_a_backup_sends_no_prepare_before_the_new_view_message_arrives(backup: Stage) -> None:
     """§4.4: the new primary multicasts pre-prepares only after the NEW-VIEW, and backups accept none earlier."""
     for replica in (2, 3):
         backup.receive(replica, backup.view_change(replica, view=2))
@@ -297,7 +297,7 @@ def test_nothing_is_prepared_in_a_view_before_its_new_view(backup: Stage) -> Non
     assert not sent(happened, Prepare)
 
 
-def test_who_missed_the_new_view_gets_it_in_answer_to_its_status(backup: Stage) -> None:
+def test_a_missed_new_view_is_resent_in_reply_to_a_status(backup: Stage) -> None:
     """A single lost NEW-VIEW must not leave a replica behind forever."""
     votes = [backup.view_change(replica, view=2) for replica in (0, 2, 3)]
     backup.receive(2, backup.new_view(2, votes))
@@ -305,7 +305,7 @@ def test_who_missed_the_new_view_gets_it_in_answer_to_its_status(backup: Stage) 
     assert [e.to for e in happened if isinstance(e, effects.Send) and e.message == backup.new_view(2, votes)] == [3]
 
 
-def test_a_replica_that_missed_a_view_change_gets_ours_in_answer_to_its_status(backup: Stage) -> None:
+def test_a_missed_view_change_is_resent_in_reply_to_a_status(backup: Stage) -> None:
     for replica in (2, 3):
         backup.receive(replica, backup.view_change(replica, view=2))
     assert [v.view for v in sent(backup.receive(0, Status(0, True, 0, 0, 1)), ViewChange)] == [2]

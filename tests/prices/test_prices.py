@@ -33,14 +33,14 @@ def ratio_of(scene: Scene, version: int) -> float:
 
 
 @pytest.mark.parametrize("version", [1, NEWEST])
-def test_ten_thousand_empty_pages_of_an_old_revision_are_too_cheap_only_in_version_1(version):
+def test_empty_historical_pages_are_underpriced_only_in_version_1(version):
     scene = reference()
     pages = [[[], [[Opcode.RANGE, b"hz", b"i", 1, 5]] * 80, []]] * 127
     scene.request = [packb([Opcode.TXN, [], [[Opcode.TXN]] * 127, [], pages])]
     assert (ratio_of(scene, version) > RATIO_MAX) == (version == 1)
 
 
-def test_events_with_their_previous_entries_call_no_more_functions_for_their_charge_than_events_without():
+def test_events_with_previous_entries_are_not_underpriced():
     """`make prices` found that such a page took 1.7 times as long as the reference."""
     writes = [kv.encode_put(b"key", b"%d" % number) for number in range(300)]
     pages = [[kv.encode_events(1, b"key", b"kez", previous=previous)] for previous in (False, True)]
@@ -72,7 +72,7 @@ def read_events(replica: Replica, since: int) -> tuple[list[kv.Event], int]:
     return list(page.events), work
 
 
-def test_the_events_of_a_huge_revision_are_the_same_wherever_the_answer_begins():
+def test_the_events_of_a_huge_revision_are_independent_of_the_page_start():
     """A watch waits until f + 1 replicas report the same events, and it may have asked them for different pages."""
     writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(5400)]
     replica = Replica(Scene(kv.KeyValue(), [*writes, kv.encode_delete_range(b"k", b"l")], []), 1)
@@ -86,7 +86,7 @@ def test_the_events_of_a_huge_revision_are_the_same_wherever_the_answer_begins()
     assert answers[0] == answers[1]
 
 
-def test_the_previous_entries_of_a_huge_revision_never_use_up_the_work_that_its_events_need():
+def test_reading_a_huge_revision_stays_well_within_the_work_limit():
     """A revision is never split, so a watch could not get past one whose events need too much work.
 
     With all of its previous entries, this one needed 86% of the limit, and more in a taller tree.
@@ -96,7 +96,7 @@ def test_the_previous_entries_of_a_huge_revision_never_use_up_the_work_that_its_
     assert work * RULES[NEWEST].prices.work_per_cost_unit < 0.55 * OPERATION_WORK_MAX
 
 
-def test_the_largest_revision_with_previous_entries_leaves_room_for_a_taller_tree():
+def test_the_largest_revision_with_previous_entries_stays_well_within_the_work_limit():
     most = RULES[NEWEST].events_with_previous_max
     events, work = watch_a_large_deletion(long_values=most, short_values=0)
     assert [event.previous and event.previous.value for event in events] == [bytes(449)] * most
@@ -117,7 +117,7 @@ def test_storing_a_long_text_costs_more_than_two_units_for_each_byte():
 
 
 @pytest.mark.parametrize("key_bytes", [6, 3000])
-def test_deleting_keys_with_a_ttl_one_by_one_calls_fewer_functions_for_its_charge_than_the_reference(key_bytes):
+def test_deleting_expiring_keys_one_by_one_is_not_underpriced(key_bytes):
     """These calls are slow: with long keys and 0.93 times as many calls, `make prices` measured twice the time."""
     keys = [(b"k%05d" % number).ljust(key_bytes, b".") for number in range(1000)]
     writes = [kv.encode_put(key, b"", 3600) for key in keys]
@@ -125,7 +125,7 @@ def test_deleting_keys_with_a_ttl_one_by_one_calls_fewer_functions_for_its_charg
     assert ratio_of(Scene(kv.KeyValue(), writes, deletions), NEWEST) < 0.75
 
 
-def test_a_bundle_of_empty_pages_of_a_lease_calls_fewer_functions_for_its_charge_than_the_reference():
+def test_empty_lease_status_pages_are_not_underpriced():
     """These calls are slow: with 0.8 times as many calls, `make prices` (seed 157166) measured 1.5 times the time."""
     writes = [kv.encode_lease_grant(1, 3600), *[kv.encode_put(b"k%05d" % n, bytes(100)) for n in range(2000)]]
     pages = [packb([Opcode.LEASE_STATUS, 1, b"", 0])] * 500
@@ -137,7 +137,7 @@ def work_of(scene: Scene) -> int:
     return Replica(scene, NEWEST).execute(scene.request, is_query=False)[1]
 
 
-def test_a_put_with_a_lease_pays_for_checking_the_rights_to_the_keys_of_that_lease():
+def test_a_put_with_a_lease_is_charged_for_the_permission_check():
     """With only its range to pay for, a bundle of such puts took 1.4 times as long as the reference."""
     grant = [kv.encode_lease_grant(1, 3600)]
     put = [kv.encode_put(b"key", b"", None, 1)]
@@ -157,7 +157,7 @@ def test_a_put_with_a_lease_pays_for_checking_the_rights_to_the_keys_of_that_lea
     ],
     ids=["delete", "range", "transaction"],
 )
-def test_a_bundle_of_small_scattered_writes_calls_fewer_functions_for_its_charge_than_the_reference(encode):
+def test_small_scattered_writes_are_not_underpriced(encode):
     """Each write commits its own revision.  Without a price for that, they took up to 1.9 times as long."""
     writes = [kv.encode_put(b"k%05d" % number, bytes(448)) for number in range(1000)]
     bundle = [encode(b"k%05d" % (number * 7919 % 1000)) for number in range(200)]
@@ -173,7 +173,7 @@ def test_events_cost_more_if_each_has_its_own_revision():
     assert separate > 1.2 * together
 
 
-def test_counting_at_an_old_revision_pays_for_each_later_event_in_the_range():
+def test_a_historical_count_is_charged_for_each_later_event_in_its_range():
     """`make prices` found that such counts took 1.6 times as long as the reference."""
     writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(1000)]
     wide, narrow = [
@@ -183,14 +183,14 @@ def test_counting_at_an_old_revision_pays_for_each_later_event_in_the_range():
     assert wide - narrow > 200 * 990
 
 
-def test_deleting_leased_keys_with_one_range_after_another_calls_fewer_functions_for_its_charge_than_the_reference():
+def test_repeated_range_deletes_of_leased_keys_are_not_underpriced():
     """`make prices` found that this took 1.6 times as long as the reference."""
     writes = [kv.encode_lease_grant(1, 3600), *[kv.encode_put(b"k%05d" % n, b"", None, 1) for n in range(1000)]]
     deletions = kv.encode_txn([], [*[kv.DeleteRange(b"k", b"l")] * 4, kv.Range(b"k", b"l", revision=1 << 46)])
     assert ratio_of(Scene(kv.KeyValue(), writes, [deletions]), NEWEST) < 0.9
 
 
-def test_quotas_that_do_not_cover_a_key_add_no_calls_to_its_deletion():
+def test_unrelated_quotas_do_not_slow_down_a_deletion():
     """With 100 prefixes of different lengths, such a deletion used to take three times as long as the reference."""
     writes = [kv.encode_put(b"key%097d" % number, b"") for number in range(100)]
     deletion = [kv.encode_delete_range(b"key", b"kez")]
@@ -214,7 +214,7 @@ def test_deleting_keys_costs_more_for_each_quota_that_covers_them():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("generator", SHARES)
-def test_no_drawn_request_calls_many_more_functions_for_its_charge_than_the_reference(generator):
+def test_randomly_generated_requests_are_not_underpriced(generator):
     limit = RATIO_MAX * Replica(reference(), NEWEST).measure(calls).per_unit
     for seed in range(6):
         choices = Choices({}, random.Random(seed))
@@ -222,7 +222,7 @@ def test_no_drawn_request_calls_many_more_functions_for_its_charge_than_the_refe
         assert measurement.per_unit <= limit, (choices.kinds, choices.words)
 
 
-def test_the_search_ends_within_its_budget_and_shows_a_table(monkeypatch, capsys):
+def test_the_price_search_runs_and_prints_its_report(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["prices", "imports", "--budget", "1", "--show", "1", "--seed", "1"])
     main()
     assert "seed 1" in capsys.readouterr().out

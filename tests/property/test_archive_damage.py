@@ -104,7 +104,7 @@ def readable(archive: Path, history: History) -> set[int]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_hostile_source_changes_nothing_in_what_a_sync_stores(history, other, tmp_path, seed):
+def test_a_hostile_source_cannot_corrupt_an_archive_sync(history, other, tmp_path, seed):
     chance = random.Random(seed)
     with suppress(BftError):
         sync(tmp_path, [Hostile(history, other, chance)])
@@ -115,7 +115,7 @@ def test_a_hostile_source_changes_nothing_in_what_a_sync_stores(history, other, 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_damage_costs_at_most_the_damaged_segments_and_a_repair_loses_nothing(history, archives, tmp_path, seed):
+def test_damage_affects_only_the_damaged_segments_and_a_repair_loses_nothing(history, archives, tmp_path, seed):
     archive = Path(shutil.copytree(archives[0], tmp_path / "archive"))
     names = damage(archive, random.Random(seed), archives[1])
     sound = {seq for seq in range(1, SIZE + 1) if f"private/segments/{(seq - 1) // history.interval:03}" not in names}
@@ -131,7 +131,7 @@ def test_damage_costs_at_most_the_damaged_segments_and_a_repair_loses_nothing(hi
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_replay_and_a_restore_from_damaged_files_give_the_true_state_or_refuse(tmp_path, seed):
+def test_replay_and_restore_from_damaged_files_never_yield_a_wrong_state(tmp_path, seed):
     chance, cluster = random.Random(seed), putting(20)
     archive, backup = cluster.archive(tmp_path / "archive"), cluster.backup(tmp_path / "backup", 8, until=14)
     damage(archive, chance)

@@ -274,7 +274,7 @@ def opened(stream):
     return [decode_body(kind, body, LIMITS) for kind, body in frames]
 
 
-def test_every_type_of_frame_is_tried():
+def test_the_generators_cover_every_frame_type():
     signed_only_within = {MessageType.PRE_PREPARE, MessageType.BATCH_RESULT}
     assert len(FRAMES) == len(set(MessageType) - signed_only_within) == len(EVERY_FRAME)
 
@@ -298,7 +298,7 @@ def test_a_payload_is_read_back_as_it_was_written(name, data):
 @pytest.mark.parametrize("name", FRAMES)
 @FEW_MESSAGES
 @given(data=st.data())
-def test_a_changed_body_is_refused_or_has_a_meaning_of_its_own(name, data):
+def test_a_mutated_body_is_rejected_or_decodes_to_a_different_message(name, data):
     """Only InvalidMessage is raised, and the encoding is canonical: two bodies never decode to the same message."""
     message = data.draw(FRAMES[name])
     kind, body = encode_body(message)
@@ -324,7 +324,7 @@ def test_a_truncated_or_extended_body_is_refused(name, data):
 
 
 @given(data=st.data())
-def test_a_changed_payload_is_refused_or_has_a_meaning_of_its_own(data):
+def test_a_mutated_payload_is_rejected_or_is_itself_canonical(data):
     message = data.draw(st.one_of(list(PAYLOADS.values())))
     changed = data.draw(mutations(encode_payload(message)))
     try:
@@ -335,7 +335,7 @@ def test_a_changed_payload_is_refused_or_has_a_meaning_of_its_own(data):
 
 
 @given(kind=st.integers(0, 255), body=st.binary(max_size=200))
-def test_noise_is_refused_with_no_other_error(kind, body):
+def test_decoding_random_bytes_raises_only_invalid_message(kind, body):
     try:
         decode_body(kind, body, LIMITS)
     except InvalidMessage:
@@ -343,7 +343,7 @@ def test_noise_is_refused_with_no_other_error(kind, body):
 
 
 @given(pieces=st.lists(st.binary(min_size=1, max_size=40), max_size=8))
-def test_a_stream_of_noise_is_refused_with_no_other_error(pieces):
+def test_splitting_a_random_stream_raises_only_invalid_message(pieces):
     splitter = FrameSplitter(EVERY_FRAME)
     try:
         for piece in pieces:
@@ -353,7 +353,7 @@ def test_a_stream_of_noise_is_refused_with_no_other_error(pieces):
 
 
 @given(data=st.data())
-def test_frames_come_out_the_same_however_the_stream_is_cut(data):
+def test_framing_is_independent_of_how_the_stream_is_chunked(data):
     messages = data.draw(st.lists(st.one_of(FRAMES["commit"], FRAMES["status"], FRAMES["proposal"]), max_size=6))
     stream = b"".join(map(encode_frame, messages))
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=10)))
@@ -394,5 +394,5 @@ _PLAIN = (
 
 
 @given(st.recursive(_PLAIN, lambda items: st.lists(items, max_size=3).map(tuple), max_leaves=4))
-def test_values_are_written_as_msgpack_writes_them_because_older_replicas_require_these_bytes(value):
+def test_our_encoder_produces_the_same_bytes_as_msgpack(value):
     assert pack((value,)) == msgpack.packb((value,))

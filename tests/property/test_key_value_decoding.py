@@ -52,7 +52,7 @@ HOSTILE = st.builds(edited, st.sampled_from(OPERATIONS), EDITS)
 @example(nested(b"\x94\x06", 380, b"\x90\x90"))
 @example(nested(b"\x94\x06", 600, b"\x90\x90"))
 @example(nested(b"\x94\x06", 1100, b"\x90\x90"))
-def test_both_parts_of_msgpack_give_the_same_answer(operation):
+def test_the_c_and_python_msgpack_decoders_give_the_same_result(operation):
     if msgpack.unpackb is fallback.unpackb:
         pytest.skip("msgpack has no C part here")
     compiled = answer(operation)

@@ -440,7 +440,7 @@ class Run:
 
 
 @pytest.mark.parametrize("seed", [*range(4), *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 24)]])
-def test_the_service_answers_as_a_list_of_snapshots_does(seed):
+def test_the_key_value_service_matches_the_reference_model(seed):
     run = Run(seed)
     steps = {
         run.put: 12,

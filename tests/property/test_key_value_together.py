@@ -72,5 +72,5 @@ def read(state: ReplicatedState, operation: bytes) -> bytes:
 
 
 @given(BUNDLES)
-def test_puts_that_are_executed_together_have_the_results_keys_and_events_of_single_ones(bundles) -> None:
+def test_bulk_puts_behave_exactly_like_individual_puts(bundles) -> None:
     assert outcome(kv.KeyValue, bundles) == outcome(OneByOne, bundles)

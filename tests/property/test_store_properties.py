@@ -44,7 +44,7 @@ def after(history: list[Changes], base: Snapshot | None = None) -> Snapshot:
 
 
 @given(st.lists(st.tuples(runs(), st.integers(0, 30), st.booleans()), max_size=8), KEYS, KEYS)
-def test_a_working_tree_reads_as_a_dictionary_down_to_the_last_key(steps, one_key, other_key):
+def test_a_working_tree_behaves_like_a_sorted_dictionary(steps, one_key, other_key):
     tree, (low, high) = WorkingTree(Blocks()), sorted((one_key, other_key))
     model: dict[bytes, bytes] = {}
     for changes, unstored, takes_snapshot in steps:
@@ -65,7 +65,7 @@ def test_a_working_tree_reads_as_a_dictionary_down_to_the_last_key(steps, one_ke
 
 
 @given(st.lists(st.tuples(runs(), runs(), st.integers(0, 30)), max_size=4))
-def test_the_root_depends_on_writes_and_snapshots_and_not_on_stored_nodes_caches_or_restarts(steps):
+def test_the_root_is_independent_of_flushes_caches_and_restarts(steps):
     steady, disturbed = WorkingTree(Blocks()), WorkingTree(Blocks())
     for first, second, unstored in steps:
         for changes in (first, second):
@@ -79,7 +79,7 @@ def test_the_root_depends_on_writes_and_snapshots_and_not_on_stored_nodes_caches
 
 
 @given(HISTORIES, HISTORIES, st.booleans())
-def test_two_states_differ_in_the_keys_that_are_reported_and_then_in_their_roots(old, new, related):
+def test_a_snapshot_diff_reports_exactly_the_new_and_changed_keys(old, new, related):
     before = after(old)
     later = after(new, before if related else None)
     content, other = dict(later.items()), dict(before.items())
@@ -88,7 +88,7 @@ def test_two_states_differ_in_the_keys_that_are_reported_and_then_in_their_roots
 
 
 @given(HISTORIES, HISTORIES, st.data())
-def test_differences_can_be_limited_to_a_range(old, new, data):
+def test_a_snapshot_diff_can_be_limited_to_a_key_range(old, new, data):
     before = after(old)
     later = after(new, before)
     bounds = st.sampled_from([b"", *dict(before.items()), *dict(later.items())])
@@ -99,7 +99,7 @@ def test_differences_can_be_limited_to_a_range(old, new, data):
 
 
 @given(HISTORIES, KEYS, KEYS)
-def test_a_proof_shows_the_content_and_nothing_else(history, key, other):
+def test_a_proof_only_ever_verifies_to_the_true_value(history, key, other):
     snapshot = after(history)
     proof = snapshot.prove(key)
     assert verify_proof(snapshot.root, key, proof) == snapshot.get(key)
@@ -111,7 +111,7 @@ def test_a_proof_shows_the_content_and_nothing_else(history, key, other):
 
 
 @given(HISTORIES, HISTORIES, st.booleans(), st.randoms(use_true_random=True))
-def test_a_sync_from_any_older_state_with_a_lying_source_yields_the_certified_state(old, new, related, rng):
+def test_a_sync_yields_the_certified_state_despite_a_lying_source(old, new, related, rng):
     older = after(old)
     source = after(new, copy_of(older) if related else None)
     sync = sync_of(source.root, older.blocks, older)

@@ -31,7 +31,7 @@ def test_a_step_passes_if_all_its_parts_do(tmp_path):
     assert run(tmp_path, step("true", "true")) == (True, "ok: 2 ended")
 
 
-def test_a_failed_part_fails_the_step_with_its_last_line_and_the_others_still_run(tmp_path):
+def test_a_failed_part_fails_the_step_without_stopping_the_other_parts(tmp_path):
     failing = step("echo no java; echo 'make[1]: Error 2'; false", "true")
     assert run(tmp_path, failing) == (False, "**FAILED**: 2 ended; part 0: no java")
 
@@ -40,7 +40,7 @@ def test_a_step_without_parts_does_not_pass(tmp_path):
     assert run(tmp_path, step()) == (False, "**not run**")
 
 
-def test_on_the_same_commit_only_what_has_not_passed_runs_again(tmp_path):
+def test_a_rerun_on_the_same_commit_skips_everything_that_passed(tmp_path):
     both = step(f"echo once >> {tmp_path}/runs", f"test -e {tmp_path}/repaired")
     run(tmp_path, both)
     (tmp_path / "repaired").touch()
@@ -63,7 +63,7 @@ def test_two_runners_on_one_commit_keep_each_others_results(tmp_path):
     assert second.has_passed(step("true"))
 
 
-def test_the_progress_of_the_mutants_belongs_to_one_commit():
+def test_mutation_testing_progress_is_kept_per_commit():
     def progress(commit: str) -> Path | None:
         (mutants,) = (each for each in steps(1, 1, [], commit) if each.name == "mutants")
         return mutants.parts[0].progress
@@ -71,7 +71,7 @@ def test_the_progress_of_the_mutants_belongs_to_one_commit():
     assert progress("abc") != progress("def")
 
 
-def test_a_forgotten_step_has_not_passed(tmp_path):
+def test_forgetting_a_step_clears_its_passed_status(tmp_path):
     run(tmp_path, step("true"))
     Runner(tmp_path, "abc", os.environ).forget(step("true"))
     assert not Runner(tmp_path, "abc", os.environ).has_passed(step("true"))
@@ -82,7 +82,7 @@ def test_a_step_over_its_budget_fails(tmp_path):
     assert run(tmp_path, step("exec sleep 1000", "true", budget_s=0)) == (False, said)
 
 
-def test_ctrl_c_ends_the_running_part_and_keeps_what_has_passed(tmp_path):
+def test_ctrl_c_stops_the_running_part_and_keeps_earlier_passes(tmp_path):
     waits = f"import os, time; time.sleep(0.2); os.kill({os.getpid()}, {signal.SIGINT:d}); time.sleep(1000)"
     interrupted = step("true", f"echo $$ > {tmp_path}/pid; exec {sys.executable} -c '{waits}'")
     with pytest.raises(KeyboardInterrupt):
@@ -97,17 +97,17 @@ def test_the_counts_of_pytest_are_added_up():
     assert tally(logs) == "1,005 passed, 2 skipped, 1 failed"
 
 
-def test_coverage_counts_branches_in_all_and_in_the_core():
+def test_branch_coverage_is_reported_overall_and_for_the_core():
     counts = {"bft/core/clock.py": (9, 10), "crypto/keys.py": (1, 10)}
     files = {name: {"summary": {"covered_branches": hit, "num_branches": of}} for name, (hit, of) in counts.items()}
     assert branch_coverage({"files": files}) == "50.0% of the branches of `bft` and `crypto`, 90.0% of `bft/core`"
 
 
-def test_the_files_that_the_slow_step_leaves_to_others_exist():
+def test_the_files_excluded_from_the_slow_step_exist():
     assert [file for file in ELSEWHERE if not (ROOT / file).exists()] == []
 
 
-def test_the_lowest_versions_are_the_lower_bounds_with_the_extras():
+def test_the_lowest_versions_match_the_lower_bounds_including_extras():
     assert pins('[project]\ndependencies = ["a>=1.2,<2"]\noptional-dependencies.x = ["b>=3"]') == ["a==1.2", "b==3"]
 
 

@@ -10,7 +10,7 @@ from bft.sim.simulation import Simulation, scenario
 pytestmark = pytest.mark.sim
 
 
-def test_a_copy_that_lacks_only_the_newest_snapshot_causes_no_amnesia():
+def test_a_rollback_that_loses_only_the_newest_snapshot_causes_no_amnesia():
     """Found by seed 210039: the copy held the certificate of a transferred state, but not yet the snapshot."""
     options = replace(
         SimOptions.draw(210039, 4), new_settings=0, byzantine=(), crash_stop=(), byzantine_clients=(), crashes=6
@@ -34,21 +34,21 @@ def test_an_amnesiac_rejoins_an_idle_cluster_whose_primary_is_dead():
     ("seed", "families"),
     [(703293, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK)), (706450, (Family.DUPLICATE, Family.ROLLBACK))],
 )
-def test_a_recovering_primary_rejoins_also_while_another_replica_is_alone_in_a_view_change(seed, families):
+def test_a_recovering_primary_rejoins_while_another_replica_is_stuck_in_a_view_change(seed, families):
     """The other two replicas used to refuse the view change, because the bound V was based on the straggler's view."""
     Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
-def test_statements_that_a_second_rollback_restores_are_durable_again():
+def test_votes_restored_by_a_second_rollback_count_as_durable_again():
     """Found by seed 806151: the checker missed that the copy contained a CHECKPOINT lost in the first rollback."""
     Simulation(SimOptions.draw(806151, 4, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK))).run()
 
 
-def test_amnesiac_and_faulty_replicas_together_are_at_most_f():
+def test_crashed_and_byzantine_replicas_together_may_not_exceed_f():
     with pytest.raises(ValueError, match="too many faulty replicas"):
         SimOptions(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
 
 
-def test_a_replica_was_shown_nothing_if_the_telling_answer_was_lost_and_its_sender_restarted():
+def test_the_checker_does_not_expect_a_lost_answer_to_reveal_amnesia():
     """Replica 0's first answer is lost. It restarts and answers again, but has forgotten the revealing VIEW-CHANGE."""
     Simulation(SimOptions.draw(910, 4)).run()

@@ -13,7 +13,7 @@ from bft.state.snapshot import Snapshot
 pytestmark = pytest.mark.sim
 
 
-def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_values():
+def test_a_partitioned_replica_fetches_a_deep_state_tree_with_long_values():
     options = SimOptions(seed=1, ballast=True, requests=30, think_ns=SECOND // 10, cut_off=((3, 0, 6 * SECOND),))
     simulation = Simulation(options)
     run = simulation.run()
@@ -25,7 +25,7 @@ def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_val
     assert sum(map(is_record, blocks)) > simulation.options.parameters.transfer_nodes_max
 
 
-def test_history_is_removed_for_its_age_and_for_its_size(monkeypatch):
+def test_history_is_pruned_both_by_age_and_by_size(monkeypatch):
     for_size: set[bool] = set()
     thin = HistoryWriter._thin
 

@@ -28,20 +28,20 @@ def assert_view_and_evidence(entry: CatalogueEntry, cost: Cost) -> None:
 
 
 @EVERY_BEHAVIOUR
-def test_one_byzantine_replica_breaks_no_invariant_and_costs_no_more_views_than_the_catalogue_says(entry):
+def test_each_byzantine_behaviour_stays_within_its_documented_number_of_view_changes(entry):
     assert_view_and_evidence(entry, measure(entry, 4, SEEDS[:1]))
 
 
 @pytest.mark.slow  # the goodput of a single seed varies too much
 @EVERY_BEHAVIOUR
 @pytest.mark.parametrize("n", [4, 7])
-def test_the_catalogues_guarantees_hold_with_one_byzantine_replica(entry: CatalogueEntry, n):
+def test_the_documented_guarantees_hold_with_one_byzantine_replica(entry: CatalogueEntry, n):
     cost = measure(entry, n, SEEDS)
     assert_view_and_evidence(entry, cost)
     assert cost.goodput >= entry.goodput_min
 
 
-def test_the_catalogue_says_what_each_behaviour_does_and_what_must_hold():
+def test_every_catalogue_entry_is_complete_and_uniquely_named():
     assert len({entry.name for entry in CATALOGUE}) == len(CATALOGUE)
     for entry in CATALOGUE:
         assert entry.does
@@ -49,30 +49,30 @@ def test_the_catalogue_says_what_each_behaviour_does_and_what_must_hold():
         assert 0 < entry.goodput_min <= 1
 
 
-def test_unsigned_requests_are_rejected_at_the_gate_and_counted():
+def test_unsigned_requests_are_rejected_and_counted():
     run = scenario(byzantine=((0, "unsigned_requests"),))
     assert run.rejections["not authentic"] > 0
 
 
-def test_a_composed_behaviour_is_held_to_the_same_promises():
+def test_the_guarantees_also_hold_for_combined_behaviours():
     run = scenario(byzantine=((0, "then(equivocate_one, 1s, silent) + with_probability(0.3, lying_replies)"),))
     assert run.accused == (0,)
 
 
-def test_seeds_draw_compositions_that_can_be_written_and_read():
+def test_randomly_combined_behaviours_can_be_parsed():
     texts = {draw(random.Random(seed)) for seed in range(300)}
     assert any("(" in text and "+" in text for text in texts)
     for text in texts:
         parse(text)
 
 
-def test_a_seed_prints_its_composition_for_replay():
+def test_the_description_of_a_run_includes_its_combined_behaviour():
     composed = (SimOptions.draw(seed, 4) for seed in range(200))
     options = next(o for o in composed if any("after(" in text for _, text in o.byzantine))
     assert options.byzantine[0][1] in options.describe()
 
 
-def test_the_documentation_lists_each_behaviour_with_what_must_hold():
+def test_the_documentation_lists_each_behaviour_with_its_guarantees():
     """`python -m bft.sim.measure` prints the table for docs/reference/behaviours.md."""
     text = (Path(__file__).parents[2] / "docs" / "reference" / "behaviours.md").read_text()
     rows = [line for line in text.splitlines() if line.startswith("| `") and line.count(" | ") == 5]

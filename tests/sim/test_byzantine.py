@@ -29,13 +29,13 @@ def proposal(registry):
 
 
 @pytest.mark.parametrize("text", SWARM)
-def test_every_behaviour_leaves_what_goes_to_the_disk_alone(registry, text):
+def test_no_behaviour_alters_wal_records(registry, text):
     persist = Persist(Stable(GENESIS))
     assert persist in parse(text).transform([persist], context(registry))
 
 
 @pytest.mark.parametrize("text", ["equivocate_split", "equivocate_one"])
-def test_an_equivocator_tells_two_stories_both_of_which_it_signed(registry, text):
+def test_an_equivocator_sends_two_different_validly_signed_proposals(registry, text):
     sent: list[Any] = parse(text).transform([Broadcast(proposal(registry))], context(registry))
     stories = {effect.message.header.message.digest for effect in sent}
     assert sorted(effect.to for effect in sent) == [1, 2, 3]
@@ -44,7 +44,7 @@ def test_an_equivocator_tells_two_stories_both_of_which_it_signed(registry, text
     assert all(effect.message.batch.digest == effect.message.header.message.digest for effect in sent)
 
 
-def test_one_backup_is_told_the_other_story_by_equivocate_one(registry):
+def test_equivocate_one_sends_a_conflicting_proposal_to_a_single_backup(registry):
     honest = proposal(registry)
     sent: list[Any] = parse("equivocate_one").transform([Broadcast(honest)], context(registry))
     assert [effect.to for effect in sent if effect.message != honest] == [3]
@@ -61,7 +61,7 @@ def test_misbehaviour_may_begin_later(registry):
     assert behaviour.transform([effect], context(registry, now_ns=100 + 5 * MS)) == []
 
 
-def test_a_delayed_message_leaves_when_its_time_has_come(registry):
+def test_a_delayed_message_is_sent_when_the_delay_expires(registry):
     behaviour = parse("delay:ms=5")
     effect = Broadcast(FetchBatches(0))
     assert behaviour.transform([effect], context(registry, now_ns=0)) == []
@@ -70,7 +70,7 @@ def test_a_delayed_message_leaves_when_its_time_has_come(registry):
     assert behaviour.wake_ns is None
 
 
-def test_drop_to_reaches_all_but_the_last(registry):
+def test_the_drop_to_behaviour_omits_the_last_peers_from_a_broadcast(registry):
     sent: list[Any] = parse("drop_to:targets=2").transform([Broadcast(FetchBatches(0))], context(registry))
     assert sent == [Send(1, FetchBatches(0))]
 
@@ -87,10 +87,10 @@ def test_relayed_statements_of_other_replicas_are_not_forged(registry):
     assert parse("wrong_digest").transform([Broadcast(vote)], context(registry, me=1)) == [Broadcast(vote)]
 
 
-def test_joined_behaviours_act_one_after_the_other(registry):
+def test_combined_behaviours_are_applied_in_sequence(registry):
     sent: list[Any] = parse("equivocate_one+drop_to").transform([Broadcast(proposal(registry))], context(registry))
     assert [effect.to for effect in sent] == [1, 2]
 
 
-def test_every_name_is_a_behaviour():
+def test_every_behaviour_name_parses_to_a_fresh_instance():
     assert all(parse(name) is not parse(name) for name in NAMES)

@@ -22,7 +22,7 @@ def fault_free():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("behaviour", NAMES)
-def test_three_byzantine_clients_change_no_view_and_take_at_most_half_of_the_goodput(behaviour, fault_free):
+def test_three_byzantine_clients_at_most_double_latency_and_cause_no_view_change(behaviour, fault_free):
     """The checker also verifies that every table stays within its size limit."""
     run = scenario(fault_phase_ns=SECOND, byzantine_clients=(behaviour,) * 3)
     assert run.view_changes == 0
@@ -32,7 +32,7 @@ def test_three_byzantine_clients_change_no_view_and_take_at_most_half_of_the_goo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["flood", "flood_backups"])
-def test_a_flood_beyond_what_can_be_ordered_costs_correct_clients_their_turn_at_most(behaviour):
+def test_a_request_flood_delays_correct_clients_only_by_a_bounded_time(behaviour):
     """Twelve clients send about five times what the cluster can order with one single-request batch at a time.
 
     This test found that four clients could fill the request table, which was served in arrival order. Correct clients
@@ -48,7 +48,7 @@ def test_a_flood_beyond_what_can_be_ordered_costs_correct_clients_their_turn_at_
 
 
 @pytest.mark.parametrize("behaviour", NAMES)
-def test_byzantine_clients_help_no_byzantine_primary(behaviour):
+def test_the_guarantees_hold_with_byzantine_clients_and_a_byzantine_primary_together(behaviour):
     scenario(fault_phase_ns=SECOND, byzantine_clients=(behaviour,), byzantine=((0, "equivocate_one"),), loss=0.02)
 
 
@@ -58,17 +58,17 @@ def hostile_seeds():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_drawn_byzantine_clients_stop_nothing(seed):
+def test_random_byzantine_clients_cannot_stop_the_cluster(seed):
     simulate(SimOptions.draw(hostile_seeds()[seed], 4))
 
 
-def test_seeds_draw_byzantine_clients():
+def test_some_seeds_include_byzantine_clients():
     drawn = [SimOptions.draw(seed, 4).byzantine_clients for seed in range(40)]
     assert any(drawn)
     assert not all(drawn)
 
 
-def test_the_other_families_of_a_seed_do_not_depend_on_whether_clients_may_be_byzantine():
+def test_disabling_byzantine_clients_leaves_the_other_faults_of_a_seed_unchanged():
     for seed in range(20):
         all_on = SimOptions.draw(seed, 4)
         without = SimOptions.draw(seed, 4, tuple(f for f in Family if f is not Family.BYZANTINE_CLIENT))
@@ -76,18 +76,18 @@ def test_the_other_families_of_a_seed_do_not_depend_on_whether_clients_may_be_by
 
 
 @pytest.mark.parametrize("text", ["nonsense", "flood:count", "flood:hours=3", "flood+", ""])
-def test_an_invalid_client_behaviour_is_refused(text):
+def test_an_invalid_client_behaviour_is_rejected(text):
     with pytest.raises(ValueError, match=r"behaviour|key=integer"):
         parse(text)
 
 
-def test_every_client_behaviour_says_what_it_does():
+def test_every_client_behaviour_has_a_description():
     assert all(DESCRIPTIONS[name] for name in NAMES)
     assert all(parse(text) for text in SWARM)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_primary(seed):
+def test_requests_received_before_their_session_is_known_do_not_depose_the_primary(seed):
     """Replica 3 is partitioned when the session opens, and is the only one to receive requests outside its window."""
     run = scenario(
         seed,
@@ -101,6 +101,6 @@ def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_
     assert run.view == 1
 
 
-def test_an_old_registration_may_open_a_second_session_when_the_first_one_is_forgotten():
+def test_a_replayed_registration_may_open_a_new_session_after_an_eviction():
     """This is harmless, because only the client that registered can use either session."""
     simulate(SimOptions.draw(400143, 4))

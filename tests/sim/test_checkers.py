@@ -54,7 +54,7 @@ from bft.sim.violation import Violation
 A, B = b"a" * 32, b"b" * 32
 
 
-class World:
+class CheckedReplicas:
     """A checker with fake replicas that the test controls."""
 
     def __init__(self, n=4, **options):
@@ -144,16 +144,16 @@ class World:
 
 @pytest.fixture
 def world():
-    return World()
+    return CheckedReplicas()
 
 
-def test_two_histories_are_a_violation(world):
+def test_executing_different_batches_at_one_sequence_number_is_a_violation(world):
     world.execute(0, 1, Batch(1, ()))
     with pytest.raises(Violation, match="executed"):
         world.execute(1, 1, Batch(2, ()))
 
 
-def test_a_gap_is_a_violation(world):
+def test_skipping_a_sequence_number_is_a_violation(world):
     with pytest.raises(Violation, match="batch 2 directly after batch 0"):
         world.execute(0, 2, Batch(1, ()))
 
@@ -208,7 +208,7 @@ def test_a_stable_checkpoint_short_of_a_quorum_is_a_violation(world):
         world.step(1, world.stable(A, voters=(0, 1)))
 
 
-def test_a_view_that_goes_back_is_a_violation(world):
+def test_returning_to_an_earlier_view_is_a_violation(world):
     world.hosts[0].core.view = 2
     world.step(0)
     world.hosts[0].core.view = 1
@@ -230,8 +230,8 @@ def test_a_replica_that_contradicts_itself_is_a_violation(world):
         world.checker.on_sent(world.hosts[0], Proposal(second, Batch(1, ())))
 
 
-def test_a_replica_may_contradict_a_lost_statement_that_no_answering_peer_held():
-    world = World(rollbacks=1)
+def test_contradicting_a_lost_vote_is_tolerated_if_no_answering_peer_had_it():
+    world = CheckedReplicas(rollbacks=1)
     first, second = world.header(A), world.header(B)
     world.say(0, first)
     world.hear(1, 0, Proposal(first, Batch(1, ())))
@@ -242,8 +242,8 @@ def test_a_replica_may_contradict_a_lost_statement_that_no_answering_peer_held()
     world.step(1, EvidenceFound(Evidence(first, second)))
 
 
-def test_signing_after_an_answer_from_a_peer_that_holds_a_lost_statement_is_a_violation():
-    world = World(rollbacks=1)
+def test_ignoring_a_lost_vote_returned_by_a_peer_is_a_violation():
+    world = CheckedReplicas(rollbacks=1)
     header = world.header(A)
     world.say(0, header)
     world.hear(1, 0, Proposal(header, Batch(1, ())))
@@ -253,8 +253,8 @@ def test_signing_after_an_answer_from_a_peer_that_holds_a_lost_statement_is_a_vi
         world.step(0, Rejoined(was_amnesiac=False))
 
 
-def test_after_an_unnoticed_rollback_two_new_votes_that_contradict_each_other_are_a_violation():
-    world = World(rollbacks=1)
+def test_conflicting_new_votes_are_a_violation_even_after_an_undetected_rollback():
+    world = CheckedReplicas(rollbacks=1)
     world.say(0, world.header(A, seq=1))
     world.roll_back(0)
     world.step(0, Rejoined(was_amnesiac=False))
@@ -266,8 +266,8 @@ def test_after_an_unnoticed_rollback_two_new_votes_that_contradict_each_other_ar
         world.step(1, EvidenceFound(Evidence(first, second)))
 
 
-def test_after_an_unnoticed_rollback_to_contradict_what_the_copy_held_is_a_violation():
-    world = World(rollbacks=1)
+def test_contradicting_a_vote_that_survived_a_rollback_is_a_violation():
+    world = CheckedReplicas(rollbacks=1)
     world.say(0, world.header(A, seq=1))
     copy = world.checker.amnesia.written(world.hosts[0])
     world.say(0, world.header(A, seq=2))
@@ -277,8 +277,8 @@ def test_after_an_unnoticed_rollback_to_contradict_what_the_copy_held_is_a_viola
         world.say(0, world.header(B, seq=1))
 
 
-def test_a_copy_that_holds_what_an_older_one_had_lost_has_it_on_the_disk_again():
-    world = World(rollbacks=2)
+def test_restoring_a_newer_disk_copy_makes_lost_votes_durable_again():
+    world = CheckedReplicas(rollbacks=2)
     header = world.header(A, seq=1)
     world.say(0, header)
     copy = world.checker.amnesia.written(world.hosts[0])
@@ -289,8 +289,8 @@ def test_a_copy_that_holds_what_an_older_one_had_lost_has_it_on_the_disk_again()
     world.checker.on_sent(world.hosts[0], Proposal(header, Batch(1, ())))
 
 
-def test_a_replica_that_detected_amnesia_may_contradict_nothing():
-    world = World(rollbacks=1)
+def test_contradicting_a_lost_vote_after_detecting_amnesia_is_a_violation():
+    world = CheckedReplicas(rollbacks=1)
     world.say(0, world.header(A))
     world.roll_back(0)
     world.step(0, Rejoined(was_amnesiac=True))
@@ -298,18 +298,18 @@ def test_a_replica_that_detected_amnesia_may_contradict_nothing():
         world.say(0, world.header(B))
 
 
-def test_the_accusation_of_a_correct_replica_is_a_violation(world):
+def test_accusing_a_correct_replica_is_a_violation(world):
     with pytest.raises(Violation, match="accused correct replica 0"):
         world.step(1, EvidenceFound(Evidence(world.header(A), world.header(B))))
 
 
-def test_the_accusation_of_a_byzantine_replica_is_right():
-    world = World(byzantine=((0, "silent"),))
+def test_accusing_a_byzantine_replica_is_allowed():
+    world = CheckedReplicas(byzantine=((0, "silent"),))
     world.step(1, EvidenceFound(Evidence(world.header(A), world.header(B))))
 
 
 def test_evidence_that_proves_nothing_is_a_violation():
-    world = World(byzantine=((0, "silent"),))
+    world = CheckedReplicas(byzantine=((0, "silent"),))
     with pytest.raises(Violation, match="proves nothing"):
         world.step(1, EvidenceFound(Evidence(world.header(A), world.header(B, view=4))))
 
@@ -320,13 +320,13 @@ def test_an_agreed_clock_that_runs_backwards_is_a_violation(world):
         world.execute(0, 2, Batch(1, ()), b"two")
 
 
-def test_a_restart_from_before_the_truncated_wal_is_a_violation(world):
+def test_recovering_to_a_point_before_the_wal_truncation_is_a_violation(world):
     world.checker.on_truncated(world.hosts[0], 4)
     with pytest.raises(Violation, match=r"recovered up to seq 0, .* reach seq 4"):
         world.checker.on_restart(world.hosts[0])
 
 
-def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
+def test_an_unacknowledged_batch_lost_in_a_crash_may_be_replaced(world):
     """The reply had not been sent yet."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_crash(world.hosts[0])
@@ -337,7 +337,7 @@ def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(wo
         world.execute(0, 1, Batch(1, ()), b"one")
 
 
-def test_a_batch_of_which_a_client_was_told_outlives_the_crash(world):
+def test_a_batch_acknowledged_to_a_client_must_survive_a_crash(world):
     """In seed 1211, the only correct replica that had executed a batch replied and then crashed."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_sent(world.hosts[0], Replies((Mock(outcome=Mock(seq=1)),)))
@@ -346,7 +346,7 @@ def test_a_batch_of_which_a_client_was_told_outlives_the_crash(world):
         world.execute(1, 1, Batch(2, ()), b"two")
 
 
-def test_a_durable_executed_batch_outlives_the_crash(world):
+def test_a_durably_committed_batch_must_survive_a_crash(world):
     commits = tuple(world.signers[r].sign(Commit(0, 1, Batch(1, ()).digest, r)) for r in range(3))
     world.checker.on_durable(world.hosts[0], [Committed(commits)])
     world.execute(0, 1, Batch(1, ()), b"one")
@@ -372,26 +372,26 @@ def test_a_replay_that_stops_short_of_the_durable_wal_is_a_violation(world):
         world.checker.on_restart(world.hosts[0])
 
 
-def test_a_replay_that_gives_another_state_is_a_violation(world):
+def test_a_replay_that_produces_a_different_state_is_a_violation(world):
     crashed_after(world, 2)
     world.hosts[0].core.state_root = B
     with pytest.raises(Violation, match="recovered a different state at seq 2"):
         world.checker.on_restart(world.hosts[0])
 
 
-def test_a_replay_that_gives_the_same_state_is_none(world):
+def test_a_replay_that_produces_the_same_state_is_accepted(world):
     crashed_after(world, 2)
     world.checker.on_restart(world.hosts[0])
 
 
-def test_a_new_view_that_does_not_follow_from_its_view_changes_is_a_violation(world):
+def test_a_new_view_inconsistent_with_its_view_changes_is_a_violation(world):
     changes = tuple(world.signers[r].sign(ViewChange(1, GENESIS, (), r)) for r in range(3))
     entered = world.signers[1].sign(NewView(1, changes, (world.header(A, view=1),), 1))
     with pytest.raises(Violation, match="headers that do not follow"):
         world.step(0, Persist(EnteredView(entered)))
 
 
-def test_a_new_view_that_nulls_what_was_prepared_is_a_violation(world):
+def test_replacing_a_prepared_batch_with_a_null_request_is_a_violation(world):
     certificate = world.prepared(A).record.certificate
     changes = tuple(world.signers[r].sign(ViewChange(1, GENESIS, (certificate,), r)) for r in range(3))
     null = world.header(NULL_DIGEST, view=1)
@@ -400,7 +400,7 @@ def test_a_new_view_that_nulls_what_was_prepared_is_a_violation(world):
         world.step(0, Persist(EnteredView(entered)))
 
 
-def test_a_new_view_without_what_committed_before_is_a_violation(world):
+def test_a_new_view_that_omits_a_committed_batch_is_a_violation(world):
     commits = tuple(world.signers[r].sign(Commit(0, 1, A, r)) for r in range(3))
     world.step(0, Persist(Committed(commits)))
     changes = tuple(world.signers[r].sign(ViewChange(1, GENESIS, (), r)) for r in range(3))
@@ -417,7 +417,7 @@ def test_a_log_beyond_its_window_is_a_violation(world):
         world.step(0)
 
 
-def test_more_batches_in_memory_than_the_budget_are_a_violation(world):
+def test_exceeding_the_memory_budget_for_batches_is_a_violation(world):
     world.hosts[0].core.sizes["batch_bytes"] = 1 << 30
     for _ in range(15):
         world.step(0)
@@ -425,9 +425,9 @@ def test_more_batches_in_memory_than_the_budget_are_a_violation(world):
         world.step(0)
 
 
-def test_more_events_than_the_time_that_has_passed_accounts_for_are_a_violation():
+def test_too_many_events_per_second_are_reported_as_a_livelock():
     """A slow run may continue until the liveness timeout, however many STATUS messages it sends. A livelock may not."""
-    world = World(events_max=100)
+    world = CheckedReplicas(events_max=100)
     world.scheduler.run_until(1 * SECOND)
     for _ in range(911):  # the limit is 100 plus 50 per pair of replicas, checked at every 16th event
         world.step(0)
@@ -435,7 +435,7 @@ def test_more_events_than_the_time_that_has_passed_accounts_for_are_a_violation(
         world.step(0)
 
 
-def test_a_signature_exists_only_for_the_owner_of_the_handle():
+def test_a_simulated_signer_cannot_sign_for_anyone_else():
     registry = Registry(4)
     with pytest.raises(ValueError, match="cannot sign"):
         SymbolicSigner(registry, 1).sign(Commit(0, 1, A, 2))
@@ -443,7 +443,7 @@ def test_a_signature_exists_only_for_the_owner_of_the_handle():
         ClientSigner(registry, A).sign(Request(B, 1, 1, 0, RequestKind.APPLICATION, (b"x",)))
 
 
-def test_a_forged_statement_inside_a_signed_one_is_refused():
+def test_a_forged_statement_inside_a_signed_one_is_rejected():
     registry = Registry(4)
     forged = Authenticated(Checkpoint(4, A, 0), b"", b"signature")
     signed = SymbolicSigner(registry, 1).sign(ViewChange(1, CheckpointCertificate((forged,)), (), 1))
@@ -451,7 +451,7 @@ def test_a_forged_statement_inside_a_signed_one_is_refused():
     assert registry.accepts(SymbolicSigner(registry, 1).sign(ViewChange(1, GENESIS, (), 1)))
 
 
-def test_a_state_that_is_wrong_though_nothing_damaged_it_is_a_violation(world):
+def test_divergence_without_injected_damage_is_a_violation(world):
     world.hosts[0].state.damaged = True
     world.step(0, Diverged(4, A, B))
     with pytest.raises(Violation, match="replica 1 diverged at seq 4"):

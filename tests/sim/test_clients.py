@@ -37,7 +37,7 @@ def first_violation() -> str:
     return raised.value.what
 
 
-def test_calls_time_out_and_lose_their_sessions_and_results():
+def test_simulated_clients_encounter_timeouts_and_lose_sessions_and_results():
     missing = {
         "call failed with Timeout, executed: no",
         "call failed with Timeout, executed: maybe",
@@ -51,13 +51,13 @@ def test_calls_time_out_and_lose_their_sessions_and_results():
     assert not missing
 
 
-def test_a_client_never_draws_an_operation_twice():
+def test_a_workload_never_generates_the_same_operation_twice():
     workload = Workload(0, SHORT)
     actions = [action for _ in range(300) for action in workload.draw_request()]
     assert len(set(actions)) == len(actions)
 
 
-def test_a_delete_that_leaves_an_overwritten_value_behind_is_noticed(monkeypatch):
+def test_a_delete_that_leaves_an_overwritten_value_behind_is_detected(monkeypatch):
     delete = WorkingTree.delete
 
     def delete_but_keep_hot_value(tree, key):
@@ -69,17 +69,17 @@ def test_a_delete_that_leaves_an_overwritten_value_behind_is_noticed(monkeypatch
     assert first_violation()
 
 
-def test_an_error_that_wrongly_denies_the_execution_is_noticed(monkeypatch):
+def test_wrongly_reporting_a_call_as_not_executed_is_detected(monkeypatch):
     monkeypatch.setattr(Dispatcher, "_unanswered", lambda *_: Timeout("too late", ambiguous=False))
     assert "executed='no', expected 'yes'" in first_violation()
 
 
-def test_an_error_that_wrongly_claims_the_execution_is_noticed(monkeypatch):
+def test_wrongly_reporting_a_call_as_executed_is_detected(monkeypatch):
     monkeypatch.setattr(Dispatcher, "_unsent", lambda *_: ResultLost("gone"))
     assert "executed='yes', expected 'no'" in first_violation()
 
 
-def test_a_client_that_repeats_its_calls_in_a_new_session_is_noticed(monkeypatch):
+def test_a_client_that_repeats_its_calls_in_a_new_session_is_detected(monkeypatch):
     def repeat_calls(dispatcher, text):
         for exchange in dispatcher._exchanges.values():
             dispatcher._bundler.put_back(exchange.calls, executed=0)
@@ -91,17 +91,17 @@ def test_a_client_that_repeats_its_calls_in_a_new_session_is_noticed(monkeypatch
 
 
 @pytest.mark.parametrize("method", ["add", "add_early"])
-def test_a_client_that_trusts_one_reply_is_noticed_although_nobody_lies(monkeypatch, method):
+def test_a_client_that_trusts_a_single_reply_is_detected_even_without_liars(monkeypatch, method):
     monkeypatch.setattr(ReplyCollector, method, lambda _, sender, reply: AcceptedOutcome(reply.outcome, ()))
     assert "a client accepted an outcome after" in first_violation()
 
 
-def test_a_reply_that_its_signature_does_not_cover_is_noticed(monkeypatch):
+def test_a_reply_not_covered_by_its_signature_is_detected(monkeypatch):
     monkeypatch.setattr("bft.sim.sdk.verify_inclusion", lambda *_: False)
     assert "does not cover its outcome" in first_violation()
 
 
-def test_early_replies_count_only_for_one_outcome_in_one_view_and_once_for_each_replica():
+def test_early_replies_must_match_in_view_and_outcome_and_have_distinct_senders():
     outcome = Outcome(
         client=bytes(32),
         session=1,
@@ -122,12 +122,12 @@ def test_early_replies_count_only_for_one_outcome_in_one_view_and_once_for_each_
     assert not delivered.objection_to(outcome)
 
 
-def test_a_fast_read_that_does_not_wait_for_a_quorum_is_noticed(monkeypatch):
+def test_a_fast_read_that_does_not_wait_for_a_quorum_is_detected(monkeypatch):
     monkeypatch.setattr("bft.sim.queries.ReadCollector", lambda quorums, reads: ReadCollector(quorums, reads, floor=0))
     assert "before a quorum had answered" in first_violation()
 
 
-def test_answers_below_the_floor_do_not_justify_a_fast_read():
+def test_outdated_answers_do_not_justify_a_fast_read():
     delivered = DeliveredAnswers(4)
     for sender, seq, result in ((0, 1, b"old"), (1, 1, b"old"), (2, 2, b"new"), (3, 3, b"new")):
         delivered.add(sender, seq, result)

@@ -16,7 +16,7 @@ TOGETHER = ["fork_together", "forget_together", "certify_together", "launder"]
 
 
 @pytest.mark.parametrize("behaviour", TOGETHER)
-def test_f_colluders_achieve_nothing(behaviour):
+def test_f_colluding_replicas_cannot_break_the_guarantees(behaviour):
     """The first two primaries of seven replicas collude, while messages are lost and links are cut."""
     scenario(
         n=7,
@@ -29,11 +29,11 @@ def test_f_colluders_achieve_nothing(behaviour):
 
 
 @pytest.mark.parametrize("together", ["fork_together+certify_together", "launder+certify_together"])
-def test_colluders_that_do_everything_together_achieve_nothing(together):
+def test_colluders_cannot_break_the_guarantees_by_combining_attacks(together):
     scenario(n=7, byzantine=((0, together), (1, together)), byzantine_clients=("two_faced",), requests=8)
 
 
-def test_requests_that_a_colluding_primary_launders_are_not_executed():
+def test_badly_signed_requests_proposed_by_a_colluding_primary_are_not_executed():
     """The proposals fail authentication, so all other requests wait and the primary is deposed."""
     run = scenario(byzantine=((0, "launder"),), byzantine_clients=("bad_signature",))
     assert run.view > 0
@@ -65,7 +65,7 @@ def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
 
 @pytest.mark.parametrize("seed", some_of(5))
 @pytest.mark.parametrize("first", [0, 1, 2, 3])
-def test_f_plus_1_of_four_fork_the_others_and_an_audit_names_exactly_them(seed, first):
+def test_an_audit_identifies_the_two_colluders_that_forked_four_replicas(seed, first):
     """The primary equivocates and a backup votes for both batches, while the two correct replicas are partitioned."""
     colluders = sorted({first, (first + 1) % 4})
     one, other = (replica for replica in range(4) if replica not in colluders)
@@ -79,7 +79,7 @@ def test_f_plus_1_of_four_fork_the_others_and_an_audit_names_exactly_them(seed, 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_f_plus_1_of_seven_fork_the_others_and_an_audit_names_exactly_them(seed):
+def test_an_audit_identifies_the_three_colluders_that_forked_seven_replicas(seed):
     forked_at, accused = broken(
         seed=seed, n=7, colluders=(0, 1, 2), behaviour="fork_together", groups=((0, 1, 2, 3, 4), (0, 1, 2, 5, 6))
     )
@@ -87,7 +87,7 @@ def test_f_plus_1_of_seven_fork_the_others_and_an_audit_names_exactly_them(seed)
     assert accused == [0, 1, 2]
 
 
-def test_a_replica_that_denies_its_commit_in_a_new_view_is_named():
+def test_an_audit_identifies_replicas_that_hide_their_commits_in_a_view_change():
     """No two votes conflict. The evidence consists of a COMMIT and the later VIEW-CHANGE that hides it."""
     rounds = ((SECOND, ((0, 1, 2), (3,))), (3 * SECOND, ((0, 1, 3), (2,))))
     world = Simulation(
@@ -109,7 +109,7 @@ def test_a_replica_that_denies_its_commit_in_a_new_view_is_named():
     assert {type(proof.second.message) for proof in proofs} == {ViewChange}
 
 
-def test_an_audit_of_one_wal_alone_names_nobody():
+def test_an_audit_of_a_single_wal_cannot_prove_a_fork():
     """Each side of the fork saw a consistent history."""
     options = SimOptions(
         seed=0,
@@ -124,7 +124,7 @@ def test_an_audit_of_one_wal_alone_names_nobody():
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_an_audit_of_correct_replicas_names_nobody_correct(seed):
+def test_an_audit_never_accuses_a_correct_replica(seed):
     """Crashes, partitions and view changes never make a correct replica look like a liar."""
     world = Simulation(
         SimOptions(seed=seed, crashes=6, partitions=3, byzantine=((seed % 4, "equivocate_votes"),), loss=0.1)

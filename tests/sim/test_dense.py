@@ -26,15 +26,15 @@ pytestmark = [pytest.mark.sim]
 
 @pytest.mark.parametrize("n", range(4, 11))
 @pytest.mark.essential
-def test_a_cluster_of_each_size_holds(n):
+def test_a_dense_run_passes_for_every_cluster_size(n):
     assert simulate(draw_dense(n, n)).accepted
 
 
-def test_a_campaign_draws_every_size_from_four_to_ten():
+def test_a_campaign_covers_every_cluster_size_from_four_to_ten():
     assert {dense_size(seed) for seed in range(1000)} == set(SIZES) == set(range(4, 11))
 
 
-def test_a_seed_gives_the_same_run_again():
+def test_the_same_seed_reproduces_the_same_run():
     hashes = [simulate(draw_dense(seed, 4)).trace_hash for seed in (1, 2, 1)]
     assert hashes[0] == hashes[2] != hashes[1]
 
@@ -49,7 +49,7 @@ def test_a_run_leaves_nothing_in_memory():
     assert left() is None
 
 
-def test_the_machines_fail_in_several_ways_in_most_runs():
+def test_most_dense_runs_combine_several_kinds_of_fault():
     crossing = ("lost_disks", "rollbacks", "crashes", "power_losses", "damages", "halts", "changes", "latecomers")
     drawn = [draw_dense(seed, dense_size(seed)) for seed in range(500)]
     counts = Counter([sum(bool(getattr(options, name)) for name in crossing) >= 2 for options in drawn])
@@ -61,7 +61,7 @@ def fails_alone(options) -> bool:
     return attempt(calm(options.seed, questions=1)) is not None
 
 
-def test_a_failing_run_names_its_command_and_shrinks_to_the_fault_that_it_needs(monkeypatch):
+def test_a_failing_run_reports_its_replay_command_and_shrinks_to_the_essential_fault(monkeypatch):
     monkeypatch.setattr(Operator, "ask", lambda *_: 1 // 0)
     drawn = (draw_dense(seed, 4) for seed in range(500))
     options = next(each for each in drawn if each.questions and each.holds and each.crashes and fails_alone(each))
@@ -98,24 +98,24 @@ def test_a_replica_that_is_down_when_the_faults_end_may_stay_down():
     assert any(map(one_stays_down, range(30)))
 
 
-def test_replicas_that_are_all_told_to_stop_do_not_hand_the_leadership_round_for_ever():
+def test_stopping_all_replicas_does_not_cause_endless_leadership_transfers():
     assert max(simulate(calm(seed, planned_stops=12)).view for seed in range(5)) <= 24
 
 
-def test_a_watch_that_the_policy_denies_need_not_show_a_write():
+def test_the_checker_expects_no_events_from_a_denied_watch():
     options = draw_dense(6061, 4)
     assert options.watched
     assert options.access_control
     simulate(options)
 
 
-def test_a_lost_vote_for_a_checkpoint_that_the_disk_has_saved_is_no_amnesia():
+def test_a_lost_vote_for_a_saved_checkpoint_does_not_indicate_amnesia():
     options = draw_dense(9732, 4)
     assert options.rollbacks
     simulate(options)
 
 
-def test_two_roll_calls_at_once_keep_every_table_within_its_bound():
+def test_two_concurrent_roll_calls_keep_every_table_within_its_bound():
     options = draw_dense(2796, 7)
     assert options.changes == 2
     simulate(options)
@@ -123,24 +123,24 @@ def test_two_roll_calls_at_once_keep_every_table_within_its_bound():
 
 @pytest.mark.usefixtures("without_rule_checks")
 class TestEachOracleCanFail:
-    def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):
+    def test_a_clock_set_ahead_by_a_liar_is_detected(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
         assert "early in batch" in first_failure(liars=(0,), wrong_readings=0.9).violation.what
 
-    def test_a_key_that_expires_early_is_noticed(self, monkeypatch):
+    def test_a_key_that_expires_early_is_detected(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
         monkeypatch.setattr(TimeChecker, "on_executed", lambda *_: None)
         assert "a key with a lease expired" in first_failure(liars=(0,), wrong_readings=0.9, leases=1.0).violation.what
 
-    def test_a_lease_that_never_ends_is_noticed(self, monkeypatch):
+    def test_a_lease_that_never_expires_is_detected(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "due_in_ns", lambda *_: None)
         assert "a lease has not expired" in first_failure(leases=1.0).violation.what
 
-    def test_a_watch_that_is_never_woken_is_noticed(self, monkeypatch):
+    def test_a_watch_that_is_never_woken_is_detected(self, monkeypatch):
         monkeypatch.setattr(Watches, "_wake", lambda *_: None)
         assert "a watch" in first_failure(watched=2).violation.what
 
-    def test_a_watch_that_leaves_out_a_change_is_noticed(self, monkeypatch):
+    def test_a_watch_that_skips_a_change_is_detected(self, monkeypatch):
         def without_the_first(answer):
             found = decode_events(answer)
             return found if isinstance(found, int) else Events(found.events[1:], found.next)
@@ -148,14 +148,14 @@ class TestEachOracleCanFail:
         monkeypatch.setattr(watchers, "decode_events", without_the_first)
         assert "reported the changes" in first_failure(watched=2).violation.what
 
-    def test_a_quorum_that_could_answer_a_stale_read_is_noticed_though_nobody_reads(self, monkeypatch):
+    def test_a_possible_stale_read_is_detected_even_if_no_client_reads(self, monkeypatch):
         monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
         assert "could answer a fast read" in first_failure(liars=(3,), holds=2, queries=False).violation.what
 
-    def test_a_wal_that_is_never_cut_is_noticed(self, monkeypatch):
+    def test_a_wal_that_is_never_truncated_is_detected(self, monkeypatch):
         monkeypatch.setattr(Checkpoints, "truncatable", lambda _: None)
         assert "has not truncated its WAL" in first_failure().violation.what
 
-    def test_a_halt_that_the_operator_cannot_end_is_noticed(self, monkeypatch):
+    def test_a_halt_that_the_operator_cannot_end_is_detected(self, monkeypatch):
         monkeypatch.setattr(Operator, "resume", lambda *_: False)
         assert "no progress" in first_failure(halts=1, requests=12).violation.what

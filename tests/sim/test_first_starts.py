@@ -39,12 +39,12 @@ def test_a_cluster_of_blank_volumes_begins_without_a_view_change():
     assert (run.coverage["first start accepted"], run.view) == (4, 0)
 
 
-def test_an_order_without_the_confirmation_of_a_quorum_is_noticed(monkeypatch):
+def test_ordering_a_first_start_without_confirmation_from_a_quorum_is_detected(monkeypatch):
     monkeypatch.setattr(first_starts, "judge_timing", lambda *_: Timing.IN_TIME)
     assert "no quorum of its first epoch" in first_violation(begun_late=(3,))
 
 
-def test_a_replica_that_begins_after_a_stable_checkpoint_is_noticed(monkeypatch):
+def test_a_first_start_after_a_stable_checkpoint_is_detected(monkeypatch):
     send = first_starts.FirstStarts._send
 
     def send_after_a_checkpoint(starts, founder, order):
@@ -58,12 +58,12 @@ def test_a_replica_that_begins_after_a_stable_checkpoint_is_noticed(monkeypatch)
     assert "knows the stable checkpoint" in first_violation(begun_late=(3,))
 
 
-def test_a_replica_that_obeys_the_order_for_another_one_is_noticed(monkeypatch):
+def test_accepting_a_first_start_meant_for_another_replica_is_detected(monkeypatch):
     monkeypatch.setattr("bft.node.first_start.verify", lambda *_: True)
     assert "for another replica, volume or epoch" in first_violation(begun_late=(3,))
 
 
-def test_a_replica_that_obeys_a_repeated_order_after_it_has_signed_is_noticed(monkeypatch):
+def test_accepting_a_repeated_first_start_after_signing_is_detected(monkeypatch):
     def as_if_still_blank(message, **facts):
         return refusal_of(message, **facts | {"blank_id": "volume 1"})
 
@@ -71,6 +71,6 @@ def test_a_replica_that_obeys_a_repeated_order_after_it_has_signed_is_noticed(mo
     assert "accepted a BEGIN" in first_violation(begun_late=(3,))
 
 
-def test_a_marker_that_is_used_again_after_a_lost_volume_is_noticed(monkeypatch):
+def test_reusing_the_first_start_marker_after_a_lost_volume_is_detected(monkeypatch):
     monkeypatch.setattr(first_starts._Marker, "allows", lambda _, volume: bool(volume))
     assert "signed with an earlier volume" in first_violation(lost_disks=2, checkpoint_interval=16, window=32)

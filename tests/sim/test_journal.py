@@ -17,7 +17,7 @@ FILLING = 6  # a seed in which the idle cluster soon orders empty batches up to 
 
 
 @pytest.mark.parametrize("faults", [{"power_losses": 3}, {"lost_disks": 2, "requests": 20}, {"damages": 2}])
-def test_an_idle_cluster_ends_with_a_signed_checkpoint_and_all_segments_at_every_replica(faults):
+def test_an_idle_cluster_ends_with_the_same_signed_journal_on_every_replica(faults):
     simulation = Simulation(SimOptions(seed=FILLING, **faults))
     simulation.run()
     first, *others = [host.disk.journal for host in simulation.hosts]
@@ -27,13 +27,13 @@ def test_an_idle_cluster_ends_with_a_signed_checkpoint_and_all_segments_at_every
     assert first.note
 
 
-def test_the_checker_notices_a_replica_that_does_not_fetch(monkeypatch):
+def test_the_checker_detects_a_replica_that_never_fetches_missing_segments(monkeypatch):
     monkeypatch.setattr(JournalFetch, "on_answer", lambda *_: False)
     with pytest.raises(Violation, match=r"[23] of 4 correct replicas have the journal"):
         scenario(damages=2)
 
 
-def test_the_checker_notices_a_replica_that_believes_a_liar(monkeypatch):
+def test_the_checker_detects_a_replica_that_accepts_a_forged_segment(monkeypatch):
     take = RecordsCheck.take
     monkeypatch.setattr(RecordsCheck, "take", lambda check, data: take(check, data) or True)
     with pytest.raises(Violation, match=r"journal segment .* differs"):  # noqa: PT012 (the liar is not always asked)
@@ -41,7 +41,7 @@ def test_the_checker_notices_a_replica_that_believes_a_liar(monkeypatch):
             scenario(seed, byzantine=((3, "stale"),), partitions=3, requests=30)
 
 
-def test_the_checker_notices_a_signature_before_the_checkpoint_is_stable(monkeypatch):
+def test_the_checker_detects_a_journal_signed_before_the_checkpoint_is_stable(monkeypatch):
     run_if_due = JournalKeeper.run_if_due
 
     def hasty(keeper, now_ns):
@@ -53,13 +53,13 @@ def test_the_checker_notices_a_signature_before_the_checkpoint_is_stable(monkeyp
         scenario()
 
 
-def test_the_checker_notices_a_journal_without_the_results(monkeypatch):
+def test_the_checker_detects_results_missing_from_the_journal(monkeypatch):
     monkeypatch.setattr(tree, "encode_record", lambda seq, batch, o, e: encode_record(seq, batch, [None] * len(o), e))
     with pytest.raises(Violation, match="missing a result"):
         scenario()
 
 
-def test_the_checker_notices_segments_that_nobody_keeps(monkeypatch):
+def test_the_checker_detects_segments_that_no_replica_keeps(monkeypatch):
     monkeypatch.setattr(KeptJournal, "on_entry", lambda *_: None)
     with pytest.raises(Violation, match="0 of 4 correct replicas have the journal"):
         scenario()

@@ -18,26 +18,26 @@ def test_one_seed_in_a_hundred_has_real_signatures():
 
 
 @pytest.mark.sim
-def test_messages_as_bytes_keep_every_promise_under_drawn_faults():
+def test_the_guarantees_hold_under_random_faults_with_real_encoding_and_signatures():
     simulate(SimOptions.draw(100, 4))
 
 
 @pytest.mark.slow
 @pytest.mark.sim
 @pytest.mark.parametrize("behaviour", NAMES)
-def test_a_byzantine_primary_stops_nothing_when_what_it_sends_are_bytes(behaviour):
+def test_a_byzantine_primary_cannot_stop_a_cluster_that_uses_real_signatures(behaviour):
     run = scenario(keyed=True, byzantine=((0, behaviour),), clients=1, requests=12, fault_phase_ns=3_000_000_000)
     assert run.accepted == 12
 
 
 @pytest.mark.sim
-def test_forged_certificates_are_refused_at_the_gate():
+def test_forged_certificates_are_rejected_as_not_authentic():
     run = scenario(keyed=True, byzantine=((0, "forged_certificates"),), clients=1, requests=12, crashes=3, partitions=2)
     assert run.rejections["not authentic"] > 0
 
 
 @pytest.mark.sim
-def test_the_kind_of_signature_changes_nothing_that_clients_see():
+def test_real_and_symbolic_signatures_complete_the_same_number_of_requests():
     """Without faults, all requests complete with either kind of signature."""
     assert scenario(seed=7, keyed=True).accepted == scenario(seed=7).accepted
 
@@ -65,7 +65,7 @@ def test_a_field_that_is_decoded_wrongly_is_a_violation(monkeypatch):
         scenario(keyed=True)
 
 
-def test_a_wal_record_that_is_decoded_wrongly_is_a_violation_even_without_a_restart(monkeypatch):
+def test_a_wrongly_decoded_wal_record_is_a_violation_even_without_a_restart(monkeypatch):
     monkeypatch.setattr(keyed, "decode_record", lambda *_: None)
     with pytest.raises(Violation, match="a WAL record was changed"):
         scenario(keyed=True)

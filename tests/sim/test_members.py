@@ -35,7 +35,7 @@ def consortium(seed=1, **settings):
 
 
 @pytest.mark.slow
-def test_a_hostile_member_gains_nothing_and_stops_nobody():
+def test_a_hostile_member_can_neither_seize_control_nor_block_clients():
     world = consortium(byzantine=((0, "equivocate_one"),), restarts=2, session_requests=1)
     assert world.run().accepted == 24
     proposals = world.correct[0].executor.admin_commands.proposals
@@ -43,7 +43,7 @@ def test_a_hostile_member_gains_nothing_and_stops_nobody():
     assert len(world.clients[-1].keys) > world.options.parameters.sessions_max
 
 
-def test_the_correct_members_change_the_policy_beside_a_hostile_member():
+def test_the_correct_members_change_the_policy_despite_a_hostile_member():
     world = consortium(byzantine=((3, "lying_replies"),), **BRIEF)
     assert world.run().accepted == 12
     assert world.members.policy.revision > 0
@@ -53,7 +53,7 @@ def test_the_members_upgrade_together():
     assert consortium(old_code=(1, 2), byzantine_clients=()).run().accepted == 24
 
 
-def test_a_threshold_that_the_correct_members_cannot_reach_is_refused():
+def test_a_threshold_that_the_correct_members_cannot_reach_is_rejected():
     with pytest.raises(ValueError, match=r"threshold must be .* got 4"):
         consortium(threshold=4)
 
@@ -99,13 +99,13 @@ def _count_for_the_next_member(self, proposal, member, signature, **_):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_bug_that_helps_the_hostile_member_is_noticed(monkeypatch, owner, name, bug, noticed):
+def test_a_bug_that_helps_the_hostile_member_is_detected(monkeypatch, owner, name, bug, noticed):
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises(Violation, match=noticed):
         consortium(**BRIEF).run()
 
 
-def test_a_session_that_outlives_its_members_ca_is_noticed(monkeypatch):
+def test_a_session_that_outlives_its_certificate_authority_is_detected(monkeypatch):
     settings = {"changes": 1, "requests": 3, "fault_phase_ns": SECOND, "byzantine_clients": ("seize:every_ms=100",)}
     assert consortium(**settings).run().accepted == 9
     monkeypatch.setattr(SymbolicMemberKeys, "has_authority", lambda *_: True)

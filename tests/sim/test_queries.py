@@ -14,7 +14,7 @@ from bft.sim.violation import Violation
 pytestmark = pytest.mark.sim
 
 
-def test_reads_have_results_and_leave_the_trace_as_it_is():
+def test_fast_reads_complete_without_changing_the_trace():
     options = SimOptions(seed=0, fault_phase_ns=SECOND, byzantine=((3, "no_replies"),))
     with_reads = simulate(replace(options, queries=True))
     assert with_reads.reads > 0
@@ -28,7 +28,7 @@ def lossy(seed):
 
 
 @pytest.mark.usefixtures("without_rule_checks")
-def test_a_stale_read_that_was_really_answered_is_noticed_in_the_history(monkeypatch):
+def test_a_stale_read_is_detected_as_a_linearizability_violation(monkeypatch):
     monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
     monkeypatch.setattr(Epoch, "stale_readers", lambda *_: [])
     with pytest.raises(Violation, match="not linearizable"):

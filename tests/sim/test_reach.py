@@ -32,7 +32,7 @@ def trace_of(options) -> str:
     return "\n".join(lines)
 
 
-def test_the_liar_has_a_move_for_every_kind_of_frame_and_of_ready(monkeypatch):
+def test_the_simulated_liar_sends_every_type_of_frame_and_ready_statement(monkeypatch):
     """Replayed messages do not count, because correct replicas may never send a given type when it would matter."""
     subjects = get_args(get_type_hints(subject_of)["return"])  # None stands for a change of members
     missing = {*Limits.of(Parameters(n=4)).peer, *subjects} - OF_THE_TRANSPORT
@@ -60,17 +60,17 @@ def test_two_liars_repeat_one_lie_together_until_the_run_ends():
     assert after_healing.count("from 5: Complaint") == after_healing.count("from 6: Complaint") > 0
 
 
-def test_messages_arrive_after_their_sender_has_recovered_from_a_lost_disk():
+def test_delayed_messages_can_arrive_after_their_sender_recovers_from_a_lost_disk():
     assert any("the delayed messages of" in trace_of(calm(seed, lost_disks=1)) for seed in range(20))
 
 
-def test_a_clean_stop_during_a_recovery_must_not_end_a_doubt(monkeypatch):
+def test_a_clean_shutdown_that_forgets_possibly_lost_votes_is_detected(monkeypatch):
     monkeypatch.setattr(LateVotes, "last_record", lambda self: Stopped(self._current.view, self._without_vote()))
     failure = first_failure(crashes=3, interruptions=3, checkpoint_interval=4, window=8)
     assert "may have" in failure.violation.what
 
 
-def test_a_frame_that_is_dated_before_a_pause_inside_the_round_is_noticed(monkeypatch):
+def test_a_stale_frame_timestamp_after_a_pause_is_detected(monkeypatch):
     on_frame = Rounds.on_frame
 
     def with_old_date(self, *arguments):

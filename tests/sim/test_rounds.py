@@ -13,7 +13,7 @@ from bft.sim.violation import Violation
 pytestmark = pytest.mark.sim
 
 
-def test_a_round_that_only_its_last_record_makes_urgent_is_noticed(monkeypatch):
+def test_skipping_the_sync_for_an_urgent_wal_record_is_detected(monkeypatch):
     def persist(self, record, *, is_late):
         self._records.append(record)
         self._is_urgent = not is_late
@@ -23,7 +23,7 @@ def test_a_round_that_only_its_last_record_makes_urgent_is_noticed(monkeypatch):
         scenario(round_events_max=16, round_ns=5 * MS)
 
 
-def test_a_checkpoint_that_is_reported_before_it_is_durable_is_noticed(monkeypatch):
+def test_reporting_a_checkpoint_as_saved_before_it_is_durable_is_detected(monkeypatch):
     on_committed = Saves.on_committed
 
     def report_the_newest(self):
@@ -36,7 +36,7 @@ def test_a_checkpoint_that_is_reported_before_it_is_durable_is_noticed(monkeypat
         scenario(snapshot_ns=SECOND)
 
 
-def test_a_dialler_that_greets_whoever_answers_is_noticed(monkeypatch):
+def test_sending_a_hello_to_an_unverified_listener_is_detected(monkeypatch):
     on_certificate = Greeting.on_certificate
     monkeypatch.setattr(Greeting, "on_certificate", lambda self, *shown: on_certificate(self, *shown) or [self._own])
     with pytest.raises(Violation, match="closed a connection that correct replica"):

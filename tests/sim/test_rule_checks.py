@@ -238,16 +238,16 @@ class Noticed(BaseException):
     """Ends a run when the check under test fails."""
 
 
-def test_the_manual_lists_every_check_and_no_other():
+def test_the_manual_lists_exactly_the_existing_rule_checks():
     assert set(re.findall(r"`(check_\w+)`", MANUAL.read_text())) - {"check_by_witness"} == CHECKS
 
 
-def test_every_check_has_a_bug_to_notice():
+def test_every_rule_check_has_a_planted_bug():
     assert BUGS.keys() == CHECKS
 
 
 @pytest.mark.parametrize("check", BUGS)
-def test_a_check_notices_a_bug_that_breaks_its_rule(check, monkeypatch):
+def test_each_rule_check_detects_its_planted_bug(check, monkeypatch):
     """All other checks are silenced, because one bug often breaks several rules."""
 
     def fail(*_):

@@ -23,7 +23,7 @@ def crash_is_forbidden(monkeypatch):
     monkeypatch.setattr(Checker, "on_crash", on_crash)
 
 
-def test_a_run_that_fails_by_one_crash_shrinks_to_one_crash(crash_is_forbidden):
+def test_a_failure_caused_by_a_crash_shrinks_to_a_single_crash(crash_is_forbidden):
     families = (Family.CRASH, Family.PARTITION, Family.LOSS, Family.PAUSE, Family.CLOCK, Family.BYZANTINE_CLIENT)
     drawn = next(
         options
@@ -44,7 +44,7 @@ def test_a_run_that_fails_by_one_crash_shrinks_to_one_crash(crash_is_forbidden):
     assert attempt(left) is not None
 
 
-def test_a_quorum_too_small_shrinks_to_one_request_without_any_fault(monkeypatch):
+def test_a_quorum_size_bug_shrinks_to_one_request_without_faults(monkeypatch):
     """With quorums of only f + 1, the very first certificate reveals the bug."""
     monkeypatch.setattr(Quorums, "of", classmethod(lambda cls, n: cls(n=n, f=(n - 1) // 3, quorum=2, weak=2)))
     options = SimOptions(
@@ -58,17 +58,17 @@ def test_a_quorum_too_small_shrinks_to_one_request_without_any_fault(monkeypatch
     assert (small.options.byzantine, small.options.clients, small.options.requests) == ((), 1, 1)
 
 
-def test_a_run_that_holds_is_no_failure():
+def test_a_passing_run_reports_no_failure():
     assert attempt(SimOptions(seed=1, requests=2)) is None
 
 
-def test_shrinking_ends_when_its_time_is_over(crash_is_forbidden):
+def test_shrinking_stops_at_its_time_limit(crash_is_forbidden):
     failure = attempt(SimOptions.draw(next(s for s in range(50) if SimOptions.draw(s, 4).crashes), 4))
     assert failure is not None
     assert shrink(failure, seconds=0.0, clock=iter(range(100)).__next__) is failure
 
 
-def test_a_fault_left_out_leaves_the_others_at_their_times():
+def test_omitting_one_fault_does_not_change_the_timing_of_the_others():
     """Each fault has its own random generator. Only its target may change, because that can depend on the primary."""
     times = []
     for omitted in ((), ("partition 0",)):

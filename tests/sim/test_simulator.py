@@ -28,24 +28,24 @@ print(simulate(replace(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2])), requ
     "seed",
     [0, 1, 2, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12)]],
 )
-def test_four_replicas_keep_every_promise_under_drawn_faults(seed):
+def test_the_guarantees_hold_for_four_replicas_under_random_faults(seed):
     """`.ci/run` also runs `make sim`, which begins with seed 0."""
     simulate(SimOptions.draw(6 + seed, 4))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", some_of(8))
-def test_seven_replicas_keep_every_promise_under_drawn_faults(seed):
+def test_the_guarantees_hold_for_seven_replicas_under_random_faults(seed):
     simulate(SimOptions.draw(seed, 7))
 
 
 @pytest.mark.parametrize("n", [1, 2, 3, 5, *[pytest.param(n, marks=pytest.mark.slow) for n in (6, 10, 13)]])
-def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
+def test_the_guarantees_hold_for_other_cluster_sizes_under_random_faults(n):
     simulate(SimOptions.draw(1, n))
 
 
 @pytest.mark.slow
-def test_a_replica_that_reads_several_view_changes_in_one_round_does_not_go_back():
+def test_several_view_changes_in_one_round_never_move_the_view_backwards():
     """A replica once granted an amnesiac a view change, entered a later view, and then carried out the old change."""
     simulate(SimOptions.draw(96, 7))
 
@@ -58,13 +58,13 @@ def test_a_replica_that_lost_its_disk_fetches_a_hundred_segments_over_slow_links
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-def test_a_client_among_flooding_ones_gets_its_turn_on_a_slow_network():
+def test_a_correct_client_is_served_on_a_slow_network_despite_floods():
     """Backups used to relay their whole backlog with every STATUS, which caused most of this run's 3 million events."""
     assert simulate(SimOptions.draw(30, 7)).events < 2_500_000
 
 
 @pytest.mark.parametrize(("seed", "n"), [(3, 4), (12, 7)])
-def test_one_seed_gives_one_trace_hash_whatever_the_hash_seed(seed, n):
+def test_the_trace_does_not_depend_on_the_python_hash_seed(seed, n):
     hashes = {
         subprocess.run(
             [sys.executable, "-c", _PRINT_HASH, str(seed), str(n)],
@@ -95,7 +95,7 @@ def test_an_equivocating_primary_cannot_fork_and_is_convicted(n, behaviour):
     assert run.view == 1
 
 
-def test_conviction_costs_no_timeout():
+def test_a_convicted_primary_is_replaced_without_waiting_for_a_timeout():
     """Replicas leave the view as soon as they have proof that its primary equivocated."""
     run = scenario(
         byzantine=((0, "equivocate_split"),), request_timeout_ns=60 * SECOND, view_change_timeout_ns=60 * SECOND
@@ -116,7 +116,7 @@ def test_f_silent_primaries_in_a_row_are_replaced():
 @pytest.mark.parametrize(
     "behaviour", ["silent", "delay", "drop_to", "lying_view_change", "forged_certificates", "wrong_transfer"]
 )
-def test_one_byzantine_backup_changes_no_view(behaviour):
+def test_one_byzantine_backup_cannot_cause_a_view_change(behaviour):
     """A single backup cannot depose a correct primary. test_behaviours.py tries every faulty backup behaviour."""
     run = scenario(byzantine=((3, behaviour),))
     assert run.view == 0
@@ -125,25 +125,25 @@ def test_one_byzantine_backup_changes_no_view(behaviour):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("behaviour", [entry.name for entry in CATALOGUE if entry.role is not MeasuredRole.SOURCE])
-def test_a_byzantine_primary_stops_nothing_even_while_messages_are_lost(behaviour):
+def test_a_byzantine_primary_cannot_stop_the_cluster_even_with_message_loss(behaviour):
     scenario(byzantine=((0, behaviour),), loss=0.05, partitions=1)
 
 
-def test_a_replica_without_peers_goes_on_after_a_checkpoint():
+def test_a_single_replica_cluster_keeps_working_after_a_checkpoint():
     assert scenario(n=1, checkpoint_interval=4).accepted == 36
 
 
-def test_the_cluster_goes_on_after_f_replicas_stopped_for_good():
+def test_the_cluster_keeps_working_after_f_replicas_stop_permanently():
     run = scenario(n=7, crash_stop=(0, 4))
     assert run.accepted == 36
 
 
-def test_a_healed_partition_leaves_one_history():
+def test_replicas_agree_on_one_history_after_partitions_heal():
     run = scenario(partitions=4)
     assert run.accepted == 36
 
 
-def test_a_replica_that_was_away_catches_up_by_state_transfer():
+def test_a_partitioned_replica_catches_up_by_state_transfer():
     """When the replica returns, its peers have already dropped the missed batches. It catches up without new traffic.
 
     Partitions have random lengths, so only some of the seeds need a state transfer.
@@ -157,7 +157,7 @@ def test_a_crash_of_every_replica_loses_nothing_that_was_acknowledged():
     assert run.accepted == 36
 
 
-def test_replicas_that_take_many_events_in_one_round_keep_every_promise(monkeypatch):
+def test_the_guarantees_hold_when_replicas_process_many_events_per_round(monkeypatch):
     """As in production under load, a replica absorbs all queued events and then settles once."""
     settled = 0
     settle = Replica.settle
@@ -172,12 +172,12 @@ def test_replicas_that_take_many_events_in_one_round_keep_every_promise(monkeypa
     assert 0 < settled < run.events / 2
 
 
-def test_wall_clocks_that_drift_and_step_do_no_harm():
+def test_wall_clock_drift_and_jumps_do_no_harm():
     run = scenario(clock_offset_ns=5 * SECOND, clock_drift_ppm=500, clock_steps=4)
     assert run.accepted == 36
 
 
-def test_requests_that_wait_for_each_other_in_a_slow_network_are_given_their_time():
+def test_slow_but_steady_progress_is_not_a_liveness_violation():
     """Found by seeds 70010 (n = 7) and 70022 (n = 4): every request was served, but not all of them in 240 s."""
     run = scenario(
         clients=1,
@@ -190,11 +190,11 @@ def test_requests_that_wait_for_each_other_in_a_slow_network_are_given_their_tim
     assert run.done_ns > 240 * SECOND
 
 
-def test_the_dry_runs_of_replicas_with_low_disks_change_no_result():
+def test_dry_runs_under_low_disk_space_do_not_change_results():
     assert scenario(requests=50, low_disks=8, crashes=2, byzantine=((0, "equivocate_one"),)).accepted > 0
 
 
 @pytest.mark.parametrize("n", [4, 7])
-def test_replicas_whose_state_is_damaged_repair_it_and_go_on(n):
+def test_replicas_repair_a_damaged_state_and_keep_working(n):
     run = scenario(n=n, requests=50, damages=6, crashes=2, loss=0.05)
     assert run.coverage["state repaired"] > 0

@@ -52,20 +52,20 @@ def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     ],
     ids=str,
 )
-def test_trouble_that_all_share_is_not_held_against_the_primary(n, trouble):
+def test_cluster_wide_slowness_is_not_blamed_on_the_primary(n, trouble):
     """Such conditions may cause timeouts, but they must not trigger the slow-primary detector."""
     ran = world(1, n, request_timeout_ns=20 * SECOND, **trouble)
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
 @pytest.mark.parametrize(("n", "liars"), [(4, (3,)), pytest.param(7, (5, 6), marks=pytest.mark.slow)])
-def test_f_backups_that_are_late_or_early_with_everything_depose_no_primary(n, liars):
+def test_f_faulty_backups_cannot_get_the_primary_deposed_as_slow(n, liars):
     for behaviour in ("delay(ms=700)", "early_commits", "view_change_spam(jump=1)"):
         ran = world(1, n, byzantine=tuple((liar, behaviour) for liar in liars), request_timeout_ns=SECOND)
         assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
-def test_no_correct_primary_is_deposed_as_slow_while_two_of_seven_are_down_and_floods_overfill_the_batches():
+def test_a_flooded_primary_is_not_deposed_as_slow_with_two_replicas_down():
     options = SimOptions.draw(208, 7)
     assert (options.crash_stop, options.byzantine, options.batch_requests_max) == ((1, 6), (), 8)
     ran = Simulation(options)
@@ -73,7 +73,7 @@ def test_no_correct_primary_is_deposed_as_slow_while_two_of_seven_are_down_and_f
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
-def test_the_same_floods_alone_cause_no_view_change():
+def test_floods_without_link_cuts_or_restarts_cause_no_view_change():
     """The seed's link cuts and restarts briefly take out more than f replicas, which would double the timeouts."""
     drawn = replace(SimOptions.draw(208, 7), asymmetric_cuts=0, restarts=0, planned_stops=0)
     ran = Simulation(drawn)

@@ -61,7 +61,7 @@ def _production_values() -> dict[str, object]:
     return {name: value for name, value in values.items() if _is_numeric(value) and not name.lower().endswith("_ns")}
 
 
-def test_every_limit_is_scaled_down_in_some_dense_run_or_exempted_with_a_reason():
+def test_every_limit_is_either_scaled_down_in_dense_runs_or_explicitly_exempt():
     production = _production_values()
     unscaled = set(production)
     for seed in range(200):
@@ -118,14 +118,14 @@ def _delete_at_once(collector, name, _generation):
         (GarbageCollector, "on_drop", _delete_at_once, "a block of a kept snapshot was deleted"),
     ],
 )
-def test_a_bug_in_the_tree_is_found_although_all_replicas_share_it(monkeypatch, owner, method, wrong, violation):
+def test_a_tree_bug_is_detected_even_when_all_replicas_share_it(monkeypatch, owner, method, wrong, violation):
     monkeypatch.setattr(Scrub, "advance", lambda *_: None)  # the scrub would detect some of these bugs by chance
     monkeypatch.setattr(owner, method, wrong)
     with pytest.raises(Violation, match=violation):
         _run_with_a_small_tree()
 
 
-def test_a_replica_waits_for_a_slow_save_under_a_small_limit(monkeypatch):
+def test_a_small_lag_limit_makes_a_replica_wait_for_a_slow_save(monkeypatch):
     answers = set()
     lags = vars(Saves)["lags"].fget
 

@@ -31,7 +31,7 @@ class Asks(Behaviour):
         return [Broadcast(status), Broadcast(self._asked[view])]
 
 
-class World(Simulation):
+class StragglerSimulation(Simulation):
     """A simulation in which the last replica requests view changes forever."""
 
     def behaviour_of(self, text):
@@ -45,7 +45,7 @@ def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("seed", some_of(3))
-def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any_fault(n, seed):
+def test_a_replica_left_alone_in_a_view_change_eventually_rejoins(n, seed):
     """The other replicas have no reason of their own to change the view."""
     cut_off = ((n - 1, 2 * SECOND, 4 * SECOND),)
     options = SimOptions(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=60, think_ns=100 * MS)
@@ -66,7 +66,7 @@ def test_a_perpetual_straggler_costs_at_most_six_view_changes_in_two_minutes(n):
     There is one more if the first primary's own VIEW-CHANGE overtakes the forwarded one, so that no replica counts it.
     """
     options = SimOptions(seed=1, n=n, byzantine=((n - 1, "silent"),), think_ns=2 * SECOND)
-    world = World(options)
+    world = StragglerSimulation(options)
     world.watch(117 * SECOND)  # with n = 7, this passes the view that the faulty replica would lead
     ((view, active),) = positions(world.hosts[:-1])
     assert active

@@ -18,15 +18,15 @@ def overflowing(seed: int = 18, **settings: object) -> Run:
     return scenario(seed, limits=tuple(small.items()), **(options | settings))
 
 
-def test_tables_that_overflow_are_the_same_at_restarted_replicas():
+def test_overflowing_session_tables_stay_consistent_across_restarts():
     assert overflowing().accepted == 200
 
 
-def test_a_store_that_is_full_is_full_at_restarted_replicas_too():
+def test_a_full_store_stays_consistent_across_restarts():
     assert overflowing(store_bytes_max=1700).accepted == 200
 
 
-def test_a_session_table_that_is_loaded_in_another_order_is_noticed(monkeypatch):
+def test_loading_the_session_table_in_a_different_order_is_detected(monkeypatch):
     load = Sessions.load
 
     def load_by_name(self, application):
@@ -39,7 +39,7 @@ def test_a_session_table_that_is_loaded_in_another_order_is_noticed(monkeypatch)
         all(overflowing(seed) for seed in range(20))
 
 
-def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
+def test_evicting_results_from_memory_but_not_from_the_state_is_detected(monkeypatch):
     forget = Sessions._forget_outcomes
 
     def forget_in_memory(self, sessions, *, most):
@@ -52,7 +52,7 @@ def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
         all(overflowing(seed) for seed in range(20))
 
 
-def test_seeds_draw_tables_that_overflow_and_restarts_that_meet_them():
+def test_many_seeds_combine_overflowing_tables_with_restarts():
     drawn = [SimOptions.draw(seed, 4) for seed in range(100)]
     assert 50 < sum(bool(options.limits) for options in drawn) < 90
     assert all(options.restarts and options.session_requests for options in drawn)

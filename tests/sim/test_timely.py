@@ -40,27 +40,27 @@ def timely(**settings):
 # --- attacks found by random seeds, and then minimised
 
 
-def test_a_primary_that_serves_made_up_requests_in_padded_batches_delays_no_client_beyond_the_bound():
+def test_the_delay_bound_holds_when_the_primary_pads_batches_with_fake_requests():
     decoys = RequestStream(kind="no session", to="backups", count=64, every_ms=2166)
     plan = Sabotage(relays=(decoys,), pace_percent=45, batch_requests=1, padding=200_000)
     assert timely(seed=23, byzantine=((0, "no_replies"),), sabotage=plan).accepted == 40
 
 
 @pytest.mark.parametrize("size", [10_000, 200_000])
-def test_a_backup_that_relays_made_up_requests_gets_little_of_them_ordered(size):
+def test_a_backup_that_relays_fake_requests_causes_no_view_change(size):
     relays = RequestStream(kind="no session", to="primary", count=64, every_ms=100, size=size)
     run = simulate(replace(BRIEF, seed=3, byzantine=((3, "no_replies"),), sabotage=Sabotage(relays=(relays,))))
     assert run.view_changes == 0
 
 
-def test_one_administrator_that_ends_the_session_of_its_upgrade_proposal_deposes_no_primary():
+def test_an_upgrade_proposal_whose_session_is_evicted_does_not_depose_the_primary():
     registrations = RequestStream(kind="register", to="primary", count=64, every_ms=2216)
     upgrade = RequestStream(kind="upgrade", to="primary", every_ms=2216, offset_ms=5)
     run = timely(seed=6, threshold=2, sync_ns=10 * MS, link_mbit_per_s=100, tenants=((registrations, upgrade),))
     assert run.view_changes == 0
 
 
-def test_a_tenant_that_fills_its_quota_at_the_primary_and_asks_the_backups_deposes_no_primary():
+def test_a_tenant_cannot_depose_the_primary_by_filling_its_quota_there():
     long = RequestStream(to="primary", count=64, every_ms=32_000, operations=1024, work=65_536)
     busy = RequestStream(to="primary", count=64, every_ms=5416, work=4 << 20, cheap=1)
     tenants = ((long, replace(long, to="backups", count=1, every_ms=500)), *[(busy,)] * 4)
@@ -68,30 +68,30 @@ def test_a_tenant_that_fills_its_quota_at_the_primary_and_asks_the_backups_depos
 
 
 @pytest.mark.parametrize("seed", some_of(8))
-def test_drawn_attacks_break_no_promise(seed):
+def test_the_guarantees_hold_under_random_attacks(seed):
     simulate(SimOptions.draw_timely(seed, 4))
 
 
 # --- each check can detect a bug
 
 
-def test_a_request_that_waits_beyond_the_bound_is_noticed():
+def test_a_request_that_exceeds_the_delay_bound_is_detected():
     with pytest.raises(Violation, match="no result within 6 s"):
         timely(cut_off=((0, 0, 7 * SECOND), (1, 0, 7 * SECOND)))
 
 
-def test_a_correct_primary_that_is_deposed_is_noticed():
+def test_deposing_a_correct_primary_is_detected():
     with pytest.raises(Violation, match="deposed the correct primary of view 0"):
         timely(cut_off=((0, SECOND, 7 * SECOND),))
 
 
-def test_a_primary_that_proposes_a_large_request_without_a_session_is_noticed(monkeypatch):
+def test_proposing_a_large_request_without_a_session_is_detected(monkeypatch):
     monkeypatch.setattr("bft.core.liveness.pending_requests.SESSIONLESS_MAX", 1 << 30)
     with pytest.raises(Violation, match="bytes without a session"):
         timely(tenants=((RequestStream(kind="no session", size=200_000),),))
 
 
-def test_a_view_change_that_a_primary_grants_is_no_deposition():
+def test_a_voluntary_view_change_does_not_count_as_deposing_the_primary():
     run = simulate(replace(BRIEF, byzantine=((3, "no_replies"),), sabotage=Sabotage(claims="amnesiac")))
     assert run.coverage[f"view change: {ViewChangeCause.LOST_DISK}"] > 0
 
@@ -112,18 +112,18 @@ def test_sending_and_executing_take_time(stream, slower):
     assert max(simulate(quick).latencies_ns) < 60 * MS < max(simulate(replace(quick, **slower)).latencies_ns)
 
 
-def test_every_third_seed_of_a_campaign_is_timely_unless_a_kind_is_chosen():
+def test_every_third_seed_of_a_campaign_is_a_timely_run_by_default():
     assert [Draw(()).options(seed, 4).timely for seed in range(6)] == [False, False, True] * 2
     assert all(Draw((), RunKind.TIMELY).options(seed, 4).timely for seed in range(3))
 
 
-def test_the_replay_command_names_the_kind_if_the_seed_alone_would_draw_the_other_kind():
+def test_the_replay_command_includes_the_run_kind_only_when_needed():
     assert replay_command(SimOptions.draw_timely(2, 4)) == "bft sim --seed 2 -n 4"
     assert replay_command(SimOptions.draw_timely(3, 4)) == "bft sim --seed 3 -n 4 --kind timely"
     assert replay_command(SimOptions.draw(2, 4)) == "bft sim --seed 2 -n 4 --kind faults"
 
 
-def test_plans_of_attacks_are_written_as_source():
+def test_attack_plans_are_printed_as_valid_python_source():
     names = {"SimOptions": SimOptions, "RequestStream": RequestStream, "Sabotage": Sabotage}
     for options in (SimOptions.draw_timely(seed, 4) for seed in range(10)):
         assert eval(options.describe(), names) == options  # noqa: S307 - our own text

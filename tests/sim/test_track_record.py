@@ -17,7 +17,7 @@ SILENT_AFTER_1500_MS = "after(1500ms, silent)"
 ALL_CONNECTED = ((0, 1, 2, 3),)  # needed at first, because a replica signs nothing until its peers answer
 
 
-def test_a_view_change_that_was_sent_once_and_lost_is_completed_all_the_same():
+def test_a_view_change_completes_even_if_its_first_messages_are_lost():
     """Only replica 0 can reach the others, so nobody else sees a quorum of VIEW-CHANGEs until the links recover."""
     hub = (500 * MS, ALL_CONNECTED), (4 * SECOND, ((0, 1), (0, 2), (0, 3)))
     run = scenario(rounds=hub, fault_phase_ns=4500 * MS, think_ns=200 * MS, liveness_bound_ns=30 * SECOND)
@@ -60,19 +60,19 @@ def test_a_replica_that_missed_everything_catches_up_in_an_idle_cluster():
     assert run.accepted == 36
 
 
-def test_backups_suspect_a_primary_that_keeps_a_request_to_itself():
+def test_backups_suspect_a_primary_that_never_proposes_a_request():
     """The primary sends no PRE-PREPARE, so the timer has to start when the request is received."""
     run = scenario(byzantine=((0, "silent"),))
     assert run.view == 1
 
 
-def test_a_later_request_that_executed_first_censors_no_earlier_one():
+def test_executing_a_later_request_first_does_not_censor_an_earlier_one():
     """Six requests are in flight and arrive in any order. None may be dropped as outdated."""
     run = scenario(reorder=0.6, delay_ns=40 * MS, in_flight=6, requests=30, think_ns=20 * MS, batch_requests_max=1)
     assert run.accepted == 90
 
 
-def test_a_laggard_believes_no_single_answer_of_a_state_transfer():
+def test_a_lagging_replica_does_not_trust_forged_certificates_from_one_peer():
     """A peer replies with forged certificates for the next sequence numbers."""
     run = scenario(
         byzantine=((2, "forged_certificates"),),
@@ -86,7 +86,7 @@ def test_a_laggard_believes_no_single_answer_of_a_state_transfer():
     assert run.accepted == 90
 
 
-def test_a_replica_that_was_stopped_and_resumed_comes_back():
+def test_a_paused_replica_catches_up_after_resuming():
     """The replica is unreachable for four seconds. Its peers drop the missed batches, so it needs a state transfer."""
     run = scenario(
         pauses=2,
@@ -100,7 +100,7 @@ def test_a_replica_that_was_stopped_and_resumed_comes_back():
     assert run.transfers > 0
 
 
-def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
+def test_a_proposal_repeated_under_the_next_sequence_number_does_not_break_agreement():
     """One replica receives batch 1 again at sequence number 2, where its peers commit a different batch."""
     stage = Stage(n=4, me=3)
     first, second = stage.batch(1), stage.batch(2)
@@ -112,7 +112,7 @@ def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
     assert [effect.seq for effect in stage.effects if isinstance(effect, Executed)] == [1]
 
 
-def test_the_new_view_keeps_a_batch_that_one_replica_committed_alone():
+def test_the_new_view_keeps_a_batch_that_only_one_replica_committed():
     """The primary reaches only two of the three backups, and then goes silent."""
     run = scenario(
         seed=1,
@@ -135,7 +135,7 @@ def test_one_faulty_replica_cannot_make_view_numbers_run_away():
     assert run.view < 10
 
 
-def test_a_proposal_that_outruns_the_checkpoint_votes_is_kept():
+def test_a_proposal_that_arrives_before_the_checkpoint_votes_is_kept():
     """The primary's window moves first, so backups must buffer its proposals to avoid needless view changes."""
     run = scenario(
         seed=1,

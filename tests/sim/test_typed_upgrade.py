@@ -43,7 +43,7 @@ def test_about_one_dense_run_in_twenty_has_the_typed_service():
     assert 30 <= len(drawn()) <= 70
 
 
-def test_the_successor_takes_effect_during_the_faults_after_a_view_change_between_releases_and_a_liar(monkeypatch):
+def test_some_upgrade_completes_despite_a_liar_and_a_view_change(monkeypatch):
     views: set[int] = set()  # the views before the upgrade in which correct replicas ran different releases
     versions_at_healing: set[int] = set()
     on_step = Checker.on_step
@@ -72,7 +72,7 @@ def test_the_successor_takes_effect_during_the_faults_after_a_view_change_betwee
     pytest.fail("no run with a liar changed views during an upgrade that took effect before the faults ended")
 
 
-def test_the_history_contains_writes_that_only_the_wider_bound_allows():
+def test_the_workload_includes_long_values_that_only_the_new_version_allows():
     def has_long_write(seed: int) -> bool:
         world = Simulation(without_faults(seed))
         world.run()
@@ -95,7 +95,7 @@ def test_the_migration_spans_several_batches(monkeypatch):
     assert len(batches) >= 3
 
 
-def test_a_successor_that_writes_other_rows_before_the_switch_is_noticed(monkeypatch):
+def test_a_release_that_writes_different_rows_before_the_upgrade_is_detected(monkeypatch):
     new_row = NextRegisters.new_row
 
     def reversed_before_the_switch(self, ctx, value):
@@ -106,7 +106,7 @@ def test_a_successor_that_writes_other_rows_before_the_switch_is_noticed(monkeyp
     assert any(failure and "different" in failure.violation.what for failure in failures)
 
 
-def test_a_successor_that_only_charges_more_before_the_switch_is_noticed(monkeypatch):
+def test_a_release_that_charges_more_work_before_the_upgrade_is_detected(monkeypatch):
     new_row = NextRegisters.new_row
 
     def charging(self, ctx, value):
@@ -127,21 +127,21 @@ def test_a_wrong_value_on_which_all_replicas_agree_is_not_linearizable(monkeypat
     assert "not linearizable" in first_violation()
 
 
-def test_a_roll_call_that_nobody_answers_is_noticed(monkeypatch):
+def test_an_unanswered_roll_call_is_detected(monkeypatch):
     monkeypatch.setattr(InForce, "statement_due", lambda *_: None)
     assert "the successor has not taken effect" in first_violation()
 
 
-def test_a_migration_that_never_finishes_is_noticed(monkeypatch):
+def test_a_migration_that_never_finishes_is_detected(monkeypatch):
     monkeypatch.setattr(migrations, "migrate_slice", lambda *_: 1 // 0)
     assert "the migration has not finished" in first_violation()
 
 
-def test_a_migration_that_converts_nothing_is_noticed(monkeypatch):
+def test_a_migration_that_converts_nothing_is_detected(monkeypatch):
     monkeypatch.setattr(NextRegisters.measure, "convert", lambda _key, row, _version: row)
     assert "does not match the table" in first_violation()
 
 
-def test_a_timer_that_does_nothing_is_noticed(monkeypatch):
+def test_a_timer_that_does_nothing_is_detected(monkeypatch):
     monkeypatch.setattr(Registers.confirm, "function", lambda *_, **__: None)
     assert "a timer has not confirmed" in first_violation()

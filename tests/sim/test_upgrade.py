@@ -6,7 +6,7 @@ from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
 
 
-def test_replicas_that_crash_while_they_get_new_code_all_end_with_the_next_version():
+def test_all_replicas_reach_the_next_version_despite_crashes_during_the_upgrade():
     assert scenario(1, old_code=(0, 1, 2, 3), crashes=6).accepted >= 36
 
 

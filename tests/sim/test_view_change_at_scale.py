@@ -18,7 +18,7 @@ def undisturbed(n: int) -> Outcome:
 
 
 @pytest.mark.parametrize("n", SIZES)
-def test_a_killed_primary_costs_one_view_and_less_than_one_and_a_half_timeouts(n: int) -> None:
+def test_failover_needs_one_view_change_and_under_one_and_a_half_timeouts(n: int) -> None:
     assert undisturbed(n).view == 1
     assert undisturbed(n).pause_ns < 1.5 * TIMEOUT_NS
 
@@ -29,7 +29,7 @@ def test_no_signature_is_verified_twice(n: int) -> None:
 
 
 @pytest.mark.slow
-def test_the_new_primary_of_thirteen_sends_a_fifth_of_what_whole_new_views_take(
+def test_short_new_view_messages_cut_primary_traffic_to_under_a_fifth(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     short = kill_primary(13)
@@ -47,5 +47,5 @@ def test_the_new_primary_of_thirteen_sends_a_fifth_of_what_whole_new_views_take(
         "withhold_view_change(others=10)+in_view(1..9,tests.sim.sixteen:NoVotes)",
     ],
 )
-def test_faulty_replicas_that_show_their_view_changes_selectively_do_not_stall_a_correct_primary(lie: str) -> None:
+def test_selectively_sent_view_changes_do_not_stall_a_correct_primary(lie: str) -> None:
     assert kill_primary(16, liars=dict.fromkeys((2, 3, 4, 5), lie)).view == 1

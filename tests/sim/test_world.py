@@ -39,7 +39,7 @@ def test_a_crash_keeps_the_synced_records_and_a_prefix_of_the_unsynced_records()
         assert len(found) >= 2
 
 
-def test_truncation_keeps_views_and_what_is_above():
+def test_truncation_keeps_view_changes_and_records_above_the_checkpoint():
     registry = Registry(4)
     sign = SymbolicSigner(registry, 1).sign
     left = LeftView(sign(ViewChange(1, GENESIS, (), 1)))
@@ -56,7 +56,7 @@ def test_truncation_keeps_views_and_what_is_above():
 
 
 @pytest.mark.parametrize("drift_ppm", [-500, 0, 333])
-def test_a_timer_fires_when_the_clock_shows_its_time_and_not_before(drift_ppm):
+def test_a_timer_fires_exactly_at_its_deadline_despite_clock_drift(drift_ppm):
     clock = SimulatedClock(random.Random(1), wall_offset_ns=0, drift_ppm=drift_ppm)
     deadline = clock.monotonic_ns(5 * SECOND) + 12_345
     at = clock.when(deadline)
@@ -72,12 +72,12 @@ def delivered(network, scheduler, count):
     return arrived
 
 
-def test_a_link_without_faults_delivers_all_in_order():
+def test_a_link_without_faults_delivers_all_messages_in_order():
     scheduler = Scheduler(0)
     assert delivered(SimulatedNetwork(scheduler, SimOptions(seed=0)), scheduler, 50) == list(range(50))
 
 
-def test_loss_duplication_and_reordering_happen_and_end_with_healing():
+def test_message_loss_duplication_and_reordering_stop_when_the_network_heals():
     scheduler = Scheduler(0)
     network = SimulatedNetwork(scheduler, SimOptions(seed=0, loss=0.2, duplicate=0.2, reorder=0.3))
     arrived = delivered(network, scheduler, 200)
@@ -88,7 +88,7 @@ def test_loss_duplication_and_reordering_happen_and_end_with_healing():
     assert delivered(network, scheduler, 50) == list(range(50))
 
 
-def test_a_link_that_two_partitions_cut_is_mended_by_the_second_mending():
+def test_a_link_cut_twice_must_be_repaired_twice():
     scheduler = Scheduler(0)
     network = SimulatedNetwork(scheduler, SimOptions(seed=0))
     network.cut([(0, 1)])
@@ -99,19 +99,19 @@ def test_a_link_that_two_partitions_cut_is_mended_by_the_second_mending():
     assert delivered(network, scheduler, 3) == [0, 1, 2]
 
 
-def test_a_cut_is_directed():
+def test_cutting_a_link_affects_only_one_direction():
     scheduler = Scheduler(0)
     network = SimulatedNetwork(scheduler, SimOptions(seed=0))
     network.cut([(1, 0)])
     assert delivered(network, scheduler, 3) == [0, 1, 2]
 
 
-def test_more_than_f_faulty_replicas_are_refused():
+def test_options_with_more_than_f_faulty_replicas_are_rejected():
     with pytest.raises(ValueError, match="too many faulty replicas"):
         SimOptions(seed=0, n=4, byzantine=((0, "silent"),), crash_stop=(1,))
 
 
-def test_a_seed_draws_only_from_the_families_it_may():
+def test_a_seed_uses_only_the_allowed_fault_families():
     for seed in range(50):
         options = SimOptions.draw(seed, 7, (Family.LOSS, Family.CRASH))
         assert set(options.families) <= {Family.LOSS, Family.CRASH}
@@ -119,19 +119,19 @@ def test_a_seed_draws_only_from_the_families_it_may():
         assert not options.partitions
 
 
-def test_every_family_is_drawn_in_some_seed_and_left_out_in_another():
+def test_every_fault_family_appears_in_some_seeds_but_not_in_all():
     drawn = [set(SimOptions.draw(seed, 7).families) for seed in range(60)]
     assert set.union(*drawn) == set(Family)
     assert not set.intersection(*drawn)
 
 
-def test_the_replay_command_names_the_seed_and_the_families_when_they_were_chosen():
+def test_the_replay_command_includes_the_seed_and_any_chosen_fault_families():
     assert replay_command(SimOptions.draw(3, 4)) == "bft sim --seed 3 -n 4"
     some = SimOptions.draw(3, 4, (Family.LOSS, Family.CRASH, Family.PAUSE))
     assert replay_command(some).startswith("bft sim --seed 3 -n 4 --family ")
 
 
-def test_chosen_options_replay_as_written():
+def test_the_replay_command_reproduces_hand_written_options():
     options = SimOptions(seed=5, n=4, byzantine=((0, "silent"),), delay_ns=2 * MS)
     expression = replay_command(options).split("simulate(")[1].removesuffix(", print)'")
     assert eval(expression, {"SimOptions": SimOptions}) == options  # noqa: S307 - our own text
@@ -139,7 +139,7 @@ def test_chosen_options_replay_as_written():
 
 
 @pytest.mark.slow
-def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those_in_flight(monkeypatch):
+def test_some_seeds_make_the_primary_wait_for_fuller_batches(monkeypatch):
     large = [options for seed in range(40) if (options := SimOptions.draw(seed, 4)).batch_requests_max >= 64]
     judged: Counter[bool] = Counter()
     is_worth_a_batch = Ordering.is_worth_a_batch
@@ -155,14 +155,14 @@ def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those
     assert judged[False]
 
 
-def test_larger_batches_shift_nothing_else_that_a_seed_draws():
+def test_larger_batch_sizes_leave_the_other_options_of_a_seed_unchanged():
     """Seeds that found bugs must keep producing the same runs. This one predates the larger batch sizes."""
     large = SimOptions.draw(25, 4)
     assert (large.batch_requests_max, large.in_flight) == (16, 8)
     assert (large.operations, large.sync_ns, large.snapshot_ns, large.partitions) == (3, 500_000, MS, 2)
 
 
-def test_a_message_that_waits_at_a_host_says_since_when(monkeypatch):
+def test_a_queued_message_carries_its_arrival_time(monkeypatch):
     """This allows the simulator to model a replica that is itself slow."""
     waited_ns = []
     consume = Replica._consume

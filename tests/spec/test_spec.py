@@ -25,11 +25,11 @@ def test_a_verdict_has_the_number_of_states_and_the_violated_invariant(said, vio
     assert (verdict.states, verdict.violated) == (7, violated)
 
 
-def test_an_error_of_tlc_is_no_refused_run():
+def test_a_tlc_error_is_not_mistaken_for_a_rejected_trace():
     with pytest.raises(tlc.TlcFailed):
         tlc.verdict_of("Error: TLC threw an unexpected exception.\n" + _COUNT)
 
 
-def test_without_the_jar_one_line_says_how_to_name_it(monkeypatch):
+def test_a_missing_jar_causes_a_one_line_error_with_advice(monkeypatch):
     monkeypatch.delenv(tlc.JAR_VARIABLE, raising=False)
     assert "make spec TLA2TOOLS=" in (tlc.missing_tool() or "")

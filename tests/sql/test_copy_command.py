@@ -12,7 +12,7 @@ import pytest
 
 import bft.sync
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import ENVIRONMENT, Cluster, make, stop, wait_until
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
 from tests.sql.databases import Postgres, Reports
 
@@ -20,19 +20,19 @@ pytestmark = pytest.mark.e2e
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     cluster = make(tmp_path_factory.mktemp("store") / "c")
     cluster.up()
     yield cluster
     stop(cluster)
 
 
-def copy_once(cluster: Cluster, address: str | Path, *options: str | Path, code: int = 0) -> str:
+def copy_once(cluster: ProcessCluster, address: str | Path, *options: str | Path, code: int = 0) -> str:
     return cluster.bft("copy", "--cluster", cluster.directory, "--to", address, "--once", *options, code=code)
 
 
 @contextmanager
-def copying(cluster: Cluster, reports: Reports, log: Path) -> Iterator[subprocess.Popen[bytes]]:
+def copying(cluster: ProcessCluster, reports: Reports, log: Path) -> Iterator[subprocess.Popen[bytes]]:
     """Run a copier, which cannot import the service, and kill it at the end."""
     command = [str(Path(sys.executable).with_name("bft")), "copy", "--cluster", str(cluster.directory), "--wait", "0.5"]
     command += ["--to", reports.address, "--metrics", str(log.with_suffix(".prom")), "--timeout", "5"]
@@ -44,7 +44,7 @@ def copying(cluster: Cluster, reports: Reports, log: Path) -> Iterator[subproces
             process.kill()
 
 
-def test_the_copy_of_the_store_follows_puts_and_deletions(store: Cluster, reports: Reports):
+def test_the_copy_of_the_store_follows_puts_and_deletions(store: ProcessCluster, reports: Reports):
     long_key = b"\xff" + os.urandom(3999)
     with bft.sync.connect(store.directory) as client:
         client.delete_range(b"")
@@ -58,14 +58,16 @@ def test_the_copy_of_the_store_follows_puts_and_deletions(store: Cluster, report
     assert found == [(long_key, bytes(100_000), revision, 2)]
 
 
-def test_a_second_copier_is_refused_and_the_first_stops_cleanly(store: Cluster, reports: Reports, tmp_path: Path):
+def test_a_second_copier_is_refused_and_the_first_stops_cleanly(
+    store: ProcessCluster, reports: Reports, tmp_path: Path
+):
     with copying(store, reports, tmp_path / "log") as first:
         assert "another copier" in copy_once(store, reports.address, "--cache", tmp_path / "other", code=4)
         first.terminate()
         assert first.wait() == 0
 
 
-def test_a_deleted_file_is_written_again(store: Cluster, tmp_path: Path):
+def test_a_deleted_file_is_written_again(store: ProcessCluster, tmp_path: Path):
     reports = Reports(str(tmp_path / "db"))
     with copying(store, reports, tmp_path / "log"):
         (tmp_path / "db").unlink()
@@ -74,7 +76,7 @@ def test_a_deleted_file_is_written_again(store: Cluster, tmp_path: Path):
 
 
 @pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "damaged"])
-def test_the_copy_is_rebuilt_without_its_cache(is_lost: bool, store: Cluster, tmp_path: Path):
+def test_the_copy_is_rebuilt_without_its_cache(is_lost: bool, store: ProcessCluster, tmp_path: Path):
     reports = Reports(str(tmp_path / "db"))
     copy_once(store, reports.address, "--cache", tmp_path / "cache")
     (blocks,) = tmp_path.glob("cache/*/blocks*")
@@ -90,7 +92,9 @@ def test_the_copy_is_rebuilt_without_its_cache(is_lost: bool, store: Cluster, tm
     ("change", "code", "reason"),
     [("cluster = 'other'", 3, "cluster other"), ("seq = 999999", 8, "rolled back"), ("seq = seq", 8, "rolled back")],
 )
-def test_another_history_replaces_a_copy_only_on_request(change: str, code: int, reason: str, store, tmp_path: Path):
+def test_a_copy_of_a_different_history_is_replaced_only_with_rebuild(
+    change: str, code: int, reason: str, store, tmp_path: Path
+):
     reports = Reports(str(tmp_path / "db"))
     copy_once(store, reports.address)
     reports.rows(f"UPDATE bft_copy SET root = '00', {change}")  # noqa: S608
@@ -118,7 +122,9 @@ def test_another_history_replaces_a_copy_only_on_request(change: str, code: int,
         (["db", "--cache", "."], 4, "neither empty nor"),
     ],
 )
-def test_bad_input_gets_one_line_without_the_password(arguments, code: int, reason: str, store, tmp_path, monkeypatch):
+def test_bad_input_causes_a_one_line_error_without_the_password(
+    arguments, code: int, reason: str, store, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     (line,) = copy_once(store, *arguments, code=code).splitlines()
     assert reason in line
@@ -147,7 +153,7 @@ SECOND_VERSION = """
 
 
 @pytest.mark.slow
-def test_a_copy_stays_true_through_liars_crashes_upgrades_and_a_restore(postgres: Postgres, tmp_path, monkeypatch):
+def test_a_copy_stays_correct_through_faults_upgrades_and_a_restore(postgres: Postgres, tmp_path, monkeypatch):
     def install(version: int, members: str) -> None:
         code.install(version=version, remind="self.sold.put(ctx, 'by timer', 1)")
         source = code.directory / "shop.py"
@@ -198,7 +204,7 @@ def test_a_copy_stays_true_through_liars_crashes_upgrades_and_a_restore(postgres
 
         stop(shop)
         old = shop
-        shop = Cluster(tmp_path / "restored")
+        shop = ProcessCluster(tmp_path / "restored")
         port = str(free_base_port(7))
         old.bft("restore", tmp_path / "backup", "--cluster", old.directory, "--out", shop.directory, "-p", port)
         shop.up()

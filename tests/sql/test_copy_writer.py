@@ -123,7 +123,7 @@ def test_reserved_long_and_similar_names_get_their_own_columns(table: str, repor
     assert found.keys() >= {"key", "$key", "$xmin", "order", "lotId"}
 
 
-def test_bytes_that_bypass_the_table_are_listed(reports: Reports):
+def test_stored_bytes_of_the_wrong_type_are_listed_as_set_aside(reports: Reports):
     copied = Copied(one_table(str, Money), reports)
     for key, value in {b"\xff": b'"1"', b"a": b"{", b"b": b"1.5", b"c": b'"1e999999"', b"d": b"[" * 9999}.items():
         copied.calls.store(b"rows/" + key, value)
@@ -219,7 +219,9 @@ def test_views_and_indexes_survive_new_columns_and_types(registry: Copied, repor
     ],
     ids=["view", "column"],
 )
-def test_an_obstacle_is_named_and_nothing_changes_until_it_is_dropped(create, drop, registry: Copied, reports: Reports):
+def test_a_conflicting_database_object_blocks_the_update_until_it_is_dropped(
+    create, drop, registry: Copied, reports: Reports
+):
     reports.rows(create)
     before = [reports.records(table) for table in ("warrants", "drafts", "bft_copy")]
     registry.upgrade(3)
@@ -233,14 +235,14 @@ def test_an_obstacle_is_named_and_nothing_changes_until_it_is_dropped(create, dr
 @pytest.mark.parametrize("addition", ["VIEW mine AS SELECT tons FROM drafts", "INDEX mine ON drafts (tons)"])
 @pytest.mark.parametrize("table", ["drafts", "other"])
 @pytest.mark.usefixtures("registry")
-def test_a_rebuild_does_not_drop_what_a_view_or_an_index_uses(table: str, addition: str, reports: Reports):
+def test_a_rebuild_keeps_objects_that_a_view_or_index_depends_on(table: str, addition: str, reports: Reports):
     reports.rows(f"CREATE {addition}")
     with pytest.raises(ConfigurationError, match="mine"):
         Copied(one_table(int, int, table), reports).update()
 
 
 @pytest.mark.usefixtures("registry")
-def test_a_new_table_does_not_replace_one_of_the_user(reports: Reports):
+def test_a_new_table_does_not_overwrite_a_user_table(reports: Reports):
     reports.rows("CREATE TABLE mine (value text)")
     reports.rows("INSERT INTO mine VALUES ('kept')")
     with pytest.raises(ConfigurationError, match=r"table or view mine.*rename it"):
@@ -269,7 +271,7 @@ def test_an_update_rewrites_only_the_changed_rows(registry: Copied, reports: Rep
     assert reports.rows("SELECT tons FROM warrants ORDER BY key") == [(0,), (7,)]
 
 
-def test_a_reader_keeps_its_state_while_all_rows_are_replaced(registry: Copied, reports: Reports):
+def test_a_reader_keeps_its_snapshot_while_all_rows_are_replaced(registry: Copied, reports: Reports):
     with closing(reports.connect()) as reader:
         reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ" if reports.is_postgres else "BEGIN")
         assert reader.execute("SELECT version FROM bft_copy").fetchall() == [(1,)]
@@ -296,7 +298,7 @@ def test_a_database_with_other_content_is_refused(reports: Reports):
     ["TABLE public.mine (id bytea REFERENCES rows ON DELETE CASCADE)", "INDEX mine ON rows (value)"],
     ids=["foreign key", "index"],
 )
-def test_an_addition_that_cannot_follow_a_write_is_named(addition: str, postgres: Postgres):
+def test_the_error_names_the_user_defined_object_that_blocks_a_write(addition: str, postgres: Postgres):
     reports = postgres.new_database()
     copied = Copied(one_table(int, str), reports)
     copied.update()
@@ -317,6 +319,6 @@ def test_the_recommended_index_accepts_any_key(postgres: Postgres):
 
 
 @pytest.mark.e2e
-def test_a_database_that_cannot_store_every_text_is_refused(postgres: Postgres):
+def test_a_latin1_database_is_rejected(postgres: Postgres):
     with pytest.raises(ConfigurationError, match="LATIN1"):
         postgres.new_database("ENCODING LATIN1 TEMPLATE template0").open()

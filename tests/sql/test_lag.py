@@ -10,7 +10,7 @@ def current_at_100() -> Lag:
     return lag
 
 
-def test_an_idle_cluster_is_left_alone():
+def test_no_checkpoint_is_requested_on_an_idle_cluster():
     assert not current_at_100().needs_checkpoint(1000)
 
 
@@ -21,7 +21,7 @@ def test_a_checkpoint_is_requested_once_a_batch_has_waited():
     assert lag.needs_checkpoint(160)
 
 
-def test_requests_that_do_not_help_are_spaced_out():
+def test_unsuccessful_checkpoint_requests_are_spaced_out():
     lag = current_at_100()
     lag.on_observed(129, asked_at=102)
     lag.on_checkpoint_requested(160)
@@ -29,7 +29,7 @@ def test_requests_that_do_not_help_are_spaced_out():
     assert lag.needs_checkpoint(175)
 
 
-def test_a_copy_is_only_as_current_as_the_observations_that_it_covers():
+def test_lag_is_measured_from_the_last_observation_that_was_fully_copied():
     lag = current_at_100()
     lag.on_observed(250, asked_at=102)
     lag.on_observed(257, asked_at=104)

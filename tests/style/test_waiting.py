@@ -20,7 +20,7 @@ def fixed_waits(node: ast.AST) -> Iterator[int]:
 
 
 @pytest.mark.essential
-def test_no_test_of_real_processes_waits_for_a_duration():
+def test_no_test_of_real_processes_sleeps_for_a_fixed_time():
     found = []
     for folder in ("e2e", "golden", "kubelet", "upgrade"):
         for path in (TESTS / folder).glob("*.py"):
@@ -33,5 +33,5 @@ def test_no_test_of_real_processes_waits_for_a_duration():
     assert found == [], "use `wait_until`; if the sleep only paces a load or a fault, say so with `# paces ...`"
 
 
-def test_a_fixed_wait_is_found_and_a_poll_is_not():
+def test_a_fixed_sleep_is_reported_but_polling_is_not():
     assert list(fixed_waits(ast.parse("while not done(): time.sleep(1)\ntime.sleep(1)"))) == [2]

@@ -57,13 +57,13 @@ def run(project: Path, *arguments: str, listed: tuple[str, ...] = (), source: st
     return done.stdout + done.stderr
 
 
-def test_a_listed_test_is_left_out_unless_it_is_essential_or_catches_a_mutant(tmp_path):
+def test_costly_tests_are_deselected_unless_they_are_essential_or_catch_mutants(tmp_path):
     output = run(tmp_path, "--collect-only", "-m", "campaign", listed=("costly", "catcher", "essential"))
     assert [line for line in output.splitlines() if "::" in line] == ["test_it.py::test_costly"]
 
 
 @pytest.mark.parametrize("workers", ["0", "2"])
-def test_recording_lists_the_costly_tests_and_keeps_the_figure_of_a_skipped_one(tmp_path, workers):
+def test_recording_lists_costly_tests_and_keeps_the_cost_of_skipped_ones(tmp_path, workers):
     run(tmp_path, "--record-costs", "-p", "xdist.plugin", "-n", workers, listed=("cheap", "skipped", "deleted"))
     recorded = json.loads((tmp_path / COSTS_FILE).read_text())
     expected = {"catcher": 1, "costly": 9, "seeds": 0.5, "skipped": 5}

@@ -147,7 +147,7 @@ def test_every_page_that_the_code_or_another_page_names_exists():
 
 @every_page
 @pytest.mark.usefixtures("only_parsing")
-def test_every_printed_command_has_only_subcommands_and_options_that_exist(page):
+def test_documented_commands_use_only_existing_subcommands_and_options(page):
     printed = [arguments for line in code(page) for arguments in invocations("bft", line)]
     assert list(filter(None, map(complaint, printed))) == []
 
@@ -160,7 +160,7 @@ def test_a_wrong_word_in_a_command_is_noticed(line):
 
 
 @every_page
-def test_every_printed_target_of_make_exists(page):
+def test_every_documented_make_target_exists(page):
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     printed = {word for line in code(page) for words in invocations("make", line) for word in words}
     assert {word for word in printed if re.fullmatch(r"[a-z][a-z-]*", word)} - targets == set()
@@ -174,13 +174,13 @@ def test_no_page_for_users_names_a_commit(page):
 
 
 @every_page
-def test_no_table_cell_is_a_paragraph(page):
+def test_no_table_cell_is_as_long_as_a_paragraph(page):
     cells = [text.content for opening, text in pairwise(tokens(page)) if opening.type == "td_open"]
     assert [cell for cell in cells if len(cell.split()) > CELL_WORDS_MAX] == []
 
 
 @every_page
-def test_no_row_of_a_table_is_torn_apart(page):
+def test_no_table_row_is_split_across_lines(page):
     lines = page.read_text().splitlines()
     rows = [lines[token.map[0]] for token in tokens(page) if token.type == "tr_open" and token.map]
     prose = [text.content for opening, text in pairwise(tokens(page)) if opening.type == "paragraph_open"]
@@ -228,7 +228,7 @@ def unknown_names(spans: list[str]) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("page", [DOCS / "internals/code.md", DOCS / "consensus.md"], ids=name_of)
-def test_every_file_class_and_method_that_a_guide_to_the_code_cites_exists(page):
+def test_every_file_class_and_method_cited_in_the_code_guides_exists(page):
     spans = [token.content for token in tokens(page) if token.type == "code_inline"]
     assert list(unknown_names(spans)) == []
 
@@ -236,7 +236,7 @@ def test_every_file_class_and_method_that_a_guide_to_the_code_cites_exists(page)
 @pytest.mark.parametrize(
     "span", ["bft/core/gone.py", "gone.py", "bft.core.gone", "Gone", "_on_gone", "Replica.gone", "Ordering.recover"]
 )
-def test_a_wrong_name_of_code_is_noticed(span):
+def test_a_reference_to_nonexistent_code_is_detected(span):
     assert list(unknown_names([span])) == [span]
 
 

@@ -48,7 +48,7 @@ def test_malformed_input_raises_value_error(name, data):
     ("limit", "value"),
     [("array_max", [1, 2, 3]), ("arrays_max", [[], []]), ("text_max", "abc"), ("bytes_max", b"abc")],
 )
-def test_a_value_is_read_up_to_its_limit_and_no_further(limit, value):
+def test_a_value_over_its_limit_is_rejected(limit, value):
     def read(most: int) -> object:
         return unpack_bounded(pack_strict(value), tuples=False, **{"array_max": 9, limit: most})
 
@@ -64,13 +64,13 @@ def test_arrays_maps_and_extensions_count_together_as_containers():
         unpack(data, containers_max=3)
 
 
-def test_a_flat_array_has_no_array_with_items_in_it():
+def test_a_flat_array_cannot_contain_a_nonempty_array():
     with pytest.raises(ValueError, match="exceeds"):
         unpack_flat(pack((1, (2,))), text_max=0)
 
 
 @pytest.mark.parametrize("unpacker", [msgpack.Unpacker, msgpack.fallback.Unpacker], ids=["compiled", "in Python"])
-def test_a_flat_array_is_read_with_and_without_the_compiled_part_of_msgpack(monkeypatch, unpacker):
+def test_flat_arrays_decode_with_and_without_the_msgpack_c_extension(monkeypatch, unpacker):
     monkeypatch.setattr(msgpack, "Unpacker", unpacker)
     items = (1, b"two", "three") * 6
     assert unpack_flat(pack(items), text_max=5) == items

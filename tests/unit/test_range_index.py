@@ -9,7 +9,7 @@ from bft.range_index import RangeIndex
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_index_agrees_with_a_look_at_every_range(seed, monkeypatch):
+def test_the_index_agrees_with_a_linear_scan(seed, monkeypatch):
     monkeypatch.setattr(range_index, "_BLOCK_MAX", 8)
     chance, keys = random.Random(seed), [b"", *(b"%d" % number for number in range(60)), b"\xff" * 4096]
     index: RangeIndex[int] = RangeIndex()
@@ -43,7 +43,7 @@ class Counted(bytes):
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_a_key_between_ten_thousand_ranges_is_compared_with_a_few(is_nested):
+def test_a_lookup_among_ten_thousand_ranges_needs_few_comparisons(is_nested):
     index: RangeIndex[bytes] = RangeIndex()
     for side in (b"a", b"c"):
         for number in range(5000):

@@ -16,7 +16,7 @@ from bft.config import Address, load_cluster
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, kill
+from tests.e2e.harness import ProcessCluster, kill
 from tests.upgrade.load import Load
 from tests.upgrade.releases import Release
 
@@ -42,7 +42,7 @@ def status_at(address: Address) -> Status | None:
 class MixedCluster:
     """Each replica is handled with the `bft` command of its own release, as on a machine of its own."""
 
-    def __init__(self, cluster: Cluster, founder: Release, load: Load) -> None:
+    def __init__(self, cluster: ProcessCluster, founder: Release, load: Load) -> None:
         self.directory: Final = cluster.directory
         self._cluster = cluster
         self._config = load_cluster(cluster.directory)

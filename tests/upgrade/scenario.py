@@ -11,7 +11,7 @@ from typing import Final
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.e2e.harness import Cluster, set_protocol, stop
+from tests.e2e.harness import ProcessCluster, set_protocol, stop
 from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
@@ -36,7 +36,7 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
     old = old.with_service(code)
     new = NEW.with_service(code)
     with ExitStack() as stack:
-        cluster = Cluster(folder / "cluster")
+        cluster = ProcessCluster(folder / "cluster")
         stack.callback(stop, cluster)
         port = str(free_base_port(len(REPLICAS)))
         old.bft("cluster", "init", cluster.directory, "--service", workload.implementation, "--base-port", port)
@@ -154,7 +154,7 @@ class OldFiles:
         self._later_receipt = folder / "later.receipt"
         self._archive = folder / "archive"
         self._backup = folder / "old.backup"
-        self._restored = Cluster(folder / "restored")
+        self._restored = ProcessCluster(folder / "restored")
 
     def make(self) -> None:
         options = (*self._of_cluster, *PATIENT)

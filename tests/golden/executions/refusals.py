@@ -353,7 +353,7 @@ def _of_policies(version: int) -> Cases:
 
 def _of_changes(version: int) -> Cases:
     """With real keys, because the verdict on a card depends on its signatures."""
-    cluster = consortium.Cluster(
+    cluster = consortium.GovernedCluster(
         replace(consortium.founded(*consortium.FOUR), retired_keys=frozenset([key_of("old").public.raw]))
     )
     cluster.state.set_initial_versions(Versions(version, 1))

@@ -34,7 +34,7 @@ def turn(operations_per_s: float, cpu_us: float = 300.0, *, others: float = 0.0)
     }
 
 
-def test_equal_builds_seldom_differ_although_two_metrics_are_judged():
+def test_identical_builds_are_rarely_reported_as_different_across_two_metrics():
     chance = random.Random(3)
     found = 0
     for _ in range(20):
@@ -44,50 +44,50 @@ def test_equal_builds_seldom_differ_although_two_metrics_are_judged():
     assert found <= 1 + 3  # 1 is expected at 95 % confidence, with a standard deviation of 1
 
 
-def test_a_slowdown_of_ten_percent_is_found_although_the_speed_changes_by_thirty():
+def test_a_ten_percent_slowdown_is_detected_despite_thirty_percent_noise():
     chance = random.Random(2)
     found = [ratio(rounds_of(chance, slower=0.1), confidence=0.975) for _ in range(20)]
     assert all(result.high < 1 for result in found)
 
 
-def test_a_turn_that_something_else_disturbed_does_not_carry_its_round():
+def test_one_outlier_turn_does_not_skew_its_round():
     assert ratio([[(100.0, 100.0)] * 4 + [(100.0, 10.0)]] * 6).estimate == 1.0
 
 
 @pytest.mark.parametrize("rounds", [[], [[(1.0, 1.0)]] * 5, [[(1.0, 0.0)]] * 6, [[]] * 6])
-def test_too_few_rounds_or_missing_figures_are_no_comparison(rounds):
+def test_a_comparison_rejects_too_few_rounds_or_missing_measurements(rounds):
     with pytest.raises(ValueError, match="at least 6 rounds"):
         ratio(rounds)
 
 
 @pytest.mark.parametrize(("share", "freedom", "t"), [(0.975, 5, 2.571), (0.975, 29, 2.045), (0.9875, 7, 2.841)])
-def test_quantiles_of_students_t_are_those_of_the_tables(share, freedom, t):
+def test_student_t_quantiles_match_the_published_tables(share, freedom, t):
     assert student(share, freedom) == pytest.approx(t, abs=0.005)
 
 
-def test_a_round_in_which_too_few_turns_did_anything_does_not_count():
+def test_a_round_with_too_many_idle_turns_is_discarded():
     good, idle = (turn(1.0), turn(1.0)), (turn(1.0), turn(0.0, 0.0))
     assert compare.usable([good, good, good, idle]) == [good] * 3
     assert compare.usable([good, good, idle, idle]) == []
 
 
-def test_a_turn_without_latencies_costs_only_its_pair():
+def test_missing_latencies_discard_only_the_affected_pair_of_turns():
     good, short = (turn(1.0), turn(1.0)), (turn(1.0) | {"p99_ms": 0.0}, turn(1.0))
     assert compare.usable([good, good, good, short]) == [good] * 3
 
 
-def test_a_comparison_names_what_differs():
+def test_a_comparison_reports_which_metric_differs():
     ratios = compare.ratios_of([[(turn(100.0), turn(100.0, 330.0))] * 4] * 6)
     assert compare.conclusion(ratios) == "B differs from A: CPU time per operation x 1.100 [1.100, 1.100]"
 
 
-def test_a_figure_that_one_side_does_not_have_is_left_out():
+def test_a_metric_missing_from_one_build_is_omitted_from_the_comparison():
     newer = turn(100.0) | {"replica_mb": 40.0}
     assert "memory under load" in compare.ratios_of([[(newer, newer)] * 4] * 6)
     assert "memory under load" not in compare.ratios_of([[(turn(100.0), newer)] * 4] * 6)
 
 
-def test_a_busy_machine_and_rounds_that_differ_much_raise_alarms():
+def test_a_busy_machine_and_widely_varying_rounds_trigger_warnings():
     busy = [(turn(100.0, others=0.6), turn(100.0, others=0.2))] * 4
     rounds = [[(turn(100.0), turn(100.0 * (0.8 if number % 2 else 1.25)))] * 4 for number in range(5)] + [busy]
     first, second = compare.alarms_of(rounds, compare.ratios_of(rounds))
@@ -95,6 +95,6 @@ def test_a_busy_machine_and_rounds_that_differ_much_raise_alarms():
     assert second.startswith("results vary widely between rounds for throughput")
 
 
-def test_what_is_no_checkout_cannot_be_compared(tmp_path):
+def test_comparing_a_directory_that_is_not_a_checkout_fails(tmp_path):
     with pytest.raises(ConfigurationError, match="not a checkout"):
         compare.python_of(tmp_path)

@@ -14,7 +14,7 @@ def python_on(disk: SlowDisk, program: str) -> "subprocess.Popen[str]":
 
 
 @pytest.mark.parametrize("call", ["fsync", "fdatasync"])
-def test_a_sync_of_a_descendant_waits_for_the_delay_also_after_the_command_has_ended(tmp_path, call):
+def test_a_child_process_still_has_slow_syncs_after_its_parent_exits(tmp_path, call):
     program = f"""
 import os, time
 if os.fork() == 0:
@@ -37,6 +37,6 @@ def test_the_command_keeps_the_process_id():
 
 
 @pytest.mark.parametrize("text", ["5", "ms=", "ms=-1", "ms=nan", "s=1", "ms=5000"])
-def test_a_disk_that_makes_no_sense_is_refused(text):
+def test_an_invalid_slow_disk_specification_is_rejected(text):
     with pytest.raises(ConfigurationError, match="as ms=5"):
         SlowDisk.parse(text)

@@ -16,7 +16,7 @@ from bft_bench.turns import check
 
 
 @pytest.mark.parametrize("text", ["0=silent", "0=equivocate_split@8s", "2=delay(ms=20)@0.5s..3s", "1=crash@1s..2s"])
-def test_a_fault_reads_as_it_is_written(text):
+def test_a_fault_specification_round_trips_through_parsing(text):
     assert str(Fault.parse(text)) == text
 
 
@@ -31,7 +31,7 @@ def test_a_fault_reads_as_it_is_written(text):
         ("0=crash", "requires a time"),
     ],
 )
-def test_a_fault_that_makes_no_sense_is_refused(text, says):
+def test_an_invalid_fault_specification_is_rejected(text, says):
     with pytest.raises(ConfigurationError, match=says):
         Fault.parse(text)
 
@@ -74,36 +74,36 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"system": "bft_bench.options:BenchOptions"}, "not a subclass"),
     ],
 )
-def test_options_that_exclude_each_other_are_refused(options: dict[str, Any], says: str):
+def test_conflicting_or_invalid_options_are_rejected(options: dict[str, Any], says: str):
     with pytest.raises(ConfigurationError, match=says):
         class_for(BenchOptions(**options))
 
 
 @pytest.mark.parametrize(("concurrency", "clients", "bundle"), [(1, 1, None), (200, 12, 1), (4096, 5, 64)])
-def test_a_run_has_the_concurrency_that_was_asked_for(concurrency, clients, bundle):
+def test_the_requested_concurrency_is_split_evenly_among_the_clients(concurrency, clients, bundle):
     options = BenchOptions(clients=clients, bundle=bundle, concurrency=concurrency)
     shares = [options.concurrency_of(client) for client in range(clients)]
     assert sum(shares) == concurrency
     assert max(shares) - min(shares) in (0, bundle)
 
 
-def test_the_clients_take_the_certificates_in_turn():
+def test_identities_are_assigned_to_clients_round_robin():
     options = BenchOptions(clients=4, identities=3)
     assert [options.identity_of(client) for client in range(4)] == ["default", "tenant-1", "tenant-2", "default"]
 
 
-def test_a_helper_process_gets_the_same_load_links_and_disk():
+def test_load_network_and_disk_options_reach_a_helper_process_unchanged():
     options = BenchOptions(bundle=2, reads=0.5, network=Profile(20, 100), disk=SlowDisk(5))
     assert BenchOptions.in_helper(json.loads(json.dumps(options.for_helper()))) == options
 
 
-def test_profiles_of_links_have_names():
+def test_a_network_profile_is_parsed_from_a_name_or_explicit_values():
     assert Profile.parse("wan") == Profile(20, 100)
     assert Profile.parse("ms=5") == Profile(5)
     with pytest.raises(ConfigurationError, match="expected lan, wan"):
         Profile.parse("moon")
 
 
-def test_faults_do_not_repeat_in_every_turn_of_a_comparison():
+def test_faults_are_not_allowed_in_a_comparison():
     with pytest.raises(ConfigurationError, match="cannot be used in a comparison"):
         check(BenchOptions(faults=(Fault.parse("0=silent"),)))

@@ -26,7 +26,7 @@ async def connection(**settings: Any) -> AsyncIterator[tuple[LinkProxy, asyncio.
             await asyncio.sleep(0.01)  # the proxy closes its sockets
 
 
-async def test_the_last_bytes_arrive_after_the_delay_and_before_the_end():
+async def test_bytes_sent_just_before_closing_still_arrive_after_the_delay():
     async with connection(delay_ms=30) as (link, sending, receiving):
         began = time.monotonic()
         sending.write(b"last")
@@ -35,7 +35,7 @@ async def test_the_last_bytes_arrive_after_the_delay_and_before_the_end():
         assert time.monotonic() - began >= link.delay_s
 
 
-async def test_a_cut_link_keeps_more_than_the_proxy_can_hold_until_the_link_heals(monkeypatch):
+async def test_a_cut_link_loses_no_data_even_when_the_proxy_buffer_fills(monkeypatch):
     monkeypatch.setattr("bft_bench.emulation.proxy._CHUNKS_MAX", 2)
     data = random.Random(1).randbytes(8 << 20)
     async with connection(delay_ms=0) as (link, sending, receiving):
@@ -47,7 +47,7 @@ async def test_a_cut_link_keeps_more_than_the_proxy_can_hold_until_the_link_heal
         assert await receiving.readexactly(len(data)) == data
 
 
-async def test_two_connections_of_one_machine_share_its_uplink():
+async def test_two_connections_from_one_machine_share_its_uplink():
     shared: dict[str, Any] = {"mbit": 8, "uplinks": (Uplink(), None)}
     async with connection(**shared) as first, connection(**shared) as second:
         began = time.monotonic()

@@ -30,7 +30,7 @@ def document(others_cores: float = 0.0) -> dict[str, Any]:
     }
 
 
-def test_the_table_has_a_ratio_to_etcd_where_etcd_has_the_case():
+def test_the_table_shows_a_ratio_only_for_cases_also_run_on_etcd():
     assert suite.markdown(document()).splitlines()[:4] == [
         "| case | figure | pbft | etcd | pbft / etcd |",
         "|---|---|---:|---:|---:|",
@@ -46,12 +46,12 @@ def test_the_table_names_the_date_and_the_machine():
     )
 
 
-def test_only_the_table_of_a_busy_machine_has_a_warning():
+def test_the_table_has_a_warning_only_if_the_machine_was_busy():
     assert "Warning" not in suite.markdown(document(others_cores=0.1))
     assert "Warning: other processes used up to 0.90 cores" in suite.markdown(document(others_cores=0.9))
 
 
-def test_other_systems_are_left_out_of_cases_that_they_do_not_have():
+def test_other_systems_skip_the_cases_that_they_do_not_support():
     def cases_of(system: str) -> int:
         return sum(len(suite.sides_of(case, [system])) for case in suite.CASES)
 
@@ -63,7 +63,7 @@ def test_the_first_case_compares_one_default_client_with_etcd():
     assert [(side.system, side.clients, side.bundle) for side in sides] == [("pbft", 1, None), ("etcd", 1, None)]
 
 
-def test_every_case_with_a_rate_shows_the_cpu_time_of_the_servers():
+def test_every_throughput_case_shows_the_server_cpu_time():
     with_rate = [case for case in suite.CASES if any(name.endswith("_per_s") for name in case.rows)]
     assert with_rate
     assert [case.title for case in with_rate if "replicas_cpu_us_per_operation" not in case.rows] == []
@@ -75,7 +75,7 @@ def test_the_table_states_the_rate_that_the_default_throttle_allows():
     assert f"limits sustained writes to {bytes_per_s / 1e6:.1f} MB/s" in suite.markdown(document())
 
 
-async def test_a_command_that_prints_another_value_gets_no_figures():
+async def test_timing_a_command_fails_if_it_prints_the_wrong_value():
     with pytest.raises(VerificationFailed, match="did not print the value"):
         await command.timed("pbft", ["echo", "old"], b"new")
 

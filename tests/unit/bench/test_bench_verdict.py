@@ -21,7 +21,7 @@ def get(key: int, value: str | None, begin: int, end: int) -> Row:
     return key, 1, None, value, begin, end
 
 
-def test_answers_that_one_order_explains_are_accepted():
+def test_a_linearizable_history_is_accepted():
     assert judge([put(1, "a", 0, 5), get(1, "a", 3, 6), put(1, "b", 7, 9), get(1, "b", 10, 11)])
 
 
@@ -35,17 +35,17 @@ def test_answers_that_one_order_explains_are_accepted():
     ],
     ids=["a lost write", "a stale read", "a write that happens again", "a value that nobody wrote"],
 )
-def test_an_answer_that_no_order_explains_is_refused(rows):
+def test_a_non_linearizable_history_is_rejected(rows):
     assert not judge(rows)
 
 
-def test_a_write_without_an_answer_may_have_happened_or_not():
+def test_an_unacknowledged_write_may_or_may_not_have_taken_effect():
     rows = [put(1, "a", 0, 1), put(1, "b", 2, None)]
     assert judge([*rows, get(1, "a", 4, 5)])
     assert judge([*rows, get(1, "b", 4, 5)])
 
 
-def test_a_value_is_known_by_its_name_only_if_every_byte_is_right():
+def test_a_value_is_recognised_only_if_every_byte_is_correct():
     value = value_of("7.12", SIZE)
     assert len(value) == SIZE
     assert name_of(value, SIZE) == "7.12"
@@ -53,7 +53,7 @@ def test_a_value_is_known_by_its_name_only_if_every_byte_is_right():
         assert name_of(damaged, SIZE) != "7.12"
 
 
-def test_a_log_of_operations_that_grows_too_long_keeps_some_keys_whole():
+def test_a_full_operation_log_keeps_complete_histories_for_fewer_keys():
     log = OperationLog(keys=8, operations_max=20)
     for number in range(40):
         log.add(put(number % 8, str(number), number, number))
@@ -72,19 +72,19 @@ def broken(statuses: list[dict[str, Any] | None], *faults: str) -> list[str]:
     return [check.claim for check in of_replicas(options, statuses, record) if not check.holds]
 
 
-def test_the_verdict_waits_for_an_operation_that_early_replies_acknowledged_and_no_replica_has_executed():
+def test_the_verdict_waits_until_replicas_have_executed_all_acknowledged_operations():
     options, record = BenchOptions(clients=4), LoadRecord(acknowledged=100, fast_reads=0, failed=0, keys=0, rows=[])
     assert not is_settled(options, [status(executed=103)] * 4, record)
     assert is_settled(options, [status(executed=104)] * 4, record)
 
 
 @pytest.mark.parametrize(("executed", "holds"), [(103, False), (104, True), (105, False)])
-def test_fast_reads_leave_no_room_for_a_write_that_is_lost_or_executed_twice(executed, holds):
+def test_fast_reads_do_not_mask_a_lost_or_duplicated_write(executed, holds):
     record = LoadRecord(acknowledged=150, fast_reads=50, failed=0, keys=0, rows=[])
     assert all(check.holds for check in of_replicas(BenchOptions(), [status(executed=executed)] * 4, record)) is holds
 
 
-def test_replicas_that_agree_are_safe():
+def test_a_run_is_safe_if_all_replicas_agree():
     assert broken([status()] * 4) == []
 
 
@@ -104,7 +104,7 @@ def test_a_correct_replica_that_differs_makes_the_run_unsafe(statuses, claim):
     assert broken(statuses) == [claim]
 
 
-def test_a_replica_that_was_told_to_misbehave_may_differ_and_be_accused():
+def test_a_deliberately_faulty_replica_may_diverge_and_be_accused():
     assert broken([status(root="bb"), *[status(accused=(0,))] * 3], "0=silent") == []
 
 
@@ -112,7 +112,7 @@ def test_a_replica_that_only_crashed_must_not_be_accused():
     assert broken([None, *[status(accused=(0,))] * 3], "0=crash@1s") == ["no correct replica is accused"]
 
 
-def test_a_crashed_replica_that_is_back_must_agree_again():
+def test_a_restarted_replica_must_have_the_same_state_as_the_others():
     assert broken([None, *[status()] * 3], "0=crash@1s") == []
     assert broken([status(root="bb"), *[status()] * 3], "0=crash@1s..2s") == [
         "all correct replicas have the same state"

@@ -17,14 +17,14 @@ from tests.unit.cli.commands import COMMANDS
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
-def test_every_command_explains_itself_with_an_example(bft, command):
+def test_the_help_of_every_command_includes_an_example(bft, command):
     result = bft(*command, "--help")
     assert result.code == ExitCode.OK
     assert " ".join(("bft", *command)) in result.out.split("Example")[1]
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
-def test_every_help_is_plain_text_that_fits_a_terminal(bft, command):
+def test_all_help_output_is_plain_text_that_fits_a_terminal(bft, command):
     text = bft(*command, "--help").out
     assert not {"\\", "\b"} & set(text)
     assert all(len(line) <= 120 for line in text.splitlines())
@@ -39,7 +39,7 @@ def _parameters(path: tuple[str, ...]) -> list[click.Parameter]:
     return command.params
 
 
-def test_one_option_and_one_variable_name_the_identity_in_every_command():
+def test_all_commands_share_the_same_identity_option_and_environment_variable():
     found = [
         (tuple(option.opts), option.name, option.envvar, option.help)
         for path in COMMANDS
@@ -50,7 +50,7 @@ def test_one_option_and_one_variable_name_the_identity_in_every_command():
     assert len(set(found)) == 1
 
 
-def test_every_command_that_asks_a_cluster_takes_an_identity():
+def test_every_command_that_contacts_a_cluster_accepts_an_identity():
     asking = [path for path in COMMANDS if {"cluster", "timeout"} <= {p.name for p in _parameters(path)}]
     assert ("kv", "get") in asking
     assert [path for path in asking if "identity" not in {p.name for p in _parameters(path)}] == []
@@ -64,7 +64,7 @@ WITHOUT_A_CLUSTER = {
 }
 
 
-def test_every_command_that_concerns_a_cluster_takes_the_option_cluster():
+def test_every_cluster_related_command_accepts_the_cluster_option():
     commands = {" ".join(path): _parameters(path) for path in COMMANDS if not _is_group(path)}
     commands["etcd import"] = import_.params
     lacking = {name for name, parameters in commands.items() if all("--cluster" not in p.opts for p in parameters)}
@@ -75,20 +75,20 @@ def _is_group(path: tuple[str, ...]) -> bool:
     return any(other[:-1] == path for other in COMMANDS if other)
 
 
-def test_the_option_names_the_same_cluster_as_the_argument_and_overrides_the_variable(bft, cluster, monkeypatch):
+def test_the_cluster_option_works_like_the_argument_and_overrides_the_environment(bft, cluster, monkeypatch):
     monkeypatch.setenv("BFT_CLUSTER", "elsewhere")
     by_option = bft("ca", "show", "--cluster", cluster)
     assert by_option.code == ExitCode.OK
     assert by_option == bft("ca", "show", cluster)
 
 
-def test_with_the_option_the_first_word_is_an_operand(bft, cluster, monkeypatch):
+def test_the_cluster_option_replaces_the_positional_directory_argument(bft, cluster, monkeypatch):
     monkeypatch.setenv("BFT_CLUSTER", "elsewhere")
     assert bft("ca", "issue", "alice", "--cluster", cluster).code == ExitCode.OK
     assert (cluster / "clients" / "alice" / "client.crt").exists()
 
 
-def test_the_option_names_the_directory_that_a_command_makes(bft, tmp_path):
+def test_init_creates_the_directory_given_by_the_cluster_option(bft, tmp_path):
     assert bft("cluster", "init", "--cluster", tmp_path / "new").code == ExitCode.OK
     assert (tmp_path / "new" / "cluster.toml").exists()
 
@@ -144,14 +144,14 @@ def test_no_line_of_help_is_cut_short(bft, group):
         ("put", "did you mean 'bft kv put'?"),
     ],
 )
-def test_a_command_that_does_not_exist_names_the_one_that_was_meant(bft, typed, meant):
+def test_an_unknown_command_produces_a_did_you_mean_suggestion(bft, typed, meant):
     result = bft(typed, "mycluster")
     assert result.code == ExitCode.USAGE
     assert_one_error_line(result.err)
     assert meant in result.err
 
 
-def test_help_loads_nothing_but_the_command_line():
+def test_help_does_not_import_any_heavy_libraries():
     """`bft --help` must be fast, so it loads no cryptography, no rich and no event loop."""
     code = (
         "import sys; from bft.cli.main import run; run(['--help']); "
@@ -165,7 +165,7 @@ def _environment() -> dict[str, str]:
     return os.environ | {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 
 
-def test_the_version_is_the_packages(bft):
+def test_the_version_option_prints_the_package_version(bft):
     assert __version__ in bft("--version").out
 
 
@@ -174,7 +174,7 @@ def test_the_version_is_the_packages(bft):
     [("nonsense",), ("cluster", "nonsense"), ("cluster", "init"), ("cluster", "init", "x", "--replicas", "3")],
     ids=["no such group", "no such command", "missing argument", "value out of range"],
 )
-def test_a_senseless_command_line_is_one_line_and_exit_code_2(bft, arguments):
+def test_invalid_usage_prints_a_one_line_error_and_exits_with_2(bft, arguments):
     result = bft(*arguments)
     assert result.code == ExitCode.USAGE
     assert_one_error_line(result.err)
@@ -188,7 +188,7 @@ def test_every_exit_code_is_explained_in_the_help_and_in_the_documentation(bft):
     assert all(f"\n| {code.value} | " in page for code in ExitCode)
 
 
-def test_systemd_restarts_a_replica_only_after_an_exit_that_need_not_repeat():
+def test_systemd_does_not_restart_a_replica_after_a_permanent_failure():
     unit = (Path(__file__).parents[3] / "deploy" / "bft-replica@.service").read_text()
     final = unit.partition("\nRestartPreventExitStatus=")[2].partition("\n")[0].split()
     restarted = {ExitCode.OK, ExitCode.FAILED, ExitCode.ENVIRONMENT, ExitCode.OUTDATED}
@@ -197,7 +197,7 @@ def test_systemd_restarts_a_replica_only_after_an_exit_that_need_not_repeat():
     assert {ExitCode(int(code)) for code in final} == set(ExitCode) - restarted - by_signal - of_commands
 
 
-def test_an_interrupt_is_one_line_and_exit_code_130(bft, monkeypatch):
+def test_an_interrupt_prints_a_one_line_error_and_exits_with_130(bft, monkeypatch):
     def interrupted(*_: object, **__: object) -> None:
         raise click.Abort
 
@@ -207,7 +207,7 @@ def test_an_interrupt_is_one_line_and_exit_code_130(bft, monkeypatch):
     assert result.err == "error: interrupted\n"
 
 
-def test_a_failure_of_the_system_is_one_line_with_the_file(bft, monkeypatch):
+def test_an_os_error_is_reported_in_one_line_with_the_file_name(bft, monkeypatch):
     def failing(*_: object, **__: object) -> None:
         raise PermissionError(13, "Permission denied", "/some/file")
 
@@ -218,7 +218,7 @@ def test_a_failure_of_the_system_is_one_line_with_the_file(bft, monkeypatch):
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["ca", "show"]], ids=["text", "a table"])
-def test_a_reader_that_has_seen_enough_is_no_failure(cluster, arguments):
+def test_a_closed_output_pipe_is_not_an_error(cluster, arguments):
     reading, writing = os.pipe()
     os.close(reading)
     command = [sys.executable, "-m", "bft.cli.main", *arguments, *([cluster] if len(arguments) > 1 else [])]

@@ -44,32 +44,32 @@ def forked(cluster: Path) -> list[Path]:
     ]
 
 
-def test_a_replica_that_committed_two_batches_at_one_number_is_named_and_no_other(bft, cluster):
+def test_an_audit_accuses_exactly_the_replicas_that_signed_conflicting_commits(bft, cluster):
     found = json.loads(bft("evidence", "audit", *forked(cluster), "--json").out)
     assert [row["accused"] for row in found] == [0, 1]
 
 
-def test_each_proof_that_is_saved_verifies_by_itself(bft, cluster, tmp_path):
+def test_each_saved_proof_can_be_verified_on_its_own(bft, cluster, tmp_path):
     bft("evidence", "audit", *forked(cluster), "--save", tmp_path / "proofs")
     for accused in (0, 1):
         proof = tmp_path / "proofs" / f"replica-{accused}.evidence"
         assert bft("evidence", "verify", proof, "--cluster", cluster).code == ExitCode.OK
 
 
-def test_one_history_alone_accuses_nobody(bft, cluster):
+def test_auditing_a_single_consistent_log_accuses_no_replica(bft, cluster):
     outcome = bft("evidence", "audit", forked(cluster)[0])
     assert outcome.code == ExitCode.OK
     assert "no replica contradicted itself" in outcome.out
 
 
-def test_a_statement_that_the_owner_of_a_log_made_up_accuses_nobody_and_hides_nobody(bft, cluster):
+def test_forged_commits_in_a_log_do_not_affect_who_is_accused(bft, cluster):
     made_up = [replace(commit(cluster, replica, b"c" * 32), signature=bytes(64)) for replica in (0, 1, 2)]
     liar = write_log(cluster, 1, made_up)
     found = json.loads(bft("evidence", "audit", liar, *forked(cluster), "--json").out)
     assert [row["accused"] for row in found] == [0, 1]
 
 
-def test_an_audit_changes_nothing_and_needs_no_replica(bft, cluster):
+def test_an_audit_works_offline_and_modifies_no_files(bft, cluster):
     directories = forked(cluster)
     before = [path.read_bytes() for directory in directories for path in sorted((directory / "data").iterdir())]
     bft("evidence", "audit", *directories)

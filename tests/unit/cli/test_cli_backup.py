@@ -44,7 +44,7 @@ def test_a_backup_is_verified_and_restored_with_the_public_keys_alone(bft, clust
     assert load_cluster(new).genesis_root is not None
 
 
-def test_a_restore_by_a_clock_that_is_decades_ahead_is_refused(bft, cluster, tmp_path, monkeypatch):
+def test_restore_fails_if_the_clock_is_decades_ahead(bft, cluster, tmp_path, monkeypatch):
     out, new = tmp_path / "backup", tmp_path / "new"
     write_backup(cluster, out)
     monkeypatch.setattr("time.time_ns", lambda: 4 * 10**18)
@@ -78,7 +78,7 @@ def records_in(directory: str, kind: SystemRecord) -> list[bytes]:
     return [value for key, value in state.items() if key.startswith(kind.tree_key())]
 
 
-def test_a_member_cannot_restore_without_the_certificates_that_it_revoked_after_the_backup(bft, new_cards):
+def test_a_member_cannot_restore_without_its_latest_revocation_list(bft, new_cards):
     alone = [shutil.copy(card, f"sent-{Path(card).name}") for card in new_cards]
     done = bft("restore", "backup", *alone, "--cluster", "north", "--out", "north-2")
     assert done.code == ExitCode.CONFIGURATION
@@ -86,7 +86,7 @@ def test_a_member_cannot_restore_without_the_certificates_that_it_revoked_after_
     assert not Path("north-2/cluster.toml").exists()
 
 
-def test_all_members_begin_with_the_list_that_one_of_them_sent_whether_it_is_named_or_beside_the_card(bft, new_cards):
+def test_restore_accepts_a_revocation_list_as_an_argument_or_beside_the_card(bft, new_cards):
     for member, named in (("north", ["north-2/north.crl"]), ("south", [])):
         bft("restore", "backup", *named, *new_cards, "--cluster", member, "--out", f"{member}-2")
     assert load_cluster(Path("north-2")).fingerprint == load_cluster(Path("south-2")).fingerprint
@@ -94,20 +94,20 @@ def test_all_members_begin_with_the_list_that_one_of_them_sent_whether_it_is_nam
     assert Path("north/ca/revoked.crl").read_bytes() in record
 
 
-def test_a_list_that_no_member_signed_is_refused(bft, new_cards):
+def test_restore_rejects_a_revocation_list_that_no_member_signed(bft, new_cards):
     CertificateRegistry(Path("fifth")).revoke([77])
     done = bft("restore", "backup", "fifth/ca/revoked.crl", *new_cards, "--cluster", "south", "--out", "south-2")
     assert (done.code, "not signed by any CA" in done.err) == (ExitCode.CONFIGURATION, True)
 
 
-def test_a_restore_leaves_a_line_in_the_audit_trail_with_the_old_fingerprint(bft, cluster, tmp_path):
+def test_a_restore_records_the_old_fingerprint_in_the_audit_trail(bft, cluster, tmp_path):
     write_backup(cluster, tmp_path / "backup")
     bft("restore", tmp_path / "backup", "--cluster", cluster, "--out", tmp_path / "new")
     (line,) = records_in(str(tmp_path / "new"), SystemRecord.AUDIT_TRAIL)
     assert load_cluster(cluster).fingerprint.encode() in line
 
 
-def test_a_replica_without_data_makes_no_backup(bft, cluster, tmp_path):
+def test_backing_up_a_replica_without_data_fails(bft, cluster, tmp_path):
     done = bft("backup", cluster / "replica-0", "--out", tmp_path / "backup")
     assert (done.code, "take the backup from another replica" in done.err) == (ExitCode.DATA_DIRECTORY, True)
     assert list(tmp_path.iterdir()) == [cluster]

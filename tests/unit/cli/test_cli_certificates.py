@@ -33,14 +33,14 @@ def revoked(cluster: Path) -> frozenset[int]:
     return frozenset() if revocations is None else revocations.serials
 
 
-def test_when_the_cluster_does_not_answer_the_list_stays_and_one_line_says_how_to_tell_it_later(bft, cluster):
+def test_revoking_while_the_cluster_is_down_saves_the_list_and_suggests_retrying(bft, cluster):
     result = revoke(bft, cluster, "default")
     assert result.err.count("\n") == 1
     assert f"`bft ca revoke {cluster}`" in result.err
     assert revoked(cluster) == {certificate(cluster, "default").serial}
 
 
-def test_to_revoke_a_name_again_changes_nothing(bft, cluster):
+def test_revoking_a_name_twice_changes_nothing(bft, cluster):
     revoke(bft, cluster, "default")
     signed = (cluster / "ca" / "revoked.crl").read_bytes()
     for again in (["default"], []):
@@ -48,7 +48,7 @@ def test_to_revoke_a_name_again_changes_nothing(bft, cluster):
         assert (cluster / "ca" / "revoked.crl").read_bytes() == signed
 
 
-def test_every_certificate_of_the_name_is_revoked_also_those_that_are_not_here_any_more(bft, cluster, tmp_path):
+def test_revoking_a_name_also_revokes_its_older_and_exported_certificates(bft, cluster, tmp_path):
     """An attacker who stole the client's key may also have the certificate from before the renewal."""
     serials = {certificate(cluster, "default").serial}
     bft("ca", "renew", cluster, "default")
@@ -60,7 +60,7 @@ def test_every_certificate_of_the_name_is_revoked_also_those_that_are_not_here_a
     assert revoked(cluster) == serials
 
 
-def test_a_renewed_certificate_is_revoked_though_the_ca_kept_no_copy_of_it(bft, cluster):
+def test_a_superseded_certificate_is_revoked_even_if_the_ca_had_no_copy(bft, cluster):
     """The CAs of older clusters kept no copies of the first certificates that they issued."""
     serials = {certificate(cluster, "default").serial}
     shutil.rmtree(cluster / "ca" / "issued")
@@ -71,7 +71,7 @@ def test_a_renewed_certificate_is_revoked_though_the_ca_kept_no_copy_of_it(bft, 
 
 
 @pytest.mark.parametrize("is_forged", [True, False])
-def test_a_foreign_certificate_in_a_clients_directory_has_nobody_else_revoked(bft, cluster, monkeypatch, is_forged):
+def test_a_planted_certificate_cannot_cause_another_client_to_be_revoked(bft, cluster, monkeypatch, is_forged):
     for name in ("alice", "bob"):
         bft("ca", "issue", cluster, name)
     alice, bob = certificate(cluster, "alice"), certificate(cluster, "bob")
@@ -93,7 +93,7 @@ def test_one_certificate_can_be_revoked_by_its_serial_number(bft, cluster):
 
 
 @pytest.mark.parametrize("arguments", [["admin"], ["default", "--as", "default"]])
-def test_nobody_tells_the_cluster_of_its_own_revocation(bft, cluster, arguments):
+def test_an_identity_cannot_submit_its_own_revocation(bft, cluster, arguments):
     result = bft("ca", "revoke", cluster, *arguments)
     assert result.code == ExitCode.USAGE
     assert "--as" in result.err
@@ -110,13 +110,13 @@ def test_nobody_tells_the_cluster_of_its_own_revocation(bft, cluster, arguments)
         (["--issued-before", "2200-01-01"], ExitCode.USAGE),
     ],
 )
-def test_what_cannot_be_revoked_is_refused_before_anything_is_signed(bft, cluster, arguments, code):
+def test_an_invalid_revoke_command_fails_without_revoking_anything(bft, cluster, arguments, code):
     result = bft("ca", "revoke", cluster, *arguments)
     assert result.code == code
     assert revoked(cluster) == frozenset()
 
 
-def test_a_replicas_certificate_is_not_revoked(bft, cluster):
+def test_a_replica_certificate_cannot_be_revoked(bft, cluster):
     serial = Certificate.from_pem((cluster / "replica-0" / "replica.crt").read_bytes()).serial
     for arguments in (["replica-0"], ["--serial", f"{serial:x}"]):
         result = bft("ca", "revoke", cluster, *arguments)
@@ -124,7 +124,7 @@ def test_a_replicas_certificate_is_not_revoked(bft, cluster):
         assert f"reconfigure {cluster} --replace" in result.err
 
 
-def test_a_renewed_certificate_is_of_the_same_key_and_name_and_lasts_longer(bft, cluster):
+def test_renewal_keeps_the_key_and_name_and_extends_the_expiry_date(bft, cluster):
     bft("ca", "issue", cluster, "alice", "--days", "2")
     old = certificate(cluster, "alice")
     assert bft("ca", "renew", cluster, "alice", "admin").code == ExitCode.OK
@@ -135,7 +135,7 @@ def test_a_renewed_certificate_is_of_the_same_key_and_name_and_lasts_longer(bft,
 
 
 @pytest.mark.parametrize("command", [("issue", "alice"), ("renew", "default"), ("revoke", "default")], ids=" ".join)
-def test_a_ca_on_a_machine_whose_clock_was_not_set_says_so(bft, cluster, monkeypatch, command):
+def test_ca_commands_report_a_wrong_system_clock(bft, cluster, monkeypatch, command):
     class Earlier(datetime):
         @classmethod
         def now(cls, tz=None):
@@ -147,7 +147,7 @@ def test_a_ca_on_a_machine_whose_clock_was_not_set_says_so(bft, cluster, monkeyp
     assert "the clock is wrong" in result.err
 
 
-def test_a_client_with_an_expired_certificate_is_told_how_to_renew_it(bft, cluster, monkeypatch):
+def test_the_expired_certificate_error_explains_how_to_renew(bft, cluster, monkeypatch):
     bft("ca", "renew", cluster, "default", "--days", "9")
     later = time.time_ns() + 10 * 86_400 * 10**9
     monkeypatch.setattr(time, "time_ns", lambda: later)
@@ -156,7 +156,7 @@ def test_a_client_with_an_expired_certificate_is_told_how_to_renew_it(bft, clust
     assert f"has expired: renew it by running `bft ca renew {cluster} default`" in result.err
 
 
-def test_a_replica_starts_decades_later_and_so_needs_no_renewal(bft, cluster, monkeypatch):
+def test_a_replica_certificate_never_needs_renewal(bft, cluster, monkeypatch):
     result = bft("ca", "renew", cluster, "replica-2")
     assert result.code == ExitCode.USAGE
     assert "never expires" in result.err
@@ -165,7 +165,7 @@ def test_a_replica_starts_decades_later_and_so_needs_no_renewal(bft, cluster, mo
     assert OwnIdentity(config).subject.role is Role.REPLICA
 
 
-def test_a_key_that_the_ca_did_not_certify_is_not_renewed(bft, cluster, tmp_path):
+def test_a_certificate_from_another_ca_cannot_be_renewed(bft, cluster, tmp_path):
     """Otherwise an attacker with write access to a client's directory could get their own key certified."""
     stranger = CertificateAuthority.create(tmp_path / "other", "owner")
     forged = stranger.issue_client("admin", PrivateKey.generate().public, Role.ADMIN)
@@ -179,7 +179,7 @@ def test_an_unknown_name_is_not_renewed(bft, cluster, name):
     assert bft("ca", "renew", cluster, name).code == (ExitCode.USAGE if "/" in name else ExitCode.ENVIRONMENT)
 
 
-def test_a_revoked_client_is_not_renewed_but_issued_anew(bft, cluster):
+def test_a_revoked_client_can_be_reissued_a_certificate_but_cannot_renew(bft, cluster):
     revoke(bft, cluster, "default")
     result = bft("ca", "renew", cluster, "default")
     assert result.code == ExitCode.CONFIGURATION
@@ -192,7 +192,7 @@ def test_a_revoked_client_is_not_renewed_but_issued_anew(bft, cluster):
     assert new.serial not in revoked(cluster)
 
 
-def test_after_an_interrupted_issue_the_next_one_says_what_to_do(bft, cluster):
+def test_issue_explains_how_to_clean_up_after_an_interrupted_attempt(bft, cluster):
     (cluster / "clients" / "alice").mkdir()
     PrivateKey.generate().save(cluster / "clients" / "alice" / "client.key")
     result = bft("ca", "issue", cluster, "alice")
@@ -201,14 +201,14 @@ def test_after_an_interrupted_issue_the_next_one_says_what_to_do(bft, cluster):
     assert "renew" not in result.err
 
 
-def test_the_list_says_who_is_revoked_and_who_expires_soon(bft, cluster):
+def test_ca_show_marks_revoked_and_soon_to_expire_certificates(bft, cluster):
     bft("ca", "issue", cluster, "alice", "--days", "20")
     revoke(bft, cluster, "default")
     found = {c["identity"].split()[-1]: c["status"] for c in json.loads(bft("ca", "show", cluster, "--json").out)}
     assert (found["alice"], found["default"], found["admin"]) == ("expires soon", "revoked", "valid")
 
 
-def test_a_certificate_whose_files_went_to_another_machine_is_renewed_here(bft, cluster):
+def test_a_certificate_can_be_renewed_without_the_client_directory(bft, cluster):
     bft("ca", "issue", cluster, "alice")
     old = certificate(cluster, "alice")
     shutil.rmtree(cluster / "clients" / "alice")
@@ -218,7 +218,7 @@ def test_a_certificate_whose_files_went_to_another_machine_is_renewed_here(bft, 
     assert new.serial != old.serial
 
 
-def test_a_key_that_its_owner_keeps_gets_a_certificate(bft, cluster, tmp_path):
+def test_a_certificate_can_be_issued_from_a_public_key_alone(bft, cluster, tmp_path):
     key = PrivateKey.generate()
     public = load_pem_private_key(key.to_pem(), password=None).public_key()
     (tmp_path / "west.pub").write_bytes(public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
@@ -228,7 +228,7 @@ def test_a_key_that_its_owner_keeps_gets_a_certificate(bft, cluster, tmp_path):
     assert not (cluster / "clients" / "west").exists()
 
 
-def test_what_is_no_public_key_gets_none(bft, cluster, tmp_path):
+def test_issue_rejects_a_file_that_is_not_a_public_key(bft, cluster, tmp_path):
     (tmp_path / "client.key").write_bytes(PrivateKey.generate().to_pem())
     result = bft("ca", "issue", cluster, "west", "--public-key", tmp_path / "client.key")
     assert result.code == ExitCode.CONFIGURATION

@@ -42,7 +42,7 @@ def files(directory: Path) -> dict[str, bytes]:
 # --- the cluster's directory
 
 
-def test_every_command_about_a_cluster_takes_its_directory_from_the_environment(bft, cluster, monkeypatch):
+def test_commands_read_the_cluster_directory_from_the_environment(bft, cluster, monkeypatch):
     monkeypatch.setenv("BFT_CLUSTER", str(cluster))
     assert "replica 3 does not answer" in bft("cluster", "status").out
     assert "no replicas are running" in bft("cluster", "down").out
@@ -53,13 +53,13 @@ def test_every_command_about_a_cluster_takes_its_directory_from_the_environment(
     assert bft("backup", "--out", cluster / "file").code == ExitCode.UNAVAILABLE
 
 
-def test_a_directory_that_is_named_counts_more_than_the_environments(bft, cluster, monkeypatch):
+def test_an_explicit_directory_overrides_the_environment_variable(bft, cluster, monkeypatch):
     monkeypatch.setenv("BFT_CLUSTER", "/nowhere")
     assert "clients/alice" in bft("ca", "issue", cluster, "alice").out
     assert "no replicas are running" in bft("cluster", "down", cluster).out
 
 
-def test_without_a_directory_a_command_says_how_to_name_one(bft, monkeypatch):
+def test_the_missing_directory_error_explains_how_to_specify_one(bft, monkeypatch):
     monkeypatch.delenv("BFT_CLUSTER", raising=False)
     for command in (("cluster", "status"), ("ca", "issue", "alice")):
         assert_one_line(bft(*command), ExitCode.USAGE, "pass the cluster's directory, or set BFT_CLUSTER")
@@ -68,24 +68,24 @@ def test_without_a_directory_a_command_says_how_to_name_one(bft, monkeypatch):
 # --- init
 
 
-def test_a_cluster_has_four_replicas_unless_told_otherwise(bft, tmp_path):
+def test_a_cluster_has_four_replicas_by_default(bft, tmp_path):
     bft("cluster", "init", tmp_path / "c")
     assert len(load_cluster(tmp_path / "c").replicas) == 4
 
 
-def test_three_replicas_are_refused_with_the_reason(bft, tmp_path):
+def test_init_rejects_three_replicas_and_explains_why(bft, tmp_path):
     result = bft("cluster", "init", tmp_path / "c", "--replicas", "3")
     assert_one_line(result, ExitCode.USAGE, "requires 3f + 1", "at least 4 replicas")
 
 
-def test_no_key_of_a_cluster_that_is_made_in_a_repository_gets_into_it(bft, tmp_path):
+def test_git_ignores_all_files_of_a_new_cluster(bft, tmp_path):
     subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
     bft("cluster", "init", tmp_path / "c")
     told = subprocess.run(["git", "-C", tmp_path, "status", "--short"], check=True, capture_output=True, text=True)
     assert told.stdout == ""
 
 
-def test_every_replicas_directory_is_complete_in_itself(cluster, tmp_path):
+def test_each_replica_directory_is_self_contained(cluster, tmp_path):
     """A replica's directory still loads after it is moved on its own, for example to another machine."""
     for replica in range(4):
         moved = tmp_path / "elsewhere" / f"replica-{replica}"
@@ -98,7 +98,7 @@ def test_every_replicas_directory_is_complete_in_itself(cluster, tmp_path):
         assert config.first_start.is_file()
 
 
-def test_the_ca_key_is_in_no_replicas_directory(cluster):
+def test_no_replica_directory_contains_the_ca_key(cluster):
     secret = (cluster / "ca" / "ca.key").read_bytes()
     assert all(secret not in files(cluster / f"replica-{replica}").values() for replica in range(4))
 
@@ -114,7 +114,7 @@ def test_keys_are_readable_by_their_owner_alone(cluster):
     assert all(stat.S_IMODE(key.stat().st_mode) == 0o600 for key in keys)
 
 
-def test_the_certificates_say_who_everybody_is(cluster):
+def test_generated_certificates_have_the_right_identities_and_roles(cluster):
     config = load_cluster(cluster)
     for entry in config.replicas:
         certificate = Certificate.from_pem((cluster / f"replica-{entry.id}" / "replica.crt").read_bytes())
@@ -125,7 +125,7 @@ def test_the_certificates_say_who_everybody_is(cluster):
         assert certificate.subject_identity.role is role
 
 
-def test_the_clusters_id_is_its_name_and_something_random(bft, cluster, tmp_path):
+def test_the_cluster_id_is_its_name_plus_a_random_suffix(bft, cluster, tmp_path):
     first = load_cluster(cluster).cluster
     assert first.startswith("acme-")
     bft("cluster", "init", tmp_path / "b", "--replicas", "4", "--name", "acme")
@@ -146,13 +146,13 @@ def full_disk(*_: object) -> None:
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def test_an_init_that_fails_leaves_nothing(bft, tmp_path, monkeypatch):
+def test_a_failed_init_leaves_no_files_behind(bft, tmp_path, monkeypatch):
     monkeypatch.setattr("bft.ops.founding.provisioning.sync_tree", full_disk)
     assert bft("cluster", "init", tmp_path / "c", "--replicas", "4").code == ExitCode.ENVIRONMENT
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path, monkeypatch):
+def test_init_removes_the_leftovers_of_a_killed_init(bft, tmp_path, monkeypatch):
     """The unfinished directory holds private keys."""
     with monkeypatch.context() as killed:
         killed.setattr("bft.ops.founding.provisioning.sync_tree", full_disk)
@@ -165,7 +165,7 @@ def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path,
     assert sorted(tmp_path.iterdir()) == [tmp_path / "c"]
 
 
-def test_every_file_of_a_new_cluster_is_on_disk_before_it_can_be_used(bft, tmp_path, monkeypatch):
+def test_init_syncs_every_file_of_the_new_cluster_to_disk(bft, tmp_path, monkeypatch):
     """Regression: a power loss in the first 30 s left cluster.toml and all certificates empty, but not the WAL."""
     synced: list[int] = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
@@ -178,31 +178,31 @@ def test_every_file_of_a_new_cluster_is_on_disk_before_it_can_be_used(bft, tmp_p
 @pytest.mark.parametrize(
     "option", [("--listen", "0.0.0.0:7100"), ("--listen-admin", "[::1]"), ("--service", "counter")], ids=" ".join
 )
-def test_init_refuses_what_no_replica_could_start_with(bft, tmp_path, option):
+def test_init_rejects_options_that_would_prevent_replicas_from_starting(bft, tmp_path, option):
     result = bft("cluster", "init", tmp_path / "c", "--replicas", "4", *option)
     assert_one_line(result, ExitCode.CONFIGURATION, option[0].lstrip("-"), option[1])
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_command_that_init_names_can_be_pasted_as_it_is(bft, tmp_path):
+def test_the_start_command_suggested_by_init_is_shell_quoted(bft, tmp_path):
     directory = tmp_path / "my cluster"
     result = bft("cluster", "init", directory, "--replicas", "4")
     assert shlex.split(result.out.partition("start it with: ")[2]) == ["bft", "cluster", "up", str(directory)]
 
 
-def test_init_for_several_machines_does_not_send_its_user_to_start_them_all_here(bft, tmp_path):
+def test_multi_host_init_suggests_replica_run_instead_of_cluster_up(bft, tmp_path):
     hosts = [word for number in range(4) for word in ("--host", f"10.0.0.{number}")]
     result = bft("cluster", "init", tmp_path / "prod", "--replicas", "4", *hosts)
     assert "bft cluster up" not in result.out
     assert "bft replica run" in result.out
 
 
-def test_init_fills_an_empty_directory(bft, tmp_path):
+def test_init_accepts_an_existing_empty_directory(bft, tmp_path):
     (tmp_path / "empty").mkdir()
     assert bft("cluster", "init", tmp_path / "empty", "--replicas", "4").code == ExitCode.OK
 
 
-def test_replicas_of_one_host_have_ports_of_their_own(bft, tmp_path):
+def test_replicas_on_the_same_host_have_distinct_ports(bft, tmp_path):
     bft("cluster", "init", tmp_path / "c", "--replicas", "7", "--base-port", "9000")
     config = load_cluster(tmp_path / "c")
     assert [replica.peer.port for replica in config.replicas] == list(range(9000, 9007))
@@ -210,7 +210,7 @@ def test_replicas_of_one_host_have_ports_of_their_own(bft, tmp_path):
     assert len(set(addresses)) == 3 * 7
 
 
-def test_replicas_of_several_hosts_listen_elsewhere_than_they_advertise(bft, tmp_path):
+def test_the_listen_address_can_differ_from_the_advertised_address(bft, tmp_path):
     hosts = [part for i in range(1, 5) for part in ("--host", f"10.0.0.{i}")]
     bft("cluster", "init", tmp_path / "c", "--replicas", "4", "--listen", "10.9.9.9", *hosts)
     config = load_replica(tmp_path / "c" / "replica-2", {})
@@ -220,7 +220,7 @@ def test_replicas_of_several_hosts_listen_elsewhere_than_they_advertise(bft, tmp
     assert config.listen_admin == Address("127.0.0.1", 7300)
 
 
-def test_hosts_are_given_once_or_once_for_each_replica(bft, tmp_path):
+def test_init_requires_either_one_host_or_one_host_per_replica(bft, tmp_path):
     result = bft("cluster", "init", tmp_path / "c", "--replicas", "4", "--host", "a", "--host", "b")
     assert result.code == ExitCode.USAGE
     assert result.err.startswith("error: --host must be given once")
@@ -245,17 +245,17 @@ def assert_one_line(result: Outcome, code: ExitCode, *words: str) -> None:
 
 
 @pytest.mark.parametrize("command", ["up", "down", "status", "logs"])
-def test_a_missing_directory_is_one_line(bft, command, tmp_path):
+def test_a_missing_directory_produces_a_one_line_error(bft, command, tmp_path):
     assert_one_line(bft("cluster", command, tmp_path / "none"), ExitCode.ENVIRONMENT, "bft cluster init")
 
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("evidence", "audit")], ids=" ".join)
-def test_a_directory_without_permission_is_no_senseless_command_line(bft, command, tmp_path, monkeypatch):
+def test_an_inaccessible_directory_is_not_reported_as_a_usage_error(bft, command, tmp_path, monkeypatch):
     monkeypatch.setattr("os.access", lambda *_, **__: False)  # the tests may run as root, which has every permission
     assert_one_line(bft(*command, tmp_path), ExitCode.ENVIRONMENT)
 
 
-def test_an_unknown_key_of_the_cluster_is_one_line(bft, cluster):
+def test_an_unknown_cluster_setting_produces_a_one_line_error(bft, cluster):
     with (cluster / "cluster.toml").open("r+") as file:
         text = file.read()
         file.seek(0)
@@ -264,7 +264,7 @@ def test_an_unknown_key_of_the_cluster_is_one_line(bft, cluster):
     assert_one_line(result, ExitCode.CONFIGURATION, 'unknown key "sevrice"', 'did you mean "service"')
 
 
-def test_an_unknown_key_of_a_replica_stops_up_before_anything_is_started(bft, cluster):
+def test_cluster_up_starts_nothing_if_a_replica_has_an_unknown_setting(bft, cluster):
     with (cluster / "replica-3" / "replica.toml").open("a") as file:
         file.write("lisen_peer = 1\n")
     result = bft("cluster", "up", cluster)
@@ -272,7 +272,7 @@ def test_an_unknown_key_of_a_replica_stops_up_before_anything_is_started(bft, cl
     assert not list(cluster.glob("replica-*/replica.pid"))
 
 
-def test_up_starts_nothing_where_a_setting_is_not_the_same_everywhere(bft, cluster):
+def test_cluster_up_starts_nothing_if_copies_of_the_cluster_file_differ(bft, cluster):
     with (cluster / "cluster.toml").open("a") as file:
         file.write("[protocol]\nwindow = 512\n")
     named = "[protocol] window is not set in the first and 512 in the second"
@@ -280,18 +280,18 @@ def test_up_starts_nothing_where_a_setting_is_not_the_same_everywhere(bft, clust
     assert not (cluster / "replica-0" / "replica.pid").exists()
 
 
-def test_a_replica_with_an_unknown_key_does_not_run(cluster):
+def test_a_replica_with_an_unknown_setting_refuses_to_start(cluster):
     with (cluster / "replica-3" / "replica.toml").open("a") as file:
         file.write("lisen_peer = 1\n")
     assert_one_line(run_replica(cluster / "replica-3"), ExitCode.CONFIGURATION, "lisen_peer")
 
 
-def test_a_missing_file_is_one_line(cluster):
+def test_a_missing_certificate_file_produces_a_one_line_error(cluster):
     (cluster / "replica-0" / "replica.crt").unlink()
     assert_one_line(run_replica(cluster / "replica-0"), ExitCode.ENVIRONMENT, "replica.crt", "No such file")
 
 
-def test_the_certificate_of_another_ca_is_one_line(bft, cluster, tmp_path):
+def test_a_certificate_from_another_ca_produces_a_one_line_error(bft, cluster, tmp_path):
     bft("cluster", "init", tmp_path / "other", "--replicas", "4")
     for name in ("replica.crt", "replica.key"):
         shutil.copy(tmp_path / "other" / "replica-0" / name, cluster / "replica-0" / name)
@@ -299,14 +299,14 @@ def test_the_certificate_of_another_ca_is_one_line(bft, cluster, tmp_path):
     assert_one_line(result, ExitCode.CONFIGURATION, "is not the one that cluster.toml pins")
 
 
-def test_a_clock_that_is_not_set_yet_is_no_wrong_setting(cluster, monkeypatch):
+def test_an_unset_clock_is_reported_as_an_environment_failure(cluster, monkeypatch):
     config = load_replica(cluster / "replica-0")
     monkeypatch.setattr(time, "time_ns", lambda: 0)
     with pytest.raises(EnvironmentFailure, match="the clock is wrong: it shows 1970-01-01"):
         OwnIdentity(config)
 
 
-def test_a_port_in_use_is_one_line(bft, tmp_path):
+def test_a_port_conflict_produces_a_one_line_error(bft, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         bft("cluster", "init", tmp_path / "c", "--replicas", "4", "--base-port", "1")
@@ -316,7 +316,7 @@ def test_a_port_in_use_is_one_line(bft, tmp_path):
     assert_one_line(result, ExitCode.ENVIRONMENT, who, "listen_peer")
 
 
-def test_up_tells_which_replica_stopped_and_why(bft, tmp_path):
+def test_cluster_up_reports_which_replica_stopped_and_why(bft, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         bft("cluster", "init", tmp_path / "c", "--replicas", "4", "--base-port", "1")
@@ -337,11 +337,11 @@ def test_up_tells_which_replica_stopped_and_why(bft, tmp_path):
         ("sim", "--budget", "nan"),
     ],
 )
-def test_a_time_that_is_no_number_is_one_line(bft, command):
+def test_a_nan_duration_produces_a_one_line_error(bft, command):
     assert_one_line(bft(*command), ExitCode.USAGE, "nan is not a number")
 
 
-def test_a_replica_that_is_not_here_cannot_be_started(bft, cluster):
+def test_a_replica_on_another_machine_cannot_be_started_locally(bft, cluster):
     shutil.rmtree(cluster / "replica-1")
     assert_one_line(
         bft("cluster", "up", cluster, "--replica", "1"), ExitCode.ENVIRONMENT, "replica 1 is not on this machine"
@@ -351,13 +351,13 @@ def test_a_replica_that_is_not_here_cannot_be_started(bft, cluster):
 @pytest.mark.parametrize(
     "behaviour", ["equivocate_split", "x=equivocate_split", "0=", "7=equivocate_split", "1=equivocat"]
 )
-def test_a_senseless_behaviour_is_one_line_before_anything_is_started(bft, cluster, behaviour):
+def test_an_invalid_behaviour_is_rejected_before_any_replica_starts(bft, cluster, behaviour):
     result = bft("cluster", "up", cluster, "--behaviour", behaviour)
     assert_one_line(result, ExitCode.CONFIGURATION, behaviour.partition("=")[2] or behaviour)
     assert not list(cluster.glob("replica-*/replica.pid"))
 
 
-def test_a_running_replica_gets_no_behaviour_and_the_way_to_stop_it_is_told(bft, cluster, monkeypatch):
+def test_setting_a_behaviour_on_a_running_replica_fails_and_suggests_stopping_it(bft, cluster, monkeypatch):
     """docs/reference/behaviours.md starts the same cluster with one behaviour after the other."""
     monkeypatch.setattr(launcher, "find", lambda _: launcher.ReplicaProcess(1, 0))
     result = bft("cluster", "up", cluster, "--behaviour", "0=silent")
@@ -367,7 +367,7 @@ def test_a_running_replica_gets_no_behaviour_and_the_way_to_stop_it_is_told(bft,
 # --- a stopped cluster
 
 
-def test_the_status_of_a_cluster_that_does_not_run(bft, cluster):
+def test_status_reports_no_progress_for_a_stopped_cluster(bft, cluster):
     result = bft("cluster", "status", cluster, "--json")
     assert result.code == ExitCode.UNAVAILABLE
     document = json.loads(result.out)
@@ -392,13 +392,13 @@ def test_the_status_of_a_cluster_that_does_not_run(bft, cluster):
 @pytest.mark.parametrize(
     ("command", "row", "columns"), [(("cluster", "status"), "no answer", 90), (("ca", "show"), "replica 0", 80)]
 )
-def test_a_table_about_the_cluster_fits_into_a_terminal(bft, cluster, command, row, columns):
+def test_status_and_certificate_tables_fit_in_a_terminal(bft, cluster, command, row, columns):
     table, _, _ = bft(*command, cluster).out.partition("\ncluster ")
     assert row in table
     assert max(map(len, table.splitlines())) <= columns
 
 
-def test_a_backup_of_a_cluster_that_does_not_run_says_why_as_other_commands_do(bft, cluster, tmp_path):
+def test_backing_up_a_stopped_cluster_reports_the_connection_errors(bft, cluster, tmp_path):
     result = bft("backup", cluster, "--out", tmp_path / "backup")
     assert_one_line(result, ExitCode.UNAVAILABLE, "replicas 0, 1, 2, 3: Connection refused")
 
@@ -408,13 +408,13 @@ def test_the_status_names_every_replica_that_does_not_answer(bft, cluster):
     assert all(f"replica {replica} does not answer at 127.0.0.1" in out for replica in range(4))
 
 
-def test_the_status_names_the_process_of_a_removed_cluster_that_still_has_the_ports(bft, cluster, monkeypatch):
+def test_doctor_reports_a_port_still_held_by_a_removed_cluster(bft, cluster, monkeypatch):
     monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": "removed", "epoch": 0, "pid": 559})
     out = bft("doctor", cluster).out
     assert "replica 2 does not answer at 127.0.0.1:203: the address is in use by replica 2 of cluster removed" in out
 
 
-def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(bft, cluster, monkeypatch):
+def test_doctor_reports_an_address_held_by_a_replica_of_the_next_epoch(bft, cluster, monkeypatch):
     """Other replicas may have the same addresses, and the same cluster id."""
     name = load_cluster(cluster).cluster
     monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": name, "epoch": 1, "pid": 559})
@@ -429,31 +429,29 @@ def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(b
         ("'--enable-shared'", "", False),  # Debian's build is optimised, but its settings do not show it
     ],
 )
-def test_the_doctor_notes_a_python_that_was_built_without_optimisation(
-    bft, cluster, monkeypatch, arguments, flag, noted
-):
+def test_doctor_notes_an_unoptimised_python_build(bft, cluster, monkeypatch, arguments, flag, noted):
     build = {"CONFIG_ARGS": arguments, "PGO_PROF_USE_FLAG": flag}
     monkeypatch.setattr(sysconfig, "get_config_vars", lambda: build)
     assert ("was built without optimisation" in bft("doctor", cluster).out) == noted
 
 
-def test_the_doctor_notes_that_msgpack_lacks_its_compiled_part(bft, cluster, monkeypatch):
+def test_doctor_notes_a_missing_msgpack_c_extension(bft, cluster, monkeypatch):
     monkeypatch.setattr(msgpack, "Packer", msgpack.fallback.Packer)
     notes = json.loads(bft("doctor", cluster, "--json").out)["notes"]
     assert any(note.startswith("msgpack is running without its C extension") for note in notes)
 
 
-def test_the_doctor_notes_that_the_checksums_lack_their_compiled_part(bft, cluster, monkeypatch):
+def test_doctor_notes_a_missing_crc32c_extension(bft, cluster, monkeypatch):
     monkeypatch.setattr(google_crc32c, "implementation", "python")
     assert "google-crc32c is running without its C extension" in bft("doctor", cluster).out
 
 
-def test_a_client_without_an_answer_is_sent_to_the_doctor(bft, cluster):
+def test_a_client_timeout_error_suggests_running_doctor(bft, cluster):
     result = bft("kv", "get", "x", "--timeout", "0.05", "--cluster", cluster)  # too short for a progress message
     assert_one_line(result, ExitCode.UNAVAILABLE, f"`bft doctor {cluster}`")
 
 
-def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, tmp_path, monkeypatch):
+def test_doctor_detects_a_replica_suspended_by_a_signal(bft, cluster, tmp_path, monkeypatch):
     """The replica does not respond, and its log shows nothing unusual."""
     directory = cluster / "replica-1"
     (tmp_path / "sleeper.py").write_text("import time; time.sleep(60)")
@@ -471,7 +469,7 @@ def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, t
         launcher.stop([directory], grace_s=5.0)
 
 
-def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_stopped(bft, cluster):
+def test_doctor_shows_why_a_replica_stopped_or_how_to_restart_it(bft, cluster):
     """After `kill -9` or a power loss, the log shows nothing unusual."""
     (cluster / "replica-1" / "replica.log").write_text('{"event": "view entered"}\n')
     (cluster / "replica-2" / "replica.log").write_text("error: the disk is full\n")
@@ -481,13 +479,13 @@ def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_
     assert "replica 2 is not running; the last line of its log: the disk is full" in out
 
 
-def test_down_without_anything_running_succeeds(bft, cluster):
+def test_cluster_down_succeeds_when_nothing_is_running(bft, cluster):
     result = bft("cluster", "down", cluster)
     assert result.code == ExitCode.OK
     assert "no replicas are running" in result.out
 
 
-def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_process(bft, cluster, monkeypatch):
+def test_cluster_down_reports_untracked_replicas_that_still_respond(bft, cluster, monkeypatch):
     """This happens when the directory is copied to another disk and the original is removed."""
     config = load_cluster(cluster)
     status = {
@@ -527,21 +525,21 @@ def test_logs_are_text_on_a_terminal(bft, cluster):
 
 
 @pytest.mark.usefixtures("terminal")
-def test_logs_are_json_on_a_terminal_if_asked_for(bft, cluster):
+def test_the_json_option_forces_json_logs_on_a_terminal(bft, cluster):
     (cluster / "replica-1" / "replica.log").write_text(json.dumps(LOGGED) + "\n")
     assert json.loads(bft("cluster", "logs", cluster, "--json").out) == LOGGED | {"replica": 1}
 
 
 @pytest.mark.usefixtures("terminal")
 @pytest.mark.parametrize("line", ["\x1b]0;owned\x07", json.dumps({"event": "", "\x1b]0;owned\x07": "\x1b[2J"})])
-def test_no_field_of_a_log_steers_the_terminal(bft, cluster, line):
+def test_terminal_control_codes_in_log_fields_are_escaped(bft, cluster, line):
     (cluster / "replica-1" / "replica.log").write_text(line + "\n")
     assert "\\x1b]0;owned" in (out := bft("cluster", "logs", cluster).out)
     assert "\x1b" not in out
 
 
 @pytest.mark.usefixtures("terminal")
-def test_no_log_steers_the_terminal(bft, cluster):
+def test_logs_and_doctor_escape_terminal_control_codes_from_log_files(bft, cluster):
     """A compromised replica can log anything."""
     (cluster / "replica-1" / "replica.log").write_text("\x1b]0;owned\x07\n")
     for command in (("cluster", "logs"), ("doctor",)):
@@ -549,7 +547,7 @@ def test_no_log_steers_the_terminal(bft, cluster):
         assert "\x1b" not in out
 
 
-def test_the_start_script_says_which_directory_is_missing(tmp_path):
+def test_the_start_script_prints_a_one_line_error_for_a_missing_directory(tmp_path):
     script = Path(__file__).parents[3] / "deploy" / "replica.sh"
     done = subprocess.run([script, tmp_path], capture_output=True, text=True, check=False)
     assert done.returncode == ExitCode.ENVIRONMENT

@@ -19,7 +19,7 @@ from tests.unit.ops.reports import down
 PARTS = ("page.html", "page.css", "page.js")
 
 
-def test_the_page_is_served_and_shows_what_the_command_status_says(bft, cluster):
+def test_the_dashboard_serves_the_same_data_as_cluster_status(bft, cluster):
     with served(cluster) as address:
         policy, page = fetch(address, "/")
         _, condition = fetch(address, "/cluster.json")
@@ -31,7 +31,7 @@ def test_the_page_is_served_and_shows_what_the_command_status_says(bft, cluster)
     assert shown == json.loads(bft("cluster", "status", cluster, "--json").out)
 
 
-def test_an_address_that_is_taken_is_said_in_one_line(bft, cluster):
+def test_a_port_conflict_produces_a_one_line_error(bft, cluster):
     with served(cluster) as address:
         port = address.rpartition(":")[2]
         result = bft("cluster", "dashboard", cluster, "--port", port)
@@ -40,17 +40,17 @@ def test_an_address_that_is_taken_is_said_in_one_line(bft, cluster):
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_the_page_asks_nobody_but_the_dashboard(part):
+def test_the_page_references_no_external_urls(part):
     text = (Path(dashboard.__file__).parent / part).read_text()
     assert set(re.findall(r"https?://[^\"]+", text)) <= {"http://www.w3.org/2000/svg"}
 
 
-def test_the_words_of_replicas_reach_the_page_as_text_only():
+def test_the_page_never_inserts_replica_data_as_html():
     script = (Path(dashboard.__file__).parent / "page.js").read_text()
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|eval\(|DOMParser", script)
 
 
-async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
+async def test_concurrent_page_requests_share_one_poll_of_the_replicas(cluster, monkeypatch):
     asked = []
 
     def observe(observer: Observer) -> list[Observation]:
@@ -64,7 +64,7 @@ async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
     assert len(asked) == 1
 
 
-async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, monkeypatch):
+async def test_the_dashboard_still_refreshes_after_the_clock_is_set_back(cluster, monkeypatch):
     """Regression: the page showed an hour-old state as live."""
     monkeypatch.setattr(Observer, "observe", lambda _: [down(replica) for replica in range(4)])
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})

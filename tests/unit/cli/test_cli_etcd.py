@@ -22,7 +22,9 @@ from tests.unit.gateways.etcd.served import served
 
 @pytest.mark.parametrize("command", ["etcd", "http"])
 @pytest.mark.parametrize("address", ["0.0.0.0:2379", "[::]:2379", "10.0.0.5:2379", "example.org:2379"])
-def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys, command: str, address: str) -> None:
+def test_listening_on_a_non_loopback_address_requires_a_certificate(
+    tmp_path: Path, capsys, command: str, address: str
+) -> None:
     assert main.run([command, str(tmp_path), "--listen", address]) == ExitCode.USAGE
     assert f"create with `bft ca gateway {tmp_path}`" in capsys.readouterr().err
 
@@ -35,12 +37,12 @@ def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys
         ("--member 10.0.0.6:2379", "form https://host:port"),
     ],
 )
-def test_options_that_cannot_work_are_refused(tmp_path: Path, capsys, options: str, advice: str) -> None:
+def test_invalid_gateway_options_are_rejected(tmp_path: Path, capsys, options: str, advice: str) -> None:
     assert main.run(["etcd", str(tmp_path), *options.split()]) == ExitCode.USAGE
     assert advice in capsys.readouterr().err
 
 
-def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path: Path, capsys) -> None:
+def test_an_invalid_certificate_file_is_reported_at_startup(tmp_path: Path, capsys) -> None:
     cluster = tmp_path / "c"
     assert main.run(["cluster", "init", str(cluster)]) == ExitCode.OK
     assert (
@@ -55,7 +57,7 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeypatch, order: int):
+def test_clients_can_connect_while_the_member_has_two_cas(tmp_path: Path, monkeypatch, order: int):
     cluster, certificate, key = tmp_path / "c", tmp_path / "gateway.crt", tmp_path / "gateway.key"
     assert main.run(["cluster", "init", str(cluster)]) == ExitCode.OK
     old, new = ca.CertificateAuthority.load(cluster / "ca"), ca.CertificateAuthority.create(tmp_path / "ca", "owner")
@@ -94,7 +96,7 @@ def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeyp
         ("--endpoint https://a:1 --cert a.crt --key a.key", "to --cert and its key to --key", ExitCode.CONFIGURATION),
     ],
 )
-def test_an_import_that_cannot_work_is_refused(tmp_path: Path, capsys, options: str, advice: str, code: int) -> None:
+def test_invalid_import_options_are_rejected(tmp_path: Path, capsys, options: str, advice: str, code: int) -> None:
     assert main.run(["etcd", "import", str(tmp_path), *options.split()]) == code
     assert advice in capsys.readouterr().err
 
@@ -109,7 +111,7 @@ def run_import(tmp_path: Path, monkeypatch):
         yield lambda: main.run(["etcd", "import", str(tmp_path), "--endpoint", url])
 
 
-def test_an_etcd_that_does_not_answer_is_one_line(run_import, capsys) -> None:
+def test_an_unreachable_etcd_produces_a_one_line_error(run_import, capsys) -> None:
     assert run_import() == ExitCode.ENVIRONMENT
     (line,) = capsys.readouterr().err.splitlines()
     assert "check --endpoint" in line

@@ -36,7 +36,7 @@ def test_a_proof_is_verified_with_the_public_keys_alone(bft, cluster, tmp_path):
     assert (b"b" * 32).hex() in result.out
 
 
-def test_a_proof_as_json(bft, cluster):
+def test_evidence_verify_supports_json_output(bft, cluster):
     proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32))
     found = json.loads(bft("evidence", "verify", proof, "--cluster", cluster, "--json").out)
     assert (found["valid"], found["accused"], found["view"], found["seq"]) == (True, 0, 0, 7)
@@ -50,35 +50,35 @@ def refused(bft, cluster: Path, proof: Path) -> str:
     return str(result.err)
 
 
-def test_statements_that_agree_prove_nothing(bft, cluster):
+def test_evidence_with_two_identical_statements_is_rejected(bft, cluster):
     same = header(cluster, b"a" * 32)
     assert "no conflict" in refused(bft, cluster, write(cluster, same, same))
 
 
-def test_statements_about_different_slots_prove_nothing(bft, cluster):
+def test_evidence_with_different_sequence_numbers_is_rejected(bft, cluster):
     proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32, seq=8))
     assert "no conflict" in refused(bft, cluster, proof)
 
 
-def test_a_forged_statement_proves_nothing(bft, cluster):
+def test_evidence_with_a_forged_signature_is_rejected(bft, cluster):
     proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32, signer=1))
     assert "did not sign" in refused(bft, cluster, proof)
 
 
 @pytest.mark.parametrize("damage", [lambda f: f[:-1], lambda f: f + b"x", lambda _: b"", lambda _: b"\xff" * 40])
-def test_a_damaged_file_proves_nothing(bft, cluster, damage):
+def test_a_damaged_evidence_file_is_rejected(bft, cluster, damage):
     proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32))
     proof.write_bytes(damage(proof.read_bytes()))
     refused(bft, cluster, proof)
 
 
-def test_a_missing_proof_is_one_line(bft, cluster, tmp_path):
+def test_a_missing_evidence_file_produces_a_one_line_error(bft, cluster, tmp_path):
     result = bft("evidence", "verify", tmp_path / "none", "--cluster", cluster)
     assert result.code == ExitCode.ENVIRONMENT
     assert result.err == f"error: {tmp_path / 'none'}: No such file or directory\n"
 
 
-def test_evidence_of_a_cluster_that_does_not_run_is_one_line(bft, cluster):
+def test_listing_evidence_on_a_stopped_cluster_produces_a_one_line_error(bft, cluster):
     result = bft("evidence", "list", cluster)
     assert result.code == ExitCode.UNAVAILABLE
     assert result.err.count("\n") == 1
@@ -87,7 +87,7 @@ def test_evidence_of_a_cluster_that_does_not_run_is_one_line(bft, cluster):
 # --- certificates
 
 
-def test_an_issued_client_is_certified_by_the_cluster(bft, cluster):
+def test_ca_issue_creates_a_client_certificate_and_a_matching_key(bft, cluster):
     assert bft("ca", "issue", cluster, "alice").code == ExitCode.OK
     certificate = Certificate.from_pem((cluster / "clients" / "alice" / "client.crt").read_bytes())
     assert certificate.subject_identity.role is Role.CLIENT
@@ -95,7 +95,7 @@ def test_an_issued_client_is_certified_by_the_cluster(bft, cluster):
     assert PrivateKey.load(cluster / "clients" / "alice" / "client.key").public == certificate.public_key
 
 
-def test_an_administrator_is_issued_on_request(bft, cluster):
+def test_the_admin_flag_issues_an_administrator_certificate(bft, cluster):
     bft("ca", "issue", cluster, "ops", "--admin", "--days", "2")
     certificate = Certificate.from_pem((cluster / "clients" / "ops" / "client.crt").read_bytes())
     assert certificate.subject_identity.role is Role.ADMIN
@@ -109,7 +109,7 @@ def test_an_identity_is_never_overwritten(bft, cluster):
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b", "a b", "x" * 65])
-def test_a_name_that_is_none_is_refused(bft, cluster, name):
+def test_an_invalid_client_name_is_rejected(bft, cluster, name):
     assert bft("ca", "issue", cluster, name).code == ExitCode.USAGE
 
 
@@ -121,7 +121,7 @@ def test_without_the_ca_key_nothing_is_issued(bft, cluster):
     assert not (cluster / "clients" / "alice").exists()
 
 
-def test_the_client_that_a_receipt_names_is_found_among_the_certificates(bft, cluster):
+def test_ca_show_lists_the_public_key_of_a_client(bft, cluster):
     key = PrivateKey.load(cluster / "clients" / "default" / "client.key").public.raw.hex()
     found = json.loads(bft("ca", "show", cluster, "--json").out)
     assert [c["identity"] for c in found if c["public_key"] == key] == ["client default"]

@@ -18,7 +18,7 @@ from bft.cli.hints import Hints
         ("replica repair --force", "replica repair 'my cluster/replica-1' --force"),
     ],
 )
-def test_a_hint_gets_the_directory_where_its_command_takes_it(hint, completed):
+def test_the_directory_is_inserted_where_the_suggested_command_expects_it(hint, completed):
     hints = Hints(main.bft, Path("my cluster"), Path("my cluster/replica-1"))
     assert hints.complete(f"see `bft {hint}`, then go on") == f"see `bft {completed}`, then go on"
 
@@ -26,15 +26,15 @@ def test_a_hint_gets_the_directory_where_its_command_takes_it(hint, completed):
 @pytest.mark.parametrize(
     "hint", ["doctor other", "proposals --cluster other", "cluster init", "rights", "replica run", "nonsense"]
 )
-def test_a_hint_stays_that_has_a_directory_or_takes_none_that_is_known(hint):
+def test_a_hint_is_unchanged_if_no_directory_can_be_filled_in(hint):
     assert Hints(main.bft, Path("mine")).complete(f"`bft {hint}`") == f"`bft {hint}`"
 
 
-def test_an_error_names_the_directory_of_the_cluster_file_that_was_given(bft, cluster):
+def test_an_error_hint_uses_the_directory_containing_the_given_cluster_file(bft, cluster):
     spaced = cluster.rename(cluster.with_name("my cluster"))
     result = bft("kv", "get", "x", "--cluster", spaced / "cluster.toml", "--timeout", "0.05")
     assert f"`bft doctor '{spaced}'`" in result.err
 
 
-def test_an_error_names_the_directory_that_was_given_as_an_operand(bft, cluster):
+def test_an_error_hint_uses_the_directory_given_as_an_argument(bft, cluster):
     assert f"`bft ca show {cluster}`" in bft("ca", "renew", cluster, "nobody").err

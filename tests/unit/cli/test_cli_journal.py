@@ -30,7 +30,7 @@ def journal(made, tmp_path, monkeypatch) -> Path:
     return path
 
 
-def test_verify_says_until_when_the_archive_is_complete_and_whose_keys_it_trusts(bft, journal, made):
+def test_verify_reports_the_archive_coverage_and_the_keys_it_trusts(bft, journal, made):
     assert bft("journal", "sync", "archive", "--from", "replica").code == 0
     code, out, err = bft("journal", "verify", "archive")
     assert (code, out.splitlines()[:3]) == (
@@ -45,7 +45,7 @@ def test_verify_says_until_when_the_archive_is_complete_and_whose_keys_it_trusts
     assert bft("journal", "verify", "archive", "--cluster", made[0]).err == ""
 
 
-def test_a_damaged_segment_of_the_replica_is_a_gap_and_hides_no_later_one(bft, journal):
+def test_a_damaged_segment_leaves_a_gap_but_later_segments_are_archived(bft, journal):
     (journal / f"{1:016}").write_bytes(b"damaged")
     gap = "gap: the archive is missing batches 1 to 32, before 2027-01-15 08:00:33 UTC"
     for command in (("sync", "archive", "--from", "replica"), ("verify", "archive")):
@@ -54,25 +54,25 @@ def test_a_damaged_segment_of_the_replica_is_a_gap_and_hides_no_later_one(bft, j
     assert json.loads(bft("journal", "verify", "archive", "--json").out)["gaps"][0]["last"] == 32
 
 
-def test_a_replica_without_a_signed_journal_says_so(bft, journal):
+def test_sync_reports_that_a_replica_has_no_signed_journal_yet(bft, journal):
     (journal / "checkpoint").unlink()
     code, _, err = bft("journal", "sync", "archive", "--from", "replica")
     assert (code, "has no signed journal yet" in err) == (ExitCode.FAILED, True)
 
 
 @pytest.mark.parametrize("command", ["verify", "show"])
-def test_an_archive_whose_first_sync_failed_asks_for_a_sync_and_not_for_cluster_toml(bft, journal, command):
+def test_commands_suggest_syncing_again_after_the_first_sync_failed(bft, journal, command):
     (journal / "checkpoint").unlink()
     bft("journal", "sync", "archive", "--from", "replica")
     assert "run `bft journal sync`" in bft("journal", command, "archive").err
 
 
-def test_a_sync_from_the_data_directory_says_which_directory_to_name(bft, journal):
+def test_syncing_from_the_data_directory_suggests_the_replica_directory_instead(bft, journal):
     code, _, err = bft("journal", "sync", "archive", "--from", "replica/data")
     assert (code, "specify a replica's directory" in err) == (ExitCode.ENVIRONMENT, True)
 
 
-def test_an_old_checkpoint_is_pointed_out(bft, journal, monkeypatch):
+def test_sync_warns_about_an_old_checkpoint(bft, journal, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: archives.BEGAN_NS + 130 * archives.SECOND)
     assert bft("journal", "sync", "archive", "--from", "replica").err.startswith("trusting the replica's own")
     assert bft("journal", "sync", "archive", "--from", "replica").err == ""
@@ -80,7 +80,7 @@ def test_an_old_checkpoint_is_pointed_out(bft, journal, monkeypatch):
     assert "--fresh" in bft("journal", "sync", "archive", "--from", "replica").err
 
 
-def test_two_histories_end_sync_and_verify_with_the_names_of_the_members(bft, journal, made):
+def test_a_forked_journal_fails_sync_and_verify_and_identifies_the_signers(bft, journal, made):
     bft("journal", "sync", "archive", "--from", "replica")
     (journal / "checkpoint").write_bytes(History(made[1].world, 64, value=lambda _: b"stolen").note(64, (1, 2)))
     for command in (("sync", "archive", "--from", "replica"), ("verify", "archive")):

@@ -46,7 +46,7 @@ def test_every_command_reports_its_own_failure_as_json(bft, path, monkeypatch):
     assert json.loads(bft(*path, "--json").out) == {"code": "overloaded", "message": "too busy"}
 
 
-def test_an_argument_after_two_dashes_does_not_ask_for_json(bft):
+def test_a_json_flag_after_two_dashes_does_not_enable_json_output(bft):
     assert bft("kv", "lock", "name", "--cluster", "nowhere", "--", "tool", "--json").out == ""
 
 
@@ -54,7 +54,7 @@ def test_every_specific_code_belongs_to_a_public_error():
     assert all(issubclass(getattr(sdk, name), BftError) for name in SPECIFIC_CODES)
 
 
-def test_the_manual_lists_every_code():
+def test_the_manual_lists_every_error_code():
     page = (ROOT / "docs/reference/exit-codes.md").read_text()
     codes = [*SPECIFIC_CODES.values(), *[each.name.lower() for each in ExitCode if each]]
     assert [code for code in codes if f"`{code}`" not in page] == []
@@ -124,12 +124,12 @@ def test_a_bug_is_reported_as_json_and_keeps_its_traceback(bft, client, capfd):
     assert outcome(capfd.readouterr().out) == ("internal", "maybe")
 
 
-def test_a_delete_that_fails_halfway_does_not_deny_its_first_part(bft, client):
+def test_a_partly_completed_delete_is_reported_as_maybe_executed(bft, client):
     client.delete_range.side_effect = [Mock(deleted=1000, next=b"more"), NoQuorum("down")]
     assert outcome(bft("kv", "del", "--prefix", "m", "--json", "--cluster", "nowhere").out) == ("unavailable", "maybe")
 
 
-def test_a_failure_after_the_result_joins_the_same_document(bft, client, tmp_path):
+def test_a_receipt_failure_and_the_write_result_share_one_json_document(bft, client, tmp_path):
     async def without_receipt(write: Any) -> None:
         raise sdk.NoReceipt("too few signatures", await write(client))
 

@@ -48,7 +48,7 @@ def status(replica: int, cluster: str) -> dict[str, Any]:
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("doctor",), ("evidence", "list")], ids=" ".join)
 @pytest.mark.parametrize("lie", LIES)
-def test_a_status_that_makes_no_sense_breaks_no_command_and_steers_no_terminal(bft, cluster, monkeypatch, command, lie):
+def test_a_malformed_status_cannot_break_commands_or_inject_terminal_codes(bft, cluster, monkeypatch, command, lie):
     config = load_cluster(cluster)
     admins = {entry.admin: entry.id for entry in config.replicas}
 
@@ -65,7 +65,7 @@ def test_a_status_that_makes_no_sense_breaks_no_command_and_steers_no_terminal(b
 
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("doctor",), ("evidence", "list")], ids=" ".join)
-def test_an_accusation_that_proves_nothing_accuses_only_who_makes_it(bft, cluster, monkeypatch, command):
+def test_invalid_evidence_is_blamed_on_the_replica_that_presents_it(bft, cluster, monkeypatch, command):
     config = load_cluster(cluster)
     admins = {entry.admin: entry.id for entry in config.replicas}
 
@@ -84,7 +84,7 @@ def test_an_accusation_that_proves_nothing_accuses_only_who_makes_it(bft, cluste
 
 
 @pytest.mark.parametrize("full", [1, 2])
-def test_the_doctor_says_that_the_store_is_nearly_full_when_a_correct_replica_says_so(bft, cluster, monkeypatch, full):
+def test_doctor_reports_a_nearly_full_store_only_if_two_replicas_agree(bft, cluster, monkeypatch, full):
     config = load_cluster(cluster)
     admins = {entry.admin: entry.id for entry in config.replicas}
 
@@ -98,7 +98,7 @@ def test_the_doctor_says_that_the_store_is_nearly_full_when_a_correct_replica_sa
 
 
 @pytest.mark.parametrize("full", [1, 2])
-def test_the_doctor_names_a_quota_that_is_nearly_used_up_when_a_correct_replica_does(bft, cluster, monkeypatch, full):
+def test_doctor_reports_a_nearly_exhausted_quota_only_if_two_replicas_agree(bft, cluster, monkeypatch, full):
     config = load_cluster(cluster)
     admins = {entry.admin: entry.id for entry in config.replicas}
 
@@ -116,7 +116,7 @@ def test_the_doctor_names_a_quota_that_is_nearly_used_up_when_a_correct_replica_
 
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("doctor",)], ids=" ".join)
-def test_a_tenant_that_waits_too_long_is_named_and_a_liars_tenant_is_not(bft, cluster, monkeypatch, command):
+def test_overdue_tenants_are_listed_unless_only_a_faulty_replica_reports_them(bft, cluster, monkeypatch, command):
     config = load_cluster(cluster)
     admins = {entry.admin: entry.id for entry in config.replicas}
 
@@ -133,7 +133,7 @@ def test_a_tenant_that_waits_too_long_is_named_and_a_liars_tenant_is_not(bft, cl
     assert document["overdue"] == {"longest_ms": 92_000, "tenants_ms": {"alice": 92_000}}
 
 
-def test_a_replica_that_claims_a_view_of_its_own_is_not_shown_as_the_primary(bft, cluster, monkeypatch):
+def test_a_replica_cannot_appear_as_primary_by_lying_about_its_view(bft, cluster, monkeypatch):
     config = load_cluster(cluster)
     admins = {entry.admin: entry.id for entry in config.replicas}
 
@@ -146,7 +146,7 @@ def test_a_replica_that_claims_a_view_of_its_own_is_not_shown_as_the_primary(bft
     assert [row[0] for row in rows if row and row[-1] == "primary"] == ["0"]
 
 
-def test_a_replica_names_no_more_peers_than_there_are():
+def test_a_status_listing_too_many_peers_is_rejected():
     with pytest.raises(ValueError, match="peers"):
         read_status(status(3, "c") | {"peers": PEERS * 2}, n=4)
 
@@ -177,12 +177,12 @@ def answering(*pieces: bytes, then: bytes = b"") -> Iterator[Address]:
         listening.close()
 
 
-def test_a_document_is_fetched():
+def test_fetch_json_parses_a_response_that_arrives_in_pieces():
     with answering(b"HTTP/1.1 200 OK\r\nX: y\r\n", b"\r\n{", b'"a": 1}') as address:
         assert fetch_json(address, "/status") == {"a": 1}
 
 
-def test_an_answer_that_goes_on_for_ever_is_given_up():
+def test_fetch_json_aborts_an_endless_response():
     with (
         answering(b"HTTP/1.1 200 OK\r\n\r\n", then=b" ") as address,
         pytest.raises((TimeoutError, ValueError)),
@@ -195,6 +195,6 @@ def test_an_answer_that_goes_on_for_ever_is_given_up():
     [b"", b"\x1b[31m", b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\n" + b"[" * 100_000],
     ids=["nothing", "no HTTP", "no document", "nested"],
 )
-def test_what_is_no_document_is_a_value_error(answer):
+def test_a_malformed_response_raises_a_value_error(answer):
     with answering(answer) as address, pytest.raises(ValueError, match=r"."):
         fetch_json(address, "/status")

@@ -39,7 +39,7 @@ SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
         (["again", "--name", "north", "--keep", "north", "--passphrase"], ExitCode.USAGE, "bft member passphrase"),
     ],
 )
-def test_a_member_that_cannot_be_made_is_refused_and_leaves_no_file(bft, cards, arguments, code, reason):
+def test_invalid_member_init_arguments_are_rejected_without_leaving_files(bft, cards, arguments, code, reason):
     before = sorted(Path().rglob("*"))
     assert reason in refused(bft("member", "init", *arguments), code)
     assert sorted(Path().rglob("*")) == before
@@ -48,7 +48,7 @@ def test_a_member_that_cannot_be_made_is_refused_and_leaves_no_file(bft, cards, 
 # --- cluster found
 
 
-def test_all_members_and_an_outsider_get_the_same_bytes_from_the_cards_in_any_order(bft, cards):
+def test_founding_produces_the_same_cluster_file_regardless_of_card_order(bft, cards):
     for place, directory in enumerate(("north", "south", "east", "west", "auditor")):
         said = found(bft, directory, *cards[place:], *cards[:place])
         assert load_cluster(Path("north")).fingerprint in said
@@ -58,7 +58,7 @@ def test_all_members_and_an_outsider_get_the_same_bytes_from_the_cards_in_any_or
     assert not list(Path("auditor").rglob("*.key"))
 
 
-def test_other_terms_give_another_cluster_and_another_fingerprint(bft, cards):
+def test_a_different_threshold_changes_the_cluster_id_and_fingerprint(bft, cards):
     found(bft, "north", *cards)
     found(bft, "south", *cards, "--threshold", "4")
     north, south = load_cluster(Path("north")), load_cluster(Path("south"))
@@ -75,7 +75,7 @@ def test_other_terms_give_another_cluster_and_another_fingerprint(bft, cards):
         (4, ["--policy", "open.toml"], "can change and delete everything"),
     ],
 )
-def test_founding_says_what_a_single_member_could_do_and_goes_on_only_when_told_to(bft, cards, founders, options, risk):
+def test_founding_with_risky_terms_explains_the_risk_and_requires_confirmation(bft, cards, founders, options, risk):
     Path("open.toml").write_text("access_control = false\n")
     said = refused(bft("cluster", "found", "north", *cards[:founders], *options), ExitCode.CONFIGURATION)
     assert risk in said
@@ -84,12 +84,12 @@ def test_founding_says_what_a_single_member_could_do_and_goes_on_only_when_told_
     found(bft, "north", *cards[:founders], *options, "--anyway")
 
 
-def test_a_card_that_was_altered_on_its_way_is_refused(bft, cards):
+def test_a_card_altered_in_transit_is_rejected(bft, cards):
     Path(cards[1]).write_text(Path(cards[1]).read_text().replace("127.0.0.1", "127.0.0.6"))
     assert "ask south" in refused(bft("cluster", "found", "north", *cards), ExitCode.CONFIGURATION)
 
 
-def test_a_member_notices_a_well_signed_card_of_somebody_else_under_its_name(bft, cards):
+def test_a_validly_signed_card_impersonating_a_member_is_detected(bft, cards):
     bft("member", "init", "impostor", "--name", "north", "--base-port", "1")
     result = bft("cluster", "found", "north", "impostor/north.card", *cards[1:])
     assert "or was modified" in refused(result, ExitCode.CONFIGURATION)
@@ -97,7 +97,7 @@ def test_a_member_notices_a_well_signed_card_of_somebody_else_under_its_name(bft
     assert "the same name" in refused(result, ExitCode.CONFIGURATION)
 
 
-def test_a_card_that_offers_the_replica_of_another_member_is_refused(bft, cards):
+def test_a_card_claiming_the_replica_of_another_member_is_rejected(bft, cards):
     fifth, stolen = Card.load(Path("fifth/fifth.card")), Card.load(Path(cards[3])).replicas
     key = open_key(Path("fifth/administrator.key"))
     Path("stolen.card").write_text(Card.signed(fifth.member, stolen, key, made_ns=1).dump())
@@ -126,7 +126,7 @@ def test_founding_can_be_repeated_until_the_replica_has_run(bft, cards):
 # --- member join
 
 
-def test_a_joining_member_gets_the_clusters_file_and_a_replica_that_waits(bft, cards):
+def test_joining_copies_the_cluster_file_and_configures_a_joining_replica(bft, cards):
     found(bft, "north", *cards)
     assert load_cluster(Path("north")).fingerprint in bft("member", "join", "fifth", "north/cluster.toml").out
     assert Path("fifth/cluster.toml").read_bytes() == Path("north/cluster.toml").read_bytes()
@@ -134,7 +134,7 @@ def test_a_joining_member_gets_the_clusters_file_and_a_replica_that_waits(bft, c
     assert (replica.joins, replica.listen_peer) == (True, Address("127.0.0.1", 5))
 
 
-def test_joining_takes_a_members_directory_and_a_clusters_file(bft, cards):
+def test_joining_requires_a_member_directory_and_a_cluster_file(bft, cards):
     assert "no such file" in refused(bft("member", "join", "fifth", "north/cluster.toml"), ExitCode.ENVIRONMENT)
     found(bft, "north", *cards)
     assert "bft member init" in refused(bft("member", "join", "nobody", "north"), ExitCode.ENVIRONMENT)
@@ -148,7 +148,7 @@ def test_a_founder_does_not_join_its_own_cluster(bft, cards):
 # --- a member's CA
 
 
-def test_a_members_ca_certifies_its_own_names_with_or_without_the_prefix(bft, cards):
+def test_a_member_ca_accepts_client_names_with_or_without_its_prefix(bft, cards):
     for given, name in (("alice", "alice"), ("north/bob", "bob")):
         assert f"client north/{name}:" in bft("ca", "issue", "north", given).out
         issued = Certificate.from_pem(Path(f"north/clients/{name}/client.crt").read_bytes())
@@ -156,7 +156,7 @@ def test_a_members_ca_certifies_its_own_names_with_or_without_the_prefix(bft, ca
 
 
 @pytest.mark.parametrize("command", ["issue", "renew", "revoke"])
-def test_a_members_ca_does_nothing_about_the_name_of_another_member(bft, cards, command):
+def test_a_member_ca_rejects_names_belonging_to_another_member(bft, cards, command):
     found(bft, "north", *cards)
     assert "only certifies names of north" in refused(bft("ca", command, "north", "south/default"), ExitCode.USAGE)
 
@@ -172,7 +172,7 @@ def test_a_member_sees_all_cas_and_only_its_own_certificates(bft, cards):
 # --- keys at rest
 
 
-def test_keys_with_a_passphrase_sign_nothing_without_it_until_it_is_removed(bft, tmp_path, monkeypatch):
+def test_encrypted_keys_require_their_passphrase_until_it_is_removed(bft, tmp_path, monkeypatch):
     north = tmp_path / "north"
     monkeypatch.setenv("BFT_PASSPHRASE", "right")
     assert bft("member", "init", north, "--passphrase").code == ExitCode.OK
@@ -187,7 +187,7 @@ def test_keys_with_a_passphrase_sign_nothing_without_it_until_it_is_removed(bft,
 
 
 @pytest.mark.needs("softhsm2-util", SOFTHSM)
-def test_keys_in_a_token_are_in_no_file_and_sign_only_with_the_pin(tmp_path):
+def test_pkcs11_keys_stay_in_the_token_and_require_the_pin(tmp_path):
     """Uses separate processes, because a process reads the token's configuration only once."""
     (tmp_path / "conf").write_text(f"directories.tokendir = {tmp_path}\nlog.level = ERROR\n")
 
@@ -204,7 +204,7 @@ def test_keys_in_a_token_are_in_no_file_and_sign_only_with_the_pin(tmp_path):
     assert run(*bft, "ca", "issue", "north", "alice").returncode == ExitCode.OK
 
 
-def test_status_and_doctor_name_the_member_of_a_replica_that_does_not_answer(bft, cards):
+def test_status_and_doctor_show_which_member_owns_an_unresponsive_replica(bft, cards):
     found(bft, "north", *cards)
     assert re.search(r"2 +south +127.0.0.1:2 .* no answer", bft("cluster", "status", "north").out)
     assert json.loads(bft("cluster", "status", "north", "--json").out)["replicas"][2]["member"] == "south"
@@ -225,7 +225,7 @@ def test_a_member_cannot_found_a_cluster_without_its_revocation_list(bft, cards)
         assert load_cluster(Path(member)).revocations == (("north", signed),)
 
 
-def test_a_founder_cannot_supply_a_list_for_another_members_ca(bft, cards):
+def test_a_revocation_list_signed_by_another_member_is_rejected(bft, cards):
     Path("north/north.crl").write_bytes(CertificateRegistry(Path("west")).revoke([77]).der)
     assert "not issued by this CA" in bft("cluster", "found", "south", *cards).err
 

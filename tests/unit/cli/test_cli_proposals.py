@@ -33,18 +33,18 @@ def permitting(start: bytes, end: bytes) -> PendingCommand:
     return proposal(CommandKind.POLICY, Policy().change_to(wanted).encode())
 
 
-def test_the_approvers_of_an_upgrade_are_told_that_it_is_irreversible(trade):
+def test_an_upgrade_proposal_warns_that_it_is_irreversible(trade):
     assert "IRREVERSIBLE: a switch to version 1.2 " in summary(proposal(), 0, trade, Policy())
 
 
-def test_what_a_long_key_hides_is_shown_too(trade):
+def test_long_keys_in_a_proposal_are_shown_in_full(trade):
     start, end = b"offer/" + b"x" * 100 + b"a", b"offer/" + b"x" * 100 + b"c"
     shown = summary(permitting(start, end), 0, trade, Policy())
     assert start.decode() in shown
     assert end.decode() in shown
 
 
-def test_a_key_in_a_proposal_steers_no_terminal_and_fakes_no_line(trade):
+def test_a_key_in_a_proposal_cannot_inject_control_codes_or_lines(trade):
     lines = summary(permitting(b"\x1b[2J\n  state: applied", b"\xff"), 0, trade, Policy()).split("\n")
     assert all(line.isprintable() for line in lines)
     assert len(lines) == len(summary(permitting(b"a", b"c"), 0, trade, Policy()).split("\n"))
@@ -60,7 +60,7 @@ def test_a_new_member_is_shown_with_every_key_and_address(trade):
     )
 
 
-def test_another_key_or_threshold_does_not_hide_in_a_card(bft, trade):
+def test_a_proposal_highlights_a_changed_voting_key_or_threshold(bft, trade):
     bft("member", "init", "impostor", "--name", "south", "--base-port", "2")
     change = MemberChange(1, card=Card.load(Path("impostor/south.card")))
     shown = summary(proposal(CommandKind.MEMBERS, change.encode()), 0, trade, Policy())
@@ -69,24 +69,24 @@ def test_another_key_or_threshold_does_not_hide_in_a_card(bft, trade):
     assert "RISK: with a threshold of 1" in shown
 
 
-def test_a_threshold_that_needs_everybody_is_pointed_out(trade):
+def test_a_proposal_warns_about_a_threshold_requiring_all_members(trade):
     assert "lost key would block" in summary(
         proposal(CommandKind.MEMBERS, MemberChange(4).encode()), 0, trade, Policy()
     )
 
 
-def test_a_proposal_tells_what_it_waits_for(trade):
+def test_a_proposal_shows_its_missing_approvals_and_its_deadline(trade):
     assert state(proposal(), 0, trade) == "needs 2 more, until 1970-01-03 02:00:00 UTC"
     assert state(proposal(), 51 * HOUR_NS, trade) == "not approved in time"
 
 
-def test_yes_without_a_proposal_approves_nothing(bft, cluster):
+def test_approve_yes_requires_explicit_proposal_ids(bft, cluster):
     result = bft("approve", "--yes", "--cluster", cluster)
     assert result.code == ExitCode.USAGE
     assert "--yes requires the ids" in result.err
 
 
-def test_only_the_whole_id_names_a_proposal_and_only_an_open_one():
+def test_proposal_lookup_requires_the_full_id_of_an_open_proposal():
     wanted = proposal()
     found = [replace(wanted, command=b"2.1"), wanted]
     assert _find(identifier(wanted), found, 0) is wanted
@@ -97,7 +97,7 @@ def test_only_the_whole_id_names_a_proposal_and_only_an_open_one():
         _find(identifier(wanted), found, 51 * HOUR_NS)
 
 
-def test_a_policy_with_a_mistake_is_refused_before_the_cluster_is_asked(bft, cluster):
+def test_an_invalid_policy_is_rejected_before_the_cluster_is_contacted(bft, cluster):
     (cluster / "policy.toml").write_text('access_control = true\n[grants]\nalice = ["no-such-role"]\n')
     result = bft("policy", "apply", cluster / "policy.toml", "--cluster", cluster)
     assert result.code == ExitCode.CONFIGURATION

@@ -54,14 +54,14 @@ def test_a_receipt_is_verified_with_cluster_toml_alone(bft, cluster, tmp_path):
     assert "and was told     5\n" in result.out
 
 
-def test_a_receipt_as_json(bft, cluster):
+def test_receipt_verify_supports_json_output(bft, cluster):
     found = json.loads(bft("receipt", "verify", write(cluster), "--cluster", cluster, "--json").out)
     assert (found["valid"], found["client"], found["seq"], found["signers"]) == (True, KEY.public.hex(), 5, [0, 1])
     assert (found["result_base64"], found["error"]) == ("BQ==", None)
     assert (found["name"], found["time_ns"]) == (NAME, TIME_NS)
 
 
-def test_an_error_is_shown_as_one(bft, cluster):
+def test_a_receipt_for_a_failed_operation_shows_the_error(bft, cluster):
     file = write(cluster, result=encode_error("bad_key", "too\nlong"))
     assert "told     error bad_key: 'too\\nlong'\n" in bft("receipt", "verify", file, "--cluster", cluster).out
     error = json.loads(bft("receipt", "verify", file, "--cluster", cluster, "--json").out)["error"]
@@ -71,7 +71,7 @@ def test_an_error_is_shown_as_one(bft, cluster):
 @pytest.mark.parametrize(
     "operation", [b"\x1b[31mred", b"\x91" * 900 + b"\x00", b"\x95\x01\xc0\xc2\xa1\x1b\x90", b"x" * 10_000]
 )
-def test_a_strange_operation_reaches_no_terminal_as_it_is(bft, cluster, operation):
+def test_a_malformed_operation_is_escaped_and_truncated_in_the_output(bft, cluster, operation):
     result = bft("receipt", "verify", write(cluster, operation), "--cluster", cluster)
     assert result.code == ExitCode.OK
     assert "\x1b" not in result.out
@@ -88,26 +88,26 @@ def refused(bft, file: Path, cluster: Path) -> str:
 
 
 @pytest.mark.parametrize("damage", [lambda f: f[:-1], lambda f: f + b"x", lambda _: b"", lambda _: b"\xff" * 40])
-def test_a_damaged_file_proves_nothing(bft, cluster, damage):
+def test_a_damaged_receipt_file_is_rejected(bft, cluster, damage):
     file = write(cluster)
     file.write_bytes(damage(file.read_bytes()))
     refused(bft, file, cluster)
 
 
-def test_a_receipt_of_another_cluster_proves_nothing(bft, cluster, tmp_path):
+def test_a_receipt_from_another_cluster_is_rejected(bft, cluster, tmp_path):
     other = tmp_path / "other"
     assert bft("cluster", "init", other, "--replicas", "4", "--base-port", "1").code == ExitCode.OK
     assert "a receipt of cluster" in refused(bft, write(cluster), other)
 
 
-def test_a_forged_receipt_proves_nothing(bft, cluster):
+def test_a_forged_receipt_is_rejected(bft, cluster):
     file = write(cluster)
     receipt = Receipt.load(file)
     replace(receipt, seq=receipt.seq + 1).save(file)
     assert "signed no batch" in refused(bft, file, cluster)
 
 
-def test_a_missing_receipt_is_one_line(bft, cluster, tmp_path):
+def test_a_missing_receipt_file_produces_a_one_line_error(bft, cluster, tmp_path):
     result = bft("receipt", "verify", tmp_path / "none", "--cluster", cluster)
     assert result.code == ExitCode.ENVIRONMENT
     assert result.err == f"error: {tmp_path / 'none'}: No such file or directory\n"
@@ -131,7 +131,7 @@ def write_proof(cluster: Path, key: bytes, *, signers: tuple[int, ...] = (0, 1, 
     return cluster / "p"
 
 
-def test_a_proof_of_what_is_stored_is_verified_as_well(bft, cluster):
+def test_receipt_verify_also_accepts_state_proofs(bft, cluster):
     result = bft("receipt", "verify", write_proof(cluster, b"greeting"), "--cluster", cluster)
     assert (result.code, result.err) == (ExitCode.OK, "")
     assert "replicas 0, 1, 2 of" in result.out
@@ -143,7 +143,7 @@ def test_a_proof_of_what_is_stored_is_verified_as_well(bft, cluster):
     assert (found["valid"], found["seq"], found["value_base64"]) == (True, 128, "aGVsbG8=")
 
 
-def test_a_proof_shows_a_long_value_and_is_refused_without_the_record_of_that_value(bft, cluster):
+def test_a_proof_of_a_long_value_must_include_the_value_record(bft, cluster):
     path = write_proof(cluster, b"greeting", value=b"abc" * 200)
     assert (
         json.loads(bft("receipt", "verify", path, "--cluster", cluster, "--json").out)["value_base64"] == "YWJj" * 200

@@ -118,7 +118,7 @@ def a_segment_that_is_gone(replica_dir: Path) -> None:
     segments.numbered(replica_dir / "data", segments.SEGMENT)[1][1].unlink()
 
 
-def test_repair_finds_a_damaged_block_that_a_start_would_not_read(bft: Callable[..., Any], replica_dir: Path) -> None:
+def test_repair_finds_a_damaged_block_that_startup_would_not_read(bft: Callable[..., Any], replica_dir: Path) -> None:
     in_the_saved_state(replica_dir)
     assert "state: damaged: " in bft("replica", "repair", replica_dir).out
 
@@ -134,7 +134,7 @@ def test_repair_finds_a_damaged_block_that_a_start_would_not_read(bft: Callable[
         (a_segment_that_is_gone, "wal", "missing"),
     ],
 )
-def test_damage_is_named_never_cut_away_and_repaired_on_demand(
+def test_damaged_data_blocks_startup_until_repair_moves_it_aside(
     bft: Callable[..., Any], replica_dir: Path, damage: Callable[[Path], None], part: str, says: str
 ) -> None:
     damage(replica_dir)
@@ -166,7 +166,7 @@ def as_a_newer_version(replica_dir: Path, monkeypatch: pytest.MonkeyPatch) -> No
         write(replica_dir)
 
 
-def test_a_replica_says_in_one_line_that_its_data_has_an_older_format_and_changes_nothing(
+def test_startup_reports_an_older_data_format_without_modifying_any_files(
     cluster: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replica_dir = cluster / "replica-1"
@@ -215,7 +215,7 @@ def with_the_state_of_a_newer_version(replica_dir: Path, monkeypatch: pytest.Mon
         (with_the_state_of_a_newer_version, "has a newer format"),
     ],
 )
-def test_data_of_others_is_refused_and_not_thrown_away_without_force(
+def test_foreign_or_newer_data_is_rejected_and_discarded_only_with_force(
     bft: Callable[..., Any],
     cluster: Path,
     monkeypatch: pytest.MonkeyPatch,

@@ -64,7 +64,7 @@ def test_a_replica_that_never_ran_needs_no_repair(bft, cluster):
     assert (cluster / "replica-1" / "first-start").exists()
 
 
-def test_sound_data_is_left_as_it_is(bft, replica_dir):
+def test_repair_leaves_intact_data_unchanged(bft, replica_dir):
     before = content_of(replica_dir / "data")
     result = bft("replica", "repair", replica_dir)
     assert result.code == ExitCode.OK
@@ -75,7 +75,7 @@ def test_sound_data_is_left_as_it_is(bft, replica_dir):
 
 
 @pytest.mark.parametrize("name", ["base-0000000001", "log-0000000001"])
-def test_a_damaged_wal_is_named_and_set_aside(bft, replica_dir, name):
+def test_a_damaged_wal_is_reported_and_moved_aside(bft, replica_dir, name):
     damage(replica_dir / "data" / name)
     with pytest.raises(DataDirectoryError, match="bft replica repair"):
         open_data(replica_dir)
@@ -89,7 +89,7 @@ def test_a_damaged_wal_is_named_and_set_aside(bft, replica_dir, name):
 
 
 @pytest.mark.parametrize("entry", [WalEntry(RecordType.PREPARED, 1, b"\x90"), WalEntry(99, 1, b"")])
-def test_a_sound_record_of_another_version_is_not_thrown_away(bft, replica_dir, entry):
+def test_an_intact_record_from_another_version_is_not_discarded(bft, replica_dir, entry):
     append(replica_dir, entry)
     result = bft("replica", "repair", replica_dir)
     assert result.code == ExitCode.DATA_DIRECTORY
@@ -97,7 +97,7 @@ def test_a_sound_record_of_another_version_is_not_thrown_away(bft, replica_dir, 
     assert (replica_dir / "data" / "log-0000000001").exists()
 
 
-def test_a_saved_state_that_cannot_be_read_is_damage(bft, replica_dir):
+def test_a_garbled_saved_state_is_reported_as_damaged(bft, replica_dir):
     damage(replica_dir / "data" / "base-0000000001")
     (replica_dir / "data" / "state" / "data.mdb").write_bytes(b"\xff" * 8192)
     found = json.loads(bft("replica", "repair", replica_dir, "--json", "--delete").out)
@@ -106,7 +106,7 @@ def test_a_saved_state_that_cannot_be_read_is_damage(bft, replica_dir):
     assert [path.name for path in (replica_dir / "data").iterdir()] == ["LOCK"]
 
 
-def test_a_saved_state_that_may_not_be_read_is_not_set_aside(bft, replica_dir, monkeypatch):
+def test_repair_keeps_the_saved_state_after_a_permission_error(bft, replica_dir, monkeypatch):
     """A replica that once ran as root leaves intact files that its usual user cannot open."""
     opened = Path.open
 
@@ -122,7 +122,7 @@ def test_a_saved_state_that_may_not_be_read_is_not_set_aside(bft, replica_dir, m
     assert (replica_dir / "data" / "state" / "data.mdb").exists()
 
 
-def test_foreign_data_is_refused_unless_it_is_forced(bft, replica_dir):
+def test_repair_discards_data_from_another_replica_only_with_force(bft, replica_dir):
     toml = replica_dir.parent / "replica-2" / "replica.toml"
     toml.write_text(toml.read_text() + f'\ndata = "{replica_dir / "data"}"\n')
     result = bft("replica", "repair", toml.parent)
@@ -133,7 +133,7 @@ def test_foreign_data_is_refused_unless_it_is_forced(bft, replica_dir):
     assert (replica_dir / "data" / "discarded-1" / "log-0000000001").exists()
 
 
-def test_a_replica_that_runs_is_not_repaired(bft, replica_dir):
+def test_a_running_replica_cannot_be_repaired(bft, replica_dir):
     lock = DirectoryLock.acquire(replica_dir / "data")
     result = bft("replica", "repair", replica_dir, "--force")
     lock.release()

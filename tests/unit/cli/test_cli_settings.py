@@ -38,7 +38,7 @@ def _forget_orders():
     sys.modules.pop("orders_of_founders", None)
 
 
-def test_init_gives_every_copy_of_the_file_the_first_values(bft, tmp_path):
+def test_init_writes_the_initial_settings_to_every_cluster_file(bft, tmp_path):
     options = ("--protocol", "request_timeout_ms=4000", "--protocol", "window=512")
     assert bft("cluster", "init", tmp_path / "c", *options, "--service-option", "history_seconds=60").code == 0
     for config in (load_cluster(tmp_path / "c"), load_replica(tmp_path / "c" / "replica-3", {}).cluster):
@@ -60,12 +60,12 @@ def test_init_gives_every_copy_of_the_file_the_first_values(bft, tmp_path):
         ("--service-option history=1", ExitCode.CONFIGURATION, "unexpected keyword argument 'history'"),
     ],
 )
-def test_init_makes_nothing_with_a_wrong_first_value(bft, tmp_path, options, code, reason):
+def test_init_creates_nothing_if_an_initial_setting_is_invalid(bft, tmp_path, options, code, reason):
     assert reason in refused(bft("cluster", "init", tmp_path / "c", *options.split()), code)
     assert not list(tmp_path.iterdir())
 
 
-def test_the_founders_file_depends_on_the_first_values_and_not_on_their_order(bft, cards):
+def test_the_cluster_id_depends_on_the_initial_settings_but_not_their_order(bft, cards):
     words = ["--protocol=window=512", "--protocol=sessions_max=999"]
     words += ["--service-option=history_seconds=60", "--service-option=leases_per_tenant=500"]
     for member, options in {"north": words, "south": words[::-1], "east": words[1:], "west": words[:-1]}.items():
@@ -76,7 +76,7 @@ def test_the_founders_file_depends_on_the_first_values_and_not_on_their_order(bf
 
 
 @pytest.mark.parametrize("execution", [(), ("--execution", f"{NEWEST}.2")])
-def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_its_release(
+def test_a_founder_without_the_service_code_can_use_its_release_digest_instead(
     bft, cards, tmp_path, monkeypatch, execution
 ):
     with monkeypatch.context() as installed:
@@ -90,7 +90,7 @@ def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_
     assert (f"run the command again with --execution {NEWEST}.2" in told) == (not execution)
 
 
-def test_founders_with_different_releases_get_the_same_file_if_they_specify_the_versions(bft, cards, monkeypatch):
+def test_explicit_versions_let_founders_on_different_releases_produce_the_same_file(bft, cards, monkeypatch):
     with monkeypatch.context() as older:
         older.setattr("bft.ops.founding.new_cluster.NEWEST", 1)
         found(bft, "south", *cards, "--execution", "1.1")
@@ -98,18 +98,18 @@ def test_founders_with_different_releases_get_the_same_file_if_they_specify_the_
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
 
 
-def test_init_begins_with_the_newest_version_also_of_a_service_that_needs_options(bft, tmp_path, monkeypatch):
+def test_init_selects_the_newest_version_of_a_service_with_required_options(bft, tmp_path, monkeypatch):
     install_orders(tmp_path, monkeypatch)
     assert bft("cluster", "init", tmp_path / "c", *OF_ORDERS).code == 0
     assert load_cluster(tmp_path / "c").versions == Versions(NEWEST, 2)
 
 
 @pytest.mark.parametrize("word", ["request_timeout_ms=4s", "history_seconds=-1", "history_seconds=true", "window"])
-def test_set_refuses_what_is_no_number_without_asking_the_cluster(bft, cluster, word):
+def test_settings_set_rejects_invalid_numbers_without_contacting_the_cluster(bft, cluster, word):
     refused(bft("settings", "set", word, "--cluster", cluster), ExitCode.USAGE)
 
 
-def test_a_local_raise_of_the_timeouts_leaves_the_clusters_values_alone_and_has_a_ceiling(cluster):
+def test_the_local_timeout_override_is_bounded_and_leaves_cluster_settings_unchanged(cluster):
     config = load_replica(cluster / "replica-0", {"BFT_TIMEOUT_MIN_MS": "30000"})
     assert (config.timeout_min_ms, config.cluster) == (30_000, load_cluster(cluster))
     with pytest.raises(ConfigurationError, match="at most 3600000"):

@@ -30,14 +30,14 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "arguments", [["--seed", 3], ["--seeds", 2, "-n", 4, "--jobs", 1]], ids=["a seed", "a campaign"]
 )
-def test_a_violation_is_told_and_is_the_exit_code(bft, arguments):
+def test_a_violation_is_printed_and_fails_the_command(bft, arguments):
     result = bft("sim", *arguments)
     assert result.code == ExitCode.FAILED
     assert "two batches at one sequence number" in result.out
 
 
 @pytest.mark.parametrize("form", [[], ["--json"]], ids=["table", "json"])
-def test_an_interrupted_campaign_tells_of_the_seeds_that_it_finished(bft, monkeypatch, form):
+def test_an_interrupted_campaign_reports_the_completed_seeds(bft, monkeypatch, form):
     simulate = simulation.simulate
 
     def interrupted_at_seed_2(options):
@@ -53,7 +53,7 @@ def test_an_interrupted_campaign_tells_of_the_seeds_that_it_finished(bft, monkey
 
 
 @pytest.mark.parametrize(("workers", "later_s"), [(1, 0.0), (3, 0.3)], ids=["while they start", "while they import"])
-def test_ctrl_c_ends_a_campaign_with_one_line(workers, later_s):
+def test_ctrl_c_stops_a_campaign_with_a_one_line_error(workers, later_s):
     command = [sys.executable, "-m", "bft.cli.main", "sim", "--seeds", "500", "--jobs", "2"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as campaign:
         children = Path(f"/proc/{campaign.pid}/task/{campaign.pid}/children")
@@ -88,13 +88,13 @@ def test_the_kind_of_run_can_be_chosen(bft):
         assert bft("sim", "--seeds", 3, "--kind", kind, "--show-options").out.count("timely=True") == count
 
 
-def test_a_timely_run_with_a_family_of_faults_is_refused(bft):
+def test_the_kind_and_family_options_cannot_be_combined(bft):
     result = bft("sim", "--kind", "timely", "--family", "crash")
     assert result.code == ExitCode.USAGE
     assert "--family cannot be used with --kind" in result.err
 
 
-def test_a_replica_misbehaves_as_it_is_told(bft, monkeypatch):
+def test_the_behaviour_option_makes_a_simulated_replica_misbehave(bft, monkeypatch):
     simulate = simulation.simulate
     monkeypatch.setattr(simulation, "simulate", lambda options, *show: simulate(replace(options, requests=10), *show))
     result = bft("sim", "--seed", 1, "-n", 4, "--quiet", "--behaviour", "0=equivocate_split")
@@ -111,7 +111,7 @@ def test_a_replica_misbehaves_as_it_is_told(bft, monkeypatch):
         (["0=silent", "1=silent"], "too many faulty replicas"),
     ],
 )
-def test_a_run_in_which_nothing_could_hold_is_refused(bft, behaviours, says):
+def test_invalid_behaviours_or_too_many_faulty_replicas_are_rejected(bft, behaviours, says):
     result = bft("sim", "--seed", 1, "-n", 4, *(word for text in behaviours for word in ("--behaviour", text)))
     assert result.code == ExitCode.USAGE
     assert says in result.err

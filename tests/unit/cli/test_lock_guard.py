@@ -34,12 +34,12 @@ def running(fifo: tuple[Path, int], start: str) -> GuardedCommand:
     return guarded
 
 
-def test_a_descendant_that_left_the_process_group_is_killed_when_the_holder_is_gone(fifo):
+def test_a_detached_child_process_is_killed_when_the_lock_holder_dies(fifo):
     running(fifo, "setsid").kill()  # closes the pipe, as the holder's death does
     assert os.read(fifo[1], 1) == b""
 
 
-def test_the_command_is_killed_when_the_holder_does_not_extend_the_time(fifo):
+def test_the_command_is_killed_if_its_deadline_is_not_extended(fifo):
     guarded = running(fifo, "setsid")
     guarded.allow(now_s() + 0.05)
     assert guarded.wait() == KILLED
@@ -55,7 +55,7 @@ def test_the_kernel_kills_the_process_group_when_the_guard_is_killed(fifo):
     guarded.kill()
 
 
-def test_a_command_that_does_not_exist_is_named(capfd):
+def test_a_nonexistent_command_is_reported_by_name(capfd):
     guarded = GuardedCommand(["no-such-command"], ENVIRONMENT)
     guarded.allow(now_s() + 100)
     assert guarded.wait() == ExitCode.ENVIRONMENT

@@ -15,25 +15,25 @@ def bundler_of(*sizes: int, operations_max: int = 100, payload: int = 1000) -> t
     return bundler, calls
 
 
-def test_a_bundle_holds_the_oldest_calls_up_to_the_number_allowed():
+def test_a_bundle_holds_the_oldest_calls_up_to_the_operation_limit():
     bundler, calls = bundler_of(1, 1, 1, operations_max=2)
     assert (bundler.take(), bundler.take(), bundler.take()) == (calls[:2], calls[2:], [])
 
 
-def test_writes_that_alternate_with_ordered_reads_take_two_bundles():
+def test_interleaved_writes_and_ordered_reads_are_grouped_into_two_bundles():
     bundler, calls = bundler_of(*[1] * 6)
     for call in calls[1::2]:
         call.kind = RequestKind.QUERY
     assert (bundler.take(), bundler.take(), bundler.take()) == (calls[::2], calls[1::2], [])
 
 
-def test_a_bundle_holds_calls_up_to_the_bytes_allowed():
+def test_a_bundle_holds_calls_up_to_the_byte_limit():
     size = 500 - OPERATION_OVERHEAD_BYTES
     bundler, calls = bundler_of(size, size, 0)
     assert (bundler.take(), bundler.take()) == (calls[:2], calls[2:])
 
 
-def test_after_a_bundle_that_was_too_much_work_the_next_ones_begin_small():
+def test_bundles_shrink_after_a_partial_execution_and_then_grow_again():
     """Otherwise a thousand expensive operations would be sent again for every few that execute."""
     bundler, calls = bundler_of(*[0] * 300, operations_max=100)
     taken = bundler.take()
@@ -43,19 +43,19 @@ def test_after_a_bundle_that_was_too_much_work_the_next_ones_begin_small():
     assert [call for bundle in bundles for call in bundle] == calls[30:]
 
 
-def test_calls_that_are_put_back_keep_to_the_number_allowed():
+def test_requeued_calls_still_respect_the_operation_limit():
     """A receipt shows the whole bundle, so a client may allow one operation to keep the other operations secret."""
     bundler, calls = bundler_of(1, 1, operations_max=1)
     bundler.put_back(bundler.take(), executed=1)
     assert bundler.take() == calls[:1]
 
 
-def test_a_call_larger_than_a_bundle_goes_alone():
+def test_a_call_exceeding_the_bundle_size_is_sent_alone():
     bundler, calls = bundler_of(1, 5000, 1)
     assert [bundler.take() for _ in calls] == [[call] for call in calls]
 
 
-def test_a_cancelled_call_is_never_taken():
+def test_a_cancelled_call_is_never_bundled():
     bundler, calls = bundler_of(1, 1)
     waiter = calls[0].waiter = Waiter()
     waiter.cancelled = True
@@ -64,7 +64,7 @@ def test_a_cancelled_call_is_never_taken():
     assert bundler.take() == []
 
 
-def test_expired_calls_leave_and_the_others_stay_in_order():
+def test_expired_calls_are_removed_and_the_rest_stay_queued():
     bundler, calls = bundler_of(1, 1, 1)
     assert list(bundler.expired(9.0)) == []
     assert list(bundler.expired(11.0)) == calls[:2]
@@ -83,7 +83,7 @@ def test_a_few_large_cancelled_calls_do_not_pile_up():
     assert bundler.take() == calls
 
 
-def test_calls_that_were_given_up_do_not_pile_up_until_their_deadline():
+def test_many_cancelled_calls_are_purged_before_their_deadline():
     """This happens during an outage, when callers have shorter timeouts than the client."""
     bundler, calls = bundler_of(1)
     for _ in range(5000):

@@ -21,7 +21,7 @@ FALSE = (
 
 
 @given(data=st.data(), n=st.sampled_from([4, 5, 6, 7, 10, 13]))
-def test_f_faulty_replicas_get_no_outcome_accepted_with_any_replies_in_any_order(data, n):
+def test_f_faulty_replicas_cannot_make_the_client_accept_a_false_outcome(data, n):
     quorums = Quorums.of(n)
     replicas = data.draw(st.permutations(range(n)))
     liars, honest = replicas[: quorums.f], replicas[quorums.f :]
@@ -34,7 +34,7 @@ def test_f_faulty_replicas_get_no_outcome_accepted_with_any_replies_in_any_order
 
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7, 10, 13])
-def test_the_outcome_is_accepted_with_the_vote_of_replica_f_plus_one_and_not_before(n):
+def test_an_outcome_is_accepted_after_exactly_f_plus_one_matching_replies(n):
     quorums = Quorums.of(n)
     collector = ReplyCollector(REQUEST, quorums)
     votes = [collector.add(replica, reply_of(TRUE, replica)) for replica in range(quorums.weak)]
@@ -44,12 +44,12 @@ def test_the_outcome_is_accepted_with_the_vote_of_replica_f_plus_one_and_not_bef
     assert sorted(reply.result.message.replica for reply in accepted.replies) == list(range(quorums.weak))
 
 
-def test_a_replica_has_one_vote_however_often_it_replies():
+def test_repeated_replies_from_one_replica_count_as_one_vote():
     collector = ReplyCollector(REQUEST, Quorums.of(4))
     assert [collector.add(2, reply_of(TRUE, 2)) for _ in range(10)] == [None] * 10
 
 
-def test_a_replica_does_not_vote_in_the_name_of_another():
+def test_a_replica_cannot_vote_on_behalf_of_another():
     collector = ReplyCollector(REQUEST, Quorums.of(4))
     collector.add(0, reply_of(TRUE, 0))
     assert collector.add(0, reply_of(TRUE, 1)) is None
@@ -68,12 +68,12 @@ def test_a_replica_does_not_vote_in_the_name_of_another():
         replace(TRUE, results=(*TRUE.results, b"\0")),
     ],
 )
-def test_an_outcome_of_something_else_is_no_vote(other):
+def test_replies_that_do_not_match_the_request_are_ignored(other):
     collector = ReplyCollector(REQUEST, Quorums.of(4))
     assert [collector.add(replica, reply_of(other, replica)) for replica in range(4)] == [None] * 4
 
 
-def test_a_replica_that_saw_a_request_ordered_twice_votes_for_what_it_says_last():
+def test_only_the_latest_reply_from_each_replica_counts():
     first, second = (replace(FALSE[2], seq=seq) for seq in (5, 6))
     collector = ReplyCollector(REQUEST, Quorums.of(4))
     collector.add(0, reply_of(first, 0))
@@ -83,7 +83,7 @@ def test_a_replica_that_saw_a_request_ordered_twice_votes_for_what_it_says_last(
 
 
 @given(data=st.data(), n=st.sampled_from([4, 7, 10]))
-def test_f_liars_steer_the_view_neither_above_nor_below_what_a_correct_replica_reached(data, n):
+def test_faulty_replicas_cannot_skew_the_view_tracked_by_the_client(data, n):
     quorums = Quorums.of(n)
     views = ViewTracker(quorums)
     for liar in range(quorums.f):

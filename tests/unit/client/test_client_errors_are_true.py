@@ -11,18 +11,18 @@ from bft.client._errors import ResultLost
 from bft.errors import Overloaded, SessionLost, Timeout
 from bft.protocol.messages import Authenticated, Outcome, ReplyStatus, Request, RequestKind
 from bft.service.results import encode_ok
-from tests.unit.client.world import Waiter, World, outcome_of
+from tests.unit.client.world import ScriptedClient, Waiter, outcome_of
 
 LIAR = 3
 SECONDS = 200.0
 
 
-class Cluster:
+class UnreliableReplicas:
     """Orders each request that reaches a correct replica, perhaps twice, and evicts a session now and then."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
-        self.world = World(bundles_max=2, bundle_operations_max=3)
+        self.world = ScriptedClient(bundles_max=2, bundle_operations_max=3)
         self.events: list[tuple[float, int, int, Authenticated[Request] | Outcome | None]] = []
         self.order = count()
         self.sessions: dict[int, dict[int, Outcome]] = {}
@@ -95,8 +95,8 @@ class Cluster:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_call_executes_at_most_once_and_its_error_says_truly_whether_it_did(seed: int) -> None:
-    cluster = Cluster(seed)
+def test_calls_execute_at_most_once_and_errors_report_execution_accurately(seed: int) -> None:
+    cluster = UnreliableReplicas(seed)
     world, chance = cluster.world, cluster.chance
     calls: dict[bytes, Waiter] = {}
     for number in range(40):

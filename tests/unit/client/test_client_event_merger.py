@@ -27,7 +27,7 @@ def merger(since: int = 1, n: int = 4) -> EventMerger[Change]:
     return EventMerger(Quorums.of(n), since)
 
 
-def test_an_event_is_believed_when_two_of_four_replicas_say_that_it_comes_next():
+def test_an_event_is_accepted_when_two_of_four_replicas_report_it_next():
     merging = merger()
     assert merging.add(0, 1, *answer(put(5), following=9)) == []
     assert merging.add(2, 1, *answer(put(5), put(7), following=8)) == changes(put(5))
@@ -35,7 +35,7 @@ def test_an_event_is_believed_when_two_of_four_replicas_say_that_it_comes_next()
     assert merging.position == 8
 
 
-def test_a_replica_alone_injects_nothing():
+def test_a_single_replica_cannot_inject_an_event():
     merging = merger()
     lie = put(3, value=b"lie")
     assert merging.add(0, 1, *answer(lie, following=9)) == []
@@ -44,21 +44,21 @@ def test_a_replica_alone_injects_nothing():
     assert merging.wants(0)
 
 
-def test_an_event_with_another_content_is_another_event():
+def test_events_with_the_same_revision_but_different_values_do_not_match():
     merging = merger()
     merging.add(0, 1, *answer(put(5, value=b"lie"), following=6))
     assert merging.add(1, 1, *answer(put(5), following=6)) == []
     assert merging.add(2, 1, *answer(put(5), following=6)) == changes(put(5))
 
 
-def test_a_replica_alone_hides_nothing():
+def test_a_single_replica_cannot_hide_an_event():
     merging = merger()
     assert merging.add(0, 1, *answer(following=1000)) == []
     assert merging.add(1, 1, *answer(put(5), following=6)) == []
     assert merging.add(2, 1, *answer(put(5), following=6)) == changes(put(5))
 
 
-def test_part_of_what_one_operation_changed_is_not_believed():
+def test_an_incomplete_set_of_events_for_one_revision_is_not_accepted():
     merging = merger()
     merging.add(0, 1, *answer(put(5, b"a"), following=6))
     both = (put(5, b"a"), put(5, b"b"))
@@ -66,7 +66,7 @@ def test_part_of_what_one_operation_changed_is_not_believed():
     assert merging.add(2, 1, *answer(*both, following=6)) == [Change(5, both)]
 
 
-def test_where_nothing_happens_the_position_follows_what_two_replicas_say():
+def test_an_idle_watch_advances_to_the_position_that_two_replicas_confirm():
     merging = merger()
     merging.add(0, 1, *answer(following=10**18))
     assert merging.position == 1
@@ -77,14 +77,14 @@ def test_where_nothing_happens_the_position_follows_what_two_replicas_say():
     assert merging.ask(1) == 50
 
 
-def test_no_more_than_one_answer_of_a_replica_is_held():
+def test_at_most_one_answer_per_replica_is_buffered():
     merging = merger()
     merging.add(0, 1, *answer(put(5), following=6))
     assert not merging.wants(0)
     assert merging.wants(1)
 
 
-def test_an_old_answer_adds_nothing():
+def test_a_late_answer_does_not_repeat_delivered_events():
     merging = merger()
     for replica in (0, 1):
         merging.add(replica, 1, *answer(put(5), following=6))
@@ -97,14 +97,14 @@ def test_an_old_answer_adds_nothing():
     [answer(put(5), put(4), following=6), answer(put(5), put(6), put(5), following=7), answer(put(6), following=6),
      answer(put(2), following=6), answer(following=2)],
 )  # fmt: skip
-def test_an_answer_that_no_correct_replica_gives_is_refused(wrong):
+def test_an_answer_with_misordered_or_out_of_range_revisions_is_rejected(wrong):
     merging = merger(3)
     with pytest.raises(ValueError, match=r"out of order|ends before"):
         merging.add(0, 3, *wrong)
     assert merging.wants(0)
 
 
-def test_that_events_are_gone_is_believed_of_three_of_four():
+def test_a_compaction_is_accepted_once_three_of_four_replicas_report_it():
     merging = merger()
     for replica, oldest in ((0, 10**9), (1, 40)):
         merging.on_compacted(replica, 1, oldest)
@@ -113,7 +113,7 @@ def test_that_events_are_gone_is_believed_of_three_of_four():
     assert merging.compacted == 41
 
 
-def test_votes_for_an_earlier_position_do_not_count_for_this_one():
+def test_compaction_reports_for_an_earlier_position_are_ignored():
     merging = merger()
     merging.on_compacted(0, 1, 40)
     merging.on_compacted(1, 1, 40)
@@ -126,7 +126,7 @@ def test_votes_for_an_earlier_position_do_not_count_for_this_one():
 
 
 @pytest.mark.parametrize("early", [answer(put(5), following=9), answer(following=9)])
-def test_a_replica_that_answered_before_the_events_were_gone_is_asked_again(early):
+def test_a_replica_that_answered_before_a_compaction_is_asked_again(early):
     """Otherwise a watch waits for ever when one replica is down, one answered early and two have compacted since."""
     merging = merger()
     merging.add(0, 1, *early)
@@ -138,7 +138,7 @@ def test_a_replica_that_answered_before_the_events_were_gone_is_asked_again(earl
     assert merging.compacted == 40
 
 
-def test_events_that_only_some_have_forgotten_still_come_from_the_others():
+def test_events_compacted_by_some_replicas_are_still_delivered_by_the_others():
     merging = merger()
     merging.add(0, 1, *answer(put(5), following=9))
     for replica in (1, 2):
@@ -150,7 +150,7 @@ def test_events_that_only_some_have_forgotten_still_come_from_the_others():
 
 @pytest.mark.parametrize("seed", range(40))
 @pytest.mark.parametrize("n", [4, 6, 7])
-def test_the_merged_changes_are_the_whole_history_whatever_f_replicas_say(seed, n):
+def test_the_merged_history_is_complete_and_correct_despite_f_faulty_replicas(seed, n):
     rng = random.Random(seed)
     revisions = sorted(rng.sample(range(1, 400), 60))
     history = [put(revision, b"%d" % part) for revision in revisions for part in range(rng.choice((1, 1, 2)))]

@@ -75,13 +75,13 @@ def _replica_0_is_designated_and_no_attempt_times_out(monkeypatch):
     monkeypatch.setattr(_fast_reads, "TIMEOUT_S", 600)
 
 
-async def test_the_reads_of_one_turn_travel_in_one_query():
+async def test_concurrent_reads_are_sent_in_one_query():
     replicas = Replicas()
     assert await replicas.results(b"a", b"b", b"c") == [b"a", b"b", b"c"]
     assert [len(queries) for queries in replicas.queries] == [1, 1, 1, 1]
 
 
-async def test_reads_gather_while_the_most_queries_are_in_flight():
+async def test_reads_are_queued_and_batched_at_the_in_flight_query_limit():
     replicas = Replicas(*[silent] * 4)
     reads = []
     for _ in range(FLIGHTS_MAX + 10):
@@ -94,12 +94,12 @@ async def test_reads_gather_while_the_most_queries_are_in_flight():
     assert [len(query.operations) for query in replicas.queries[0]] == [*[1] * FLIGHTS_MAX, 10]
 
 
-async def test_no_query_exceeds_the_limits_and_a_read_that_fits_in_none_is_ordered():
+async def test_queries_respect_the_size_limits_and_oversized_reads_fall_back_to_ordering():
     fitting = [b"a"] * (QUERY_OPERATIONS + 1) + [bytes(QUERY_BYTES)] * 2
     assert await Replicas().results(*fitting, bytes(QUERY_BYTES + 1)) == [*fitting, None]
 
 
-async def test_the_reads_that_the_answers_left_out_are_sent_again_however_many_attempts_that_takes():
+async def test_reads_omitted_from_answers_are_resent_beyond_the_attempt_limit():
     operations = [b"%d" % number for number in range(3 * ATTEMPTS_MAX)]
     assert await Replicas(*[echoing(results_max=1)] * 4).results(*operations) == operations
 
@@ -111,14 +111,14 @@ async def test_one_replica_sends_a_large_result_and_the_others_digests():
 
 
 @pytest.mark.parametrize("fault", [silent, echoing(suffix=b"lie"), echoing(results_max=1)])
-async def test_a_faulty_designated_replica_costs_one_more_attempt_once(fault):
+async def test_a_faulty_designated_replica_causes_only_one_retry(fault):
     replicas = Replicas(fault)
     for _ in range(5):
         assert await replicas.results(b"a", LARGE) == [b"a", LARGE]
     assert [query.in_full for query in replicas.queries[1]] == [False, *[True] * 5]
 
 
-async def test_a_large_result_that_comes_soon_after_the_digests_is_not_asked_for_again():
+async def test_a_large_result_arriving_shortly_after_its_digests_is_not_requested_again():
     replicas = Replicas(silent)
     replicas.delays_s[1:] = [0.3] * 3
     reading = replicas.read(LARGE)
@@ -128,13 +128,13 @@ async def test_a_large_result_that_comes_soon_after_the_digests_is_not_asked_for
     assert len(replicas.queries[1]) == 1
 
 
-async def test_a_silent_replica_is_never_waited_for_when_the_others_disagree(monkeypatch):
+async def test_a_disputed_read_is_retried_without_waiting_for_a_silent_replica(monkeypatch):
     monkeypatch.setattr(DeadlineTimer, "set", lambda *_: None)
     replicas = Replicas(silent, echoing(6), *[lambda query: echoing(4 + query.nonce)(query)] * 2)
     assert await replicas.results(b"a") == [b"a"]
 
 
-async def test_a_late_answer_to_an_earlier_attempt_outvotes_a_quick_liar():
+async def test_a_late_answer_to_an_earlier_attempt_outvotes_a_faulty_replica():
     replicas = Replicas(silent, lambda query: echoing(2**60)(query) if query.nonce == 1 else None)
     reading = replicas.read(b"a")
     await until(lambda: len(replicas.queries[0]) == 2)
@@ -142,7 +142,7 @@ async def test_a_late_answer_to_an_earlier_attempt_outvotes_a_quick_liar():
     assert await reading == (b"a", 5)
 
 
-async def test_a_later_attempt_has_only_the_undecided_reads_and_each_gets_its_own_result():
+async def test_a_retry_contains_only_the_undecided_reads():
     def differing(replica: int) -> Behaviour:
         return lambda query: QueryAnswer(1, 5, (b"a", b"%d" % replica)) if query.nonce == 1 else echoing()(query)
 
@@ -151,7 +151,7 @@ async def test_a_later_attempt_has_only_the_undecided_reads_and_each_gets_its_ow
     assert replicas.queries[0][1].operations == (b"b",)
 
 
-async def test_a_read_goes_to_a_replica_that_was_still_being_dialled():
+async def test_a_pending_read_is_sent_to_a_replica_once_it_connects():
     replicas = Replicas()
     replicas.dialling = {0, 1}
     reading = replicas.read(b"a")
@@ -161,7 +161,7 @@ async def test_a_read_goes_to_a_replica_that_was_still_being_dialled():
     assert await reading == (b"a", 5)
 
 
-async def test_after_a_flight_that_failed_reads_are_ordered_at_once_for_a_while(monkeypatch):
+async def test_fast_reads_are_suspended_for_a_while_after_a_query_times_out(monkeypatch):
     monkeypatch.setattr(_fast_reads, "TIMEOUT_S", 0.05)
     replicas = Replicas(silent, silent)
     assert await replicas.results(b"a") == [None]
@@ -180,13 +180,13 @@ async def test_replicas_that_were_behind_are_asked_again():
     assert len(replicas.queries[1]) == 2
 
 
-async def test_a_read_on_which_the_replicas_keep_disagreeing_is_ordered_without_a_timeout():
+async def test_persistent_disagreement_falls_back_to_an_ordered_read_without_waiting():
     replicas = Replicas(*[echoing(suffix=b"%d" % replica) for replica in range(4)])
     assert await replicas.results(b"a") == [None]
     assert len(replicas.queries[0]) == ATTEMPTS_MAX
 
 
-async def test_a_read_is_ordered_without_a_timeout_when_no_quorum_is_connected():
+async def test_reads_immediately_fall_back_to_ordering_when_no_quorum_is_connected():
     replicas = Replicas(silent, silent)
     reading = replicas.read(b"a")
     await asyncio.sleep(0)
@@ -197,14 +197,14 @@ async def test_a_read_is_ordered_without_a_timeout_when_no_quorum_is_connected()
     assert await replicas.results(b"a") == [None]
 
 
-async def test_when_no_quorum_answers_in_time_the_reads_that_wait_are_ordered_too(monkeypatch):
+async def test_queued_reads_also_fall_back_to_ordering_when_a_query_times_out(monkeypatch):
     monkeypatch.setattr(_fast_reads, "TIMEOUT_S", 0.01)
     replicas = Replicas(silent, silent)
     assert set(await replicas.results(*[b"a"] * 5 * QUERY_OPERATIONS)) == {None}
     assert len(replicas.queries[0]) == FLIGHTS_MAX
 
 
-async def test_a_read_with_little_time_is_ordered_while_the_others_of_its_flight_go_on():
+async def test_a_short_deadline_on_one_read_does_not_affect_other_batched_reads():
     replicas = Replicas(silent, silent)
     patient, hurried = replicas.read(b"a"), replicas.read(b"b", asyncio.get_running_loop().time() + 0.01)
     assert await hurried is None
@@ -212,7 +212,7 @@ async def test_a_read_with_little_time_is_ordered_while_the_others_of_its_flight
     assert await patient == (b"a", 5)
 
 
-async def test_a_cancelled_read_harms_no_other():
+async def test_cancelling_a_read_does_not_affect_other_reads():
     replicas = Replicas()
     unsent, sent, kept = [replicas.read(operation) for operation in (b"a", b"b", b"c")]
     unsent.cancel()
@@ -222,7 +222,7 @@ async def test_a_cancelled_read_harms_no_other():
     assert replicas.queries[0][0].operations == (b"b", b"c")
 
 
-async def test_answers_of_the_old_epoch_decide_no_read_in_the_next():
+async def test_answers_from_the_previous_epoch_cannot_complete_a_read():
     replicas = Replicas()
     reading = replicas.read(b"a")
     await asyncio.sleep(0)
@@ -230,7 +230,7 @@ async def test_answers_of_the_old_epoch_decide_no_read_in_the_next():
     assert await reading is None
 
 
-async def test_a_read_that_reveals_a_rolled_back_cluster_does_not_wait_for_ever():
+async def test_a_read_that_detects_a_cluster_rollback_does_not_hang():
     """Regression: the answer that revealed the rollback also decided the read, which then never finished."""
     replicas = Replicas()
     replicas.seen.on_accepted(33)

@@ -27,7 +27,7 @@ async def test_a_slot_goes_to_the_call_that_has_waited_longest():
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["cancelled first", "served first"])
-async def test_a_call_that_is_cancelled_just_when_its_turn_comes_passes_the_slot_on(order):
+async def test_a_slot_granted_to_a_cancelled_call_passes_to_the_next_call(order):
     limit, (first, second) = await reached_limit(2)
     for step in (first.cancel, limit.release)[::order]:
         step()
@@ -36,7 +36,7 @@ async def test_a_call_that_is_cancelled_just_when_its_turn_comes_passes_the_slot
     assert [limit.try_acquire(), limit.try_acquire()] == [True, False]
 
 
-async def test_a_call_that_gets_no_slot_in_time_was_not_sent_and_is_forgotten():
+async def test_a_call_that_times_out_waiting_for_a_slot_leaves_the_queue():
     limit, _ = await reached_limit(0)
     with pytest.raises(Timeout) as raised:
         await limit.acquire(asyncio.get_running_loop().time())

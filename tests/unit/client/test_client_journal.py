@@ -50,37 +50,37 @@ async def read(replicas: Sequence[Replica], since: int | None = 1) -> list[int]:
     return [entry.seq for entry in found]
 
 
-async def test_the_iteration_begins_at_any_batch(history):
+async def test_iteration_can_start_at_any_batch(history):
     assert await read(history.replicas(), 45) == ALL[44:]
 
 
-async def test_without_a_beginning_the_iteration_begins_with_the_oldest_batch_that_any_replica_keeps(history):
+async def test_iteration_defaults_to_the_oldest_batch_that_any_replica_keeps(history):
     assert await read([*history.replicas(129)[:3], Replica(history, 65)], None) == ALL[64:]
 
 
-async def test_an_old_checkpoint_of_one_replica_does_not_end_the_iteration_early(history):
+async def test_an_old_checkpoint_from_one_replica_does_not_end_iteration_early(history):
     assert await read([Replica(history, last=32), *history.replicas()[1:]]) == ALL
 
 
-async def test_the_claim_to_have_only_later_segments_makes_no_gap_while_another_replica_has_them(history):
+async def test_no_gap_is_reported_while_one_replica_still_has_the_old_segments(history):
     assert await read([*history.replicas(193)[:3], Replica(history)]) == ALL
 
 
-async def test_a_replica_that_lags_still_gives_the_old_segments_that_only_it_has(history):
+async def test_old_segments_are_read_from_a_lagging_replica_if_necessary(history):
     assert await read([*history.replicas(65)[:3], Replica(history, last=96)]) == ALL
 
 
-async def test_a_gap_says_where_to_resume_and_which_replica_was_down(history):
+async def test_a_gap_error_reports_the_resume_point_and_the_unreachable_replica(history):
     with pytest.raises(JournalGap, match=r"batches 10 to 64 .*: replica 0: is down") as raised:
         await read([Down(history), *history.replicas(65)[1:]], 10)
     assert (raised.value.since, raised.value.resume) == (10, 65)
 
 
-async def test_a_checkpoint_that_one_replica_signed_alone_counts_for_nothing(history, other):
+async def test_a_checkpoint_signed_by_only_one_replica_is_ignored(history, other):
     assert await read([Replica(other, signers=[0]), *history.replicas(last=128)[1:]]) == ALL[:128]
 
 
-async def test_entries_of_another_history_are_not_taken_under_the_true_checkpoint(history, other):
+async def test_entries_that_do_not_match_the_signed_checkpoint_are_rejected(history, other):
     liar = Replica(other)
     liar.signed = history.note(256)
     assert await read([liar, *history.replicas()[1:]]) == ALL
@@ -92,7 +92,7 @@ async def test_entries_of_another_history_are_not_taken_under_the_true_checkpoin
     [lambda data: data[:-1] + b"!", lambda data: data[:1], lambda data: data + b"!", lambda _: b""],
     ids=["changed", "trickled", "too long", "withheld"],
 )
-async def test_a_replica_with_wrong_records_loses_its_turn(history, forge):
+async def test_the_reader_switches_replicas_after_receiving_invalid_records(history, forge):
     class Forger(Replica):
         async def chunk(self, first: int, offset: int) -> bytes:
             return bytes(forge(await super().chunk(first, offset)))
@@ -106,17 +106,17 @@ class WithoutRecords(Replica):
         return b""
 
 
-async def test_old_entries_without_their_records_do_not_keep_the_reader_from_later_batches(history):
+async def test_old_entries_with_missing_records_do_not_block_reading_later_batches(history):
     assert await read([WithoutRecords(history), *history.replicas(65)[1:]], None) == ALL[64:]
 
 
-async def test_old_entries_without_their_records_do_not_hide_a_gap_from_a_follower(history):
+async def test_old_entries_with_missing_records_do_not_hide_a_gap_when_following(history):
     with pytest.raises(JournalGap, match="batches 10 to 64"):
         await asyncio.wait_for(anext(batches([WithoutRecords(history), *history.replicas(65)[1:]], 10, follow=True)), 5)
 
 
 @pytest.mark.parametrize("answer", [(b"\xc1", b""), None], ids=["garbage", "an earlier segment"])
-async def test_a_replica_with_useless_heads_does_not_hold_the_reader_up(history, answer):
+async def test_a_replica_sending_invalid_segment_heads_does_not_stall_the_reader(history, answer):
     class Babbler(Replica):
         async def head(self, seq: int, size: int) -> tuple[bytes, bytes]:
             return answer or await super().head(1, size)
@@ -124,7 +124,7 @@ async def test_a_replica_with_useless_heads_does_not_hold_the_reader_up(history,
     assert await read([Babbler(history), *history.replicas()[1:]]) == ALL
 
 
-async def test_a_replica_that_never_answers_the_survey_is_not_waited_for(history):
+async def test_the_reader_does_not_wait_for_a_silent_replica(history):
     class Silent(Replica):
         async def note(self) -> bytes:
             return await asyncio.Future()
@@ -133,7 +133,7 @@ async def test_a_replica_that_never_answers_the_survey_is_not_waited_for(history
     assert not silent.asked
 
 
-async def test_a_slow_replica_gets_no_more_than_its_share_of_the_time(history, monkeypatch):
+async def test_the_reader_stops_using_a_slow_replica(history, monkeypatch):
     clock = [0.0]
     monkeypatch.setattr(_journal, "time", SimpleNamespace(monotonic=lambda: clock[0]))
 
@@ -146,7 +146,7 @@ async def test_a_slow_replica_gets_no_more_than_its_share_of_the_time(history, m
     assert slow.asked == 1
 
 
-async def test_the_answer_of_a_single_replica_does_not_pass_for_the_end_of_the_journal(history):
+async def test_a_single_replica_cannot_determine_where_the_journal_ends(history):
     with pytest.raises(NoQuorum, match="too few replicas reported"):
         await read([Down(history), Down(history), Down(history), Replica(history, last=32)])
 
@@ -156,23 +156,23 @@ class Refusing(Down):
         raise AccessDenied("no right")
 
 
-async def test_it_takes_f_plus_one_replicas_to_refuse_a_reader(history):
+async def test_access_is_denied_only_if_f_plus_one_replicas_deny_it(history):
     assert await read([Refusing(history), *history.replicas()[1:]]) == ALL
     with pytest.raises(NotAuthorised, match="replicas 0, 1: no right"):
         await read([Refusing(history), Refusing(history), *history.replicas()[2:]])
 
 
-async def test_the_reader_follows_a_change_of_the_members(history):
+async def test_the_reader_continues_across_a_membership_change(history):
     changed = History(history.world, 256, epochs=with_west_replaced(history.world))
     assert await read(changed.replicas(signers=(2, 3))) == ALL
 
 
-async def test_two_signed_roots_of_one_size_end_the_iteration(history, other):
+async def test_conflicting_signed_roots_for_the_same_journal_size_fail_verification(history, other):
     with pytest.raises(VerificationFailed, match="two histories of the first 256"):
         await read([Replica(other), *history.replicas()[1:]])
 
 
-async def test_a_follower_notices_that_the_replicas_rewrote_what_it_has_read(history, other):
+async def test_a_following_reader_detects_rewritten_history(history, other):
     replicas = history.replicas(last=64)
     async with aclosing(batches(replicas, follow=True)) as following:
         assert [(await anext(following)).entry.seq for _ in range(64)] == ALL[:64]

@@ -88,29 +88,29 @@ def in_turn(*answers: Any) -> Callable[[Any], Any]:
     return lambda _: left.pop(0) if len(left) > 1 else left[0]
 
 
-async def test_one_replica_is_asked_if_its_receipt_holds(world):
+async def test_only_one_replica_is_asked_if_its_receipt_is_valid(world):
     replicas = Replicas(world, *[world.event()] * 4)
     assert (await replicas.event(), replicas.asked) == (world.event(), [0])
 
 
 @pytest.mark.parametrize("lie", [*Unproven, 99, None, b"", b"garbage"])
-async def test_the_only_replica_with_a_journal_is_heard_after_a_liar(world, lie):
+async def test_a_faulty_replica_cannot_block_a_receipt_that_only_one_replica_has(world, lie):
     assert await Replicas(world, lie, NOT_KEPT, NOT_KEPT, world.event()).event() == world.event()
 
 
-async def test_a_true_receipt_of_something_else_and_a_forged_one_are_passed_over(world):
+async def test_forged_and_unrelated_receipts_are_skipped(world):
     others = [world.event(PAID._replace(offset=7).leaf), world.event(PAID._replace(topic=b"x").leaf)]
     replicas = Replicas(world, *others, world.event(signers=(2,)), world.event())
     assert await replicas.event(prefix=b"entries/") == world.event()
 
 
-async def test_only_the_present_replicas_count_and_the_client_adds_the_proofs_of_their_epoch(world):
+async def test_the_client_requires_a_current_epoch_receipt_and_attaches_the_epoch_proofs(world):
     present = world.event(epoch=3, size=400)
     replicas = Replicas(world, world.event(), *[replace(present, provenance=Provenance("", 0))] * 3, epoch=3)
     assert (await replicas.event()).verify(world.configs[0]).epoch == 3
 
 
-async def test_a_receipt_that_comes_late_still_counts(world):
+async def test_a_late_receipt_is_still_accepted(world):
     replicas = Replicas(world, world.event(), None, None, None)
     replicas.delay_s = 0.1
     assert await replicas.event() == world.event()
@@ -126,7 +126,7 @@ async def test_a_receipt_that_comes_late_still_counts(world):
         ((DENIED, NOT_HAPPENED, NOT_HAPPENED, NOT_HAPPENED), bft.ApplicationError, "has not reached offset 6"),
     ],
 )
-async def test_a_liar_does_not_change_the_reason(world, answers, error, text):
+async def test_a_faulty_replica_cannot_change_the_reported_refusal_reason(world, answers, error, text):
     with pytest.raises(error, match=text):
         await Replicas(world, *answers).event()
 
@@ -139,18 +139,18 @@ async def test_a_liar_does_not_change_the_reason(world, answers, error, text):
         ((NOT_HAPPENED, NOT_HAPPENED, NOT_SIGNED, None), bft.NoQuorum, "replicas 0, 1: has not reached that point"),
     ],
 )
-async def test_without_a_quorum_of_refusals_the_client_asks_until_its_timeout(world, answers, error, text):
+async def test_the_client_retries_until_timeout_unless_a_quorum_refuses(world, answers, error, text):
     with pytest.raises(error, match=text):
         await Replicas(world, *answers).event(timeout=0.5)
 
 
-async def test_the_only_replica_with_a_journal_may_see_the_checkpoint_last(world):
+async def test_the_client_waits_for_the_only_journal_holder_to_see_the_checkpoint(world):
     keeper = in_turn(NOT_SIGNED, world.event())
     assert await Replicas(world, keeper, NOT_KEPT, NOT_KEPT, NOT_KEPT).event() == world.event()
 
 
 @pytest.mark.parametrize(("waiting", "hurries"), [(1, 0), (2, 1)])
-async def test_the_cluster_is_hurried_once_and_not_on_one_replicas_word(world, waiting, hurries):
+async def test_one_early_checkpoint_is_requested_only_if_two_replicas_are_waiting(world, waiting, hurries):
     deadlines: list[float] = []
 
     async def hurry(deadline: float) -> None:
@@ -168,13 +168,13 @@ def serving(*receipts: bft.Receipt) -> Callable[[Any], Any]:
     return lambda question: receipts[len(question.known) // 32] if len(question.known) < 32 * len(receipts) else DENIED
 
 
-async def test_a_liar_can_neither_hide_a_request_nor_double_one(world):
+async def test_a_faulty_replica_cannot_hide_or_duplicate_a_request(world):
     one, two = (world.afterwards(world.receipt(0, world.request(each))) for each in (PUT, b"other"))
     for liar in (one, DENIED):
         assert await Replicas(world, liar, *[serving(one, two)] * 3).calls() == [one, two]
 
 
-async def test_a_receipt_of_another_batch_or_name_is_passed_over(world):
+async def test_a_receipt_for_another_batch_or_client_is_skipped(world):
     others = [world.afterwards(world.receipt(seq=99), at=99), world.afterwards(world.receipt(name="eve"))]
     for other in others:
         with pytest.raises(bft.ApplicationError, match=r"batch 100 .* no call .* north/alice"):

@@ -22,7 +22,7 @@ def sdk() -> Sdk:
     return Sdk()
 
 
-async def test_all_pages_of_a_scan_at_a_revision_show_that_revision(sdk):
+async def test_a_paginated_scan_at_a_revision_ignores_later_writes(sdk):
     revision = [await sdk.put(key, b"old") for key in (b"a", b"b", b"c")][-1]
     scan = sdk.scan(limit=1, revision=revision)
     found = [await anext(scan)]
@@ -31,7 +31,7 @@ async def test_all_pages_of_a_scan_at_a_revision_show_that_revision(sdk):
     assert [(key, entry.value) for key, entry in found] == [(b"a", b"old"), (b"b", b"old"), (b"c", b"old")]
 
 
-async def test_a_count_that_takes_several_operations_is_that_of_the_whole_range(sdk, monkeypatch):
+async def test_a_count_split_across_several_operations_covers_the_whole_range(sdk, monkeypatch):
     revision = [await sdk.put(b"k%d" % number, b"") for number in range(5)][-1]
     await sdk.delete(b"k3")
     for number in range(5, 25):
@@ -43,7 +43,7 @@ async def test_a_count_that_takes_several_operations_is_that_of_the_whole_range(
     assert sdk.calls > 1
 
 
-async def test_a_range_before_a_compaction_raises_compacted_with_a_revision_that_can_be_read(sdk):
+async def test_reading_a_compacted_revision_raises_an_error_with_a_readable_revision(sdk):
     first, second = await sdk.put(b"k", b"1"), await sdk.put(b"k", b"2")
     await sdk.compact(second)
     with pytest.raises(Compacted) as caught:
@@ -52,7 +52,7 @@ async def test_a_range_before_a_compaction_raises_compacted_with_a_revision_that
     assert (await sdk.range(revision=second)).items[0][1].value == b"2"
 
 
-async def test_the_revision_of_compacted_does_not_depend_on_the_wording_of_the_refusal(sdk, monkeypatch):
+async def test_the_revision_in_a_compacted_error_is_independent_of_the_message_text(sdk, monkeypatch):
     monkeypatch.setitem(SENTENCES, RefusalKind.COMPACTED, "too old")
     revisions = [await sdk.put(b"k", b"") for _ in range(3)]
     await sdk.compact(revisions[1])
@@ -75,7 +75,7 @@ async def test_a_range_at_a_future_revision_is_refused(sdk):
 
 
 @pytest.mark.parametrize("lie", ["leaves the value out", "shows the previous value"])
-async def test_a_replica_whose_true_proof_lacks_the_long_value_is_passed_over(sdk, lie):
+async def test_a_valid_proof_that_omits_the_long_value_is_skipped(sdk, lie):
     state = sdk.store.state
     state.records.put(SystemRecord.WALL_CLOCK, TIME_NS.to_bytes(8))
 

@@ -20,7 +20,7 @@ from tests.unit.kv.kv_client import Client as Service
 turn = partial(asyncio.sleep, 0)
 
 
-class Cluster(KeyValueClient):
+class ControlledClient(KeyValueClient):
     """The service, behind a client whose clock and connection the test controls."""
 
     def __init__(self) -> None:
@@ -54,8 +54,8 @@ class Cluster(KeyValueClient):
 
 
 @pytest.fixture
-def cluster(monkeypatch) -> Cluster:
-    cluster = Cluster()
+def cluster(monkeypatch) -> ControlledClient:
+    cluster = ControlledClient()
 
     async def pass_by(seconds: float) -> None:
         cluster.pass_time(seconds)
@@ -72,7 +72,7 @@ async def turns(count: int) -> None:
         await turn()
 
 
-async def test_a_lease_is_renewed_three_times_in_its_time_until_its_block_ends(cluster):
+async def test_a_held_lease_is_renewed_three_times_per_ttl_until_released(cluster):
     async with held_lease(cluster, 10) as lease:
         cluster.service.put(b"k", lease=lease.id)
         while cluster.now_s < 1100:
@@ -83,7 +83,7 @@ async def test_a_lease_is_renewed_three_times_in_its_time_until_its_block_ends(c
     assert not cluster.has_key
 
 
-async def test_a_holder_knows_that_its_lease_is_lost_before_the_cluster_ends_it(cluster):
+async def test_the_holder_detects_a_lost_lease_before_the_cluster_expires_it(cluster):
     async def hold() -> None:
         async with held_lease(cluster, 10) as lease:
             cluster.service.put(b"k", lease=lease.id)
@@ -100,7 +100,7 @@ async def test_a_holder_knows_that_its_lease_is_lost_before_the_cluster_ends_it(
     assert not cluster.has_key
 
 
-async def test_a_renewal_counts_from_when_it_was_sent(cluster):
+async def test_remaining_lease_time_is_measured_from_when_the_request_was_sent(cluster):
     lease = Lease(cluster, 10)
     cluster.delay_s = 6
     await lease.begin()
@@ -108,7 +108,7 @@ async def test_a_renewal_counts_from_when_it_was_sent(cluster):
     await lease.end()
 
 
-async def test_a_process_that_was_paused_sees_at_once_that_its_lease_may_be_over(cluster):
+async def test_a_process_paused_past_the_ttl_immediately_treats_its_lease_as_lost(cluster):
     """No timer has fired yet, and even a later successful renewal does not bring the lease back."""
     lease = Lease(cluster, 10)
     await lease.begin()
@@ -120,7 +120,7 @@ async def test_a_process_that_was_paused_sees_at_once_that_its_lease_may_be_over
         lease.check()
 
 
-async def test_a_revoked_lease_ends_its_block_at_the_next_renewal(cluster):
+async def test_a_revoked_lease_raises_lease_lost_at_the_next_renewal(cluster):
     async def hold() -> None:
         async with held_lease(cluster, 10) as lease:
             cluster.service.revoke(lease.id)
@@ -131,7 +131,7 @@ async def test_a_revoked_lease_ends_its_block_at_the_next_renewal(cluster):
     assert cluster.now_s < 1005
 
 
-async def test_a_few_failed_renewals_do_no_harm(cluster):
+async def test_a_lease_survives_a_few_failed_renewals(cluster):
     async with held_lease(cluster, 10) as lease:
         for _ in range(5):
             cluster.failure = Timeout("no answer", ambiguous=True)
@@ -141,7 +141,7 @@ async def test_a_few_failed_renewals_do_no_harm(cluster):
             lease.check()
 
 
-async def test_an_error_or_timeout_of_the_block_is_its_own(cluster):
+async def test_an_exception_in_the_with_block_propagates_and_releases_the_lease(cluster):
     for error in (TimeoutError, ValueError):
         with pytest.raises(error):
             async with held_lease(cluster, 10):
@@ -149,12 +149,12 @@ async def test_an_error_or_timeout_of_the_block_is_its_own(cluster):
     assert kv.decode_leases(cluster.service.value(kv.encode_leases())).leases == ()
 
 
-async def test_a_block_ends_though_the_cluster_does_not_answer(cluster):
+async def test_leaving_the_with_block_succeeds_when_the_cluster_is_unreachable(cluster):
     async with held_lease(cluster, 10):
         cluster.failure = Timeout("no answer", ambiguous=True)
 
 
-async def test_no_lease_is_left_when_it_is_cancelled(cluster):
+async def test_cancelling_the_holder_releases_its_lease(cluster):
     async def hold() -> None:
         async with held_lease(cluster, 10):
             await asyncio.get_running_loop().create_future()

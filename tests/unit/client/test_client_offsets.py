@@ -14,14 +14,14 @@ from tests.unit.client.scripted_sdk import Sdk
 OFFSET = bft.Offset(15)
 
 
-def test_an_offset_stays_one_when_it_is_moved_and_is_written_as_a_number():
+def test_an_offset_keeps_its_type_when_shifted_and_serialises_as_a_number():
     moved = [OFFSET + 1, 1 + OFFSET, OFFSET - 1, pickle.loads(pickle.dumps(OFFSET))]  # noqa: S301 (our own)
     assert (moved, {type(each) for each in moved}) == ([16, 16, 14, 15], {bft.Offset})
     assert [type(other) for other in (OFFSET - OFFSET, OFFSET + 0.5, int(OFFSET))] == [int, float, int]
     assert f"{OFFSET}" == json.dumps(OFFSET) == "15"
 
 
-def test_an_event_has_an_offset_and_a_subscriber_resumes_with_it_or_with_the_stored_number():
+def test_a_subscriber_can_resume_from_an_offset_or_a_plain_integer():
     harness = ServiceHarness(Emitter())
     harness.call(b"emit a b")
     first, second = harness.subscribe()
@@ -39,7 +39,7 @@ def test_an_event_has_an_offset_and_a_subscriber_resumes_with_it_or_with_the_sto
         lambda sdk: sdk.txn(then=[kv.Range(revision=OFFSET)]),
     ],
 )
-async def test_an_offset_in_place_of_a_revision_is_refused_before_anything_is_sent(use):
+async def test_an_offset_passed_as_a_revision_is_rejected_before_sending(use):
     with pytest.raises(TypeError, match=r"offset.*`subscribe`"):
         await use(sdk := Sdk())
     assert sdk.calls == 0

@@ -32,7 +32,7 @@ def example_of(kind: type[BftError]) -> BftError:
     return kind(*positional, **named)
 
 
-def test_every_error_that_a_user_meets_survives_the_way_to_another_process() -> None:
+def test_every_error_type_survives_pickling() -> None:
     for module in walk_packages(bft.__path__, "bft."):
         if not module.name.endswith("__main__"):
             import_module(module.name)

@@ -22,47 +22,47 @@ def asked(*answers: tuple[int, int, bytes], quorums: Quorums = FOUR, floor: int 
     return decided[0] if decided else None
 
 
-def test_equal_results_are_believed_only_once_a_quorum_has_answered():
+def test_matching_results_are_accepted_only_after_a_quorum_has_answered():
     assert asked((0, 5, b"x"), (1, 5, b"x")) is None
     assert asked((0, 5, b"x"), (1, 5, b"x"), (2, 4, b"old")) == b"x"
 
 
-def test_one_replica_at_the_floor_is_not_believed():
+def test_a_result_is_not_accepted_from_a_single_up_to_date_replica():
     assert asked((0, 5, b"x"), (1, 5, b"x"), (3, 6, b"lie")) is None
 
 
 @pytest.mark.parametrize("seq", [0, 5, 2**60])
-def test_a_liar_costs_no_more_than_the_fourth_answer(seq):
+def test_three_correct_answers_decide_a_read_despite_a_faulty_replica(seq):
     assert asked((3, seq, b"lie"), (0, 5, b"x"), (1, 5, b"x"), (2, 5, b"x")) == b"x"
 
 
-def test_replicas_that_differ_in_how_far_they_are_may_agree():
+def test_replicas_at_different_sequence_numbers_can_agree_on_a_result():
     assert asked((0, 100, b"x"), (1, 101, b"x"), (2, 102, b"x")) is None
     assert asked((0, 100, b"x"), (1, 101, b"x"), (2, 102, b"x"), (3, 103, b"x")) == b"x"
 
 
-def test_the_floor_of_an_earlier_attempt_holds_however_far_the_cluster_is_now():
+def test_a_retry_keeps_the_minimum_sequence_number_from_the_earlier_attempt():
     assert asked((0, 9, b"new"), (1, 7, b"x"), (2, 7, b"x"), floor=7) == b"x"
     assert asked((0, 9, b"new"), (1, 6, b"x"), (2, 6, b"x"), floor=7) is None
 
 
-def test_a_replica_has_one_vote_however_often_it_answers():
+def test_repeated_answers_from_one_replica_count_as_one_vote():
     assert asked((0, 5, b"x"), (0, 5, b"x"), (1, 5, b"y"), (2, 5, b"z")) is None
 
 
-def test_the_answers_of_one_replica_to_several_attempts_are_no_quorum():
+def test_repeated_answers_across_attempts_do_not_form_a_quorum():
     assert asked((0, 5, b"old"), (3, 5, b"old"), (3, 5, b"old"), (0, 5, b"old")) is None
 
 
-def test_answers_to_different_attempts_agree_with_each_other():
+def test_matching_answers_from_different_attempts_are_combined():
     assert asked((0, 7, b"x"), (1, 6, b"old"), (2, 5, b"older"), (0, 8, b"new"), (1, 7, b"x")) == b"x"
 
 
-def test_a_replica_that_has_caught_up_does_not_lend_its_new_state_to_its_old_answer():
+def test_a_stale_answer_stays_stale_after_its_replica_catches_up():
     assert asked((0, 7, b"x"), (1, 5, b"old"), (3, 7, b"old"), (1, 8, b"new")) is None
 
 
-def test_equal_results_of_a_quorum_are_not_enough():
+def test_a_quorum_of_matching_but_possibly_stale_results_is_not_accepted():
     """A key was changed (seq 6, completed) and changed back (seq 10, so far known only to replica 0).
 
     Replica 0 is ahead and replica 1 is behind, so both report the original value; replica 3 lies to agree with them.
@@ -71,15 +71,15 @@ def test_equal_results_of_a_quorum_are_not_enough():
     assert asked((0, 10, b"first"), (1, 5, b"first"), (3, 5, b"first"), (2, 7, b"second")) is None
 
 
-def test_a_large_result_is_believed_on_one_digest_of_it():
+def test_a_large_result_is_accepted_with_one_matching_digest():
     assert asked((0, 5, LARGE), (1, 5, abridge(LARGE)), (3, 5, abridge(FORGED))) == LARGE
 
 
-def test_digests_do_not_vouch_for_another_result_and_are_no_result_themselves():
+def test_digests_without_a_matching_full_result_do_not_decide_a_read():
     assert asked((3, 5, FORGED), *[(replica, 5, abridge(LARGE)) for replica in range(3)]) is None
 
 
-def test_each_read_of_a_query_is_decided_by_itself():
+def test_each_read_in_a_query_is_decided_independently():
     collector = ReadCollector(FOUR, 3)
     collector.add(0, 5, (b"a", b"b"), range(3))
     collector.add(3, 5, (b"lie", b"b", b"lie"), range(3))
@@ -91,7 +91,7 @@ def test_each_read_of_a_query_is_decided_by_itself():
 
 @pytest.mark.parametrize("n", [4, 7])
 @given(data=st.data())
-def test_no_f_liars_make_a_client_believe_what_no_correct_replica_answered(n, data):
+def test_an_accepted_result_always_comes_from_a_correct_replica(n, data):
     quorums = Quorums.of(n)
     liars = data.draw(st.sets(st.integers(0, n - 1), max_size=quorums.f))
     lie = st.tuples(st.integers(0, 9), st.sampled_from([b"0", b"5", b"lie"]))
@@ -164,19 +164,19 @@ def by_the_rule(answers) -> bytes | None:
     return asked(*answers)
 
 
-def test_reads_are_linearizable_with_a_liar_and_laggards():
+def test_reads_are_linearizable_with_faulty_and_lagging_replicas():
     assert all(run_of(seed, by_the_rule) for seed in range(1000))
 
 
-def test_reads_are_not_linearizable_if_a_replica_answers_before_executing_its_prepared_batches():
+def test_answering_before_executing_prepared_batches_breaks_linearizability():
     """The same search that the real rule passes finds the known counter-example (Berger et al., SRDS 2021)."""
     assert not all(run_of(seed, by_the_rule, waits=False) for seed in range(1000))
 
 
-def test_reads_are_not_linearizable_without_the_floor():
+def test_reads_are_not_linearizable_without_a_minimum_sequence_number():
     assert not all(run_of(seed, lambda answers: asked(*answers, floor=0)) for seed in range(1000))
 
 
-def test_reads_are_not_linearizable_on_f_equal_answers():
+def test_accepting_only_f_matching_answers_breaks_linearizability():
     quorums = replace(FOUR, weak=FOUR.f)
     assert not all(run_of(seed, lambda answers: asked(*answers, quorums=quorums)) for seed in range(1000))

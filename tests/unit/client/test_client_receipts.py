@@ -15,7 +15,7 @@ from bft.errors import ExitCode
 from bft.messagepack import pack
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.service.results import encode_error, encode_ok
-from tests.unit.client.world import Waiter, World, outcome_of
+from tests.unit.client.world import ScriptedClient, Waiter, outcome_of
 from tests.unit.proofs.receipts import CLUSTER, badly_signed, signed_reply
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
@@ -25,7 +25,7 @@ class Scene:
     """A client's `with_receipt`, connected to replicas whose replies the test controls."""
 
     def __init__(self) -> None:
-        self.world = World.registered()
+        self.world = ScriptedClient.registered()
         self.with_receipt = bft.ReceiptClient(self._order)
 
     async def _order(self, kind: RequestKind, operation: bytes, timeout: object, vouchers: Vouchers) -> bft.Result:
@@ -51,7 +51,7 @@ def scene(monkeypatch) -> Scene:
     return Scene()
 
 
-async def test_a_put_returns_its_revision_and_a_receipt_and_the_replies_are_forgotten(scene: Scene) -> None:
+async def test_a_put_returns_its_revision_and_receipt_without_retaining_the_replies(scene: Scene) -> None:
     put = asyncio.ensure_future(scene.with_receipt.put(b"k", b"v"))
     scene.reply(await scene.request(), 3, 1, results=(encode_ok(pack(17)),))
     revision, receipt = assert_type(await put, bft.WithReceipt[int])
@@ -74,8 +74,8 @@ async def test_a_read_with_a_receipt_is_an_ordered_query(scene: Scene) -> None:
     assert (read, receipt.verify(CLUSTER).is_query) == (bft.Read(b"result of a", 5, was_ordered=True), True)
 
 
-def test_a_call_with_a_receipt_goes_alone_and_the_other_calls_go_together():
-    world = World.registered()
+def test_a_call_needing_a_receipt_is_not_bundled_with_other_calls():
+    world = ScriptedClient.registered()
     for operation in (b"proven", b"a", b"proven", b"b"):
         vouchers = Vouchers() if operation == b"proven" else None
         world.dispatcher.submit(PendingCall(operation, world.now + 10, Waiter(), vouchers=vouchers))
@@ -93,7 +93,7 @@ async def test_a_late_reply_makes_up_for_a_badly_signed_one(scene, monkeypatch):
     assert (await call).receipt.verify(CLUSTER).signers == (0, 2)
 
 
-async def test_without_enough_well_signed_replies_the_error_has_the_result(scene):
+async def test_too_few_valid_signatures_raise_an_error_that_contains_the_result(scene):
     put, stored = asyncio.ensure_future(scene.with_receipt.put(b"k", b"v")), (encode_ok(pack(17)),)
     scene.reply(request := await scene.request(), 0, results=stored)
     scene.reply(request, 1, bad=True, results=stored)
@@ -105,7 +105,7 @@ async def test_without_enough_well_signed_replies_the_error_has_the_result(scene
 
 
 @pytest.mark.parametrize("bad", [False, True])
-async def test_a_refusal_has_a_receipt_too_if_the_replies_are_well_signed(scene, bad):
+async def test_a_refusal_has_a_receipt_if_the_replies_are_validly_signed(scene, bad):
     call = asyncio.ensure_future(scene.with_receipt.call(b"pay"))
     scene.reply(await scene.request(), 0, 1, bad=bad, results=(encode_error("no_cover", "why"),))
     with pytest.raises(bft.ApplicationError) as raised:
@@ -115,13 +115,13 @@ async def test_a_refusal_has_a_receipt_too_if_the_replies_are_well_signed(scene,
         assert raised.value.receipt.verify(CLUSTER).result == bft.NotOk("no_cover", "why")
 
 
-async def test_a_failed_cas_is_false_with_its_receipt_too(scene):
+async def test_a_failed_cas_with_a_receipt_is_still_falsy(scene):
     cas = asyncio.ensure_future(scene.with_receipt.cas("lock", None, "ada"))
     scene.reply(await scene.request(), 0, 1, results=(encode_ok(pack((False, 17, None))),))
     assert not await cas
 
 
-async def test_a_count_that_takes_several_requests_has_no_receipt(scene):
+async def test_a_count_spanning_several_requests_has_no_receipt(scene):
     count = asyncio.ensure_future(scene.with_receipt.range(revision=3, count=True))
     for seq, uncounted in ((5, 9), (6, 0)):
         scene.reply(await scene.request(), 0, 1, results=(encode_ok(pack(((), None, 17, 5, 2, uncounted))),), seq=seq)

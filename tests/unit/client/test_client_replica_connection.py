@@ -34,7 +34,7 @@ class Flooded:
         self.reason = reason
 
 
-async def test_a_flooded_connection_is_read_for_a_turn_and_the_rest_in_order_later(monkeypatch):
+async def test_a_flooded_connection_is_read_in_time_slices_preserving_order(monkeypatch):
     flooded = Flooded(monkeypatch)
     flooded.reader.on_readable(flooded)
     await asyncio.sleep(0)
@@ -45,7 +45,7 @@ async def test_a_flooded_connection_is_read_for_a_turn_and_the_rest_in_order_lat
     assert flooded.handled == [(32, b"%d" % number) for number in reversed(range(100))]
 
 
-async def test_a_frame_that_no_correct_replica_sends_closes_the_connection(monkeypatch):
+async def test_an_invalid_frame_closes_the_connection(monkeypatch):
     flooded = Flooded(monkeypatch)
     flooded.owner.on_frames = Mock(side_effect=InvalidMessage("nonsense"))
     flooded.reader.on_readable(flooded)

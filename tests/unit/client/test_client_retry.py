@@ -19,7 +19,7 @@ def test_the_retransmission_timeout_follows_the_measured_round_trips():
 
 
 @given(st.floats(0, 3.5), st.floats(0, 0.24))
-def test_after_many_equal_round_trips_a_hiccup_is_waited_for(usual, hiccup):
+def test_the_timeout_keeps_a_margin_after_many_identical_round_trips(usual, hiccup):
     """RFC 6298 §2.3: RTO = SRTT + max(G, 4 RTTVAR); without G, identical samples shrink the margin to zero."""
     round_trip = RoundTrip()
     for _ in range(200):
@@ -42,18 +42,18 @@ def test_delays_double_up_to_the_ceiling_and_start_again_after_a_reset():
     assert backoff.next() == 1.0
 
 
-def test_jitter_spreads_by_a_quarter_either_way():
+def test_default_jitter_is_at_most_a_quarter_of_the_delay():
     delays = [RetryPolicy().spread(1.0) for _ in range(200)]
     assert 0.75 <= min(delays) < max(delays) <= 1.25
 
 
-def test_a_policy_says_how_far_pauses_are_spread():
+def test_the_amount_of_jitter_is_configurable():
     policy = RetryPolicy(jitter=0.5)
     assert all(1.0 <= policy.spread(2.0) <= 3.0 for _ in range(200))
     assert RetryPolicy(jitter=0).spread(2.0) == 2.0
 
 
 @pytest.mark.parametrize("wrong", [{"first_s": 0}, {"ceiling_s": 0}, {"jitter": 1}, {"jitter": -0.1}])
-def test_a_policy_that_cannot_work_is_refused(wrong):
+def test_an_invalid_retry_policy_is_rejected(wrong):
     with pytest.raises(ValueError, match="must be"):
         RetryPolicy(**wrong)

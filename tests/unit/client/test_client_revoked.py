@@ -4,16 +4,16 @@ from bft.client._bundler import PendingCall
 from bft.client._errors import NotAuthorised
 from bft.protocol.messages import Refusal, RequestKind
 from bft.protocol.rejections import Rejection
-from tests.unit.client.world import Waiter, World
+from tests.unit.client.world import ScriptedClient, Waiter
 
 
-def close_revoked(world: World, *replicas: int) -> None:
+def close_revoked(world: ScriptedClient, *replicas: int) -> None:
     for replica in replicas:
         world.dispatcher.on_refusal(replica, Refusal(0, 0, Rejection.REVOKED), world.now)
 
 
-def test_a_revoked_client_learns_what_may_have_executed_and_what_did_not():
-    world = World.registered(bundles_max=1)
+def test_revocation_errors_report_which_calls_may_have_executed():
+    world = ScriptedClient.registered(bundles_max=1)
     (sent,) = world.submit(b"a")
     (waiting,) = world.submit(b"b")
     close_revoked(world, 0, 2)
@@ -23,8 +23,8 @@ def test_a_revoked_client_learns_what_may_have_executed_and_what_did_not():
     assert all("revoked" in str(error) for error in errors)
 
 
-def test_one_liar_cannot_convince_a_client_that_it_is_revoked():
-    world = World.registered()
+def test_one_faulty_replica_cannot_convince_a_client_that_it_is_revoked():
+    world = ScriptedClient.registered()
     (waiter,) = world.submit(b"a")
     close_revoked(world, 3, 3, 3)
     (request,) = world.take()
@@ -32,8 +32,8 @@ def test_one_liar_cannot_convince_a_client_that_it_is_revoked():
     assert waiter.answer.value == b"result of a"
 
 
-def test_a_list_of_revoked_certificates_travels_in_a_request_of_its_own():
-    world = World.registered()
+def test_a_revocation_list_is_sent_in_its_own_request():
+    world = ScriptedClient.registered()
     kinds = (RequestKind.APPLICATION, RequestKind.REVOKE, RequestKind.APPLICATION)
     for operation, kind in zip((b"a", b"list", b"b"), kinds, strict=True):
         world.dispatcher.submit(PendingCall(operation, world.now + 10, Waiter(), kind))

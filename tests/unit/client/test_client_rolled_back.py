@@ -3,17 +3,17 @@
 from bft.client.protocol.latest_seen import LatestSeen
 from bft.core.quorum import Quorums
 from bft.errors import ExitCode, RolledBack
-from tests.unit.client.world import World
+from tests.unit.client.world import ScriptedClient
 
 
-def at_batch(seq: int) -> World:
-    world = World.registered()
+def at_batch(seq: int) -> ScriptedClient:
+    world = ScriptedClient.registered()
     world.submit(b"first")
     world.answer(world.take()[-1], replicas=(0, 1), seq=seq)
     return world
 
 
-def test_a_result_from_a_batch_that_the_client_has_seen_fails_this_call_and_all_later_ones():
+def test_a_detected_rollback_fails_the_current_call_and_all_later_calls():
     world = at_batch(20)
     (call,) = world.submit(b"second")
     world.answer(world.take()[-1], replicas=(0, 1), seq=20)
@@ -24,7 +24,7 @@ def test_a_result_from_a_batch_that_the_client_has_seen_fails_this_call_and_all_
         assert "had reached batch 20 but is now at batch 19" in str(waiter.error)
 
 
-def test_one_replica_that_names_an_old_batch_changes_nothing():
+def test_one_replica_reporting_an_old_batch_does_not_trigger_a_rollback_error():
     world = at_batch(20)
     (call,) = world.submit(b"second")
     request = world.take()[-1]
@@ -42,7 +42,7 @@ def test_requests_that_were_in_flight_together_may_be_answered_in_any_order():
     assert (one.answer.seq, other.answer.seq) == (21, 22)
 
 
-def test_a_liar_cannot_raise_what_the_client_has_seen():
+def test_one_faulty_replica_cannot_inflate_the_latest_seen_sequence_number():
     seen = LatestSeen(Quorums.of(4))
     seen.on_report(3, 1 << 60)
     assert seen.seq == 0

@@ -8,7 +8,7 @@ from bft.client.protocol.session import SessionWindow
 
 
 @given(st.lists(st.one_of(st.none(), st.integers(0, 40)), max_size=200), st.integers(1, 8))
-def test_numbers_have_no_gap_and_stay_within_acked_plus_window(steps, size):
+def test_request_numbers_are_contiguous_and_stay_within_the_window(steps, size):
     window = SessionWindow(1, size)
     used: list[int] = []
     accepted: set[int] = set()
@@ -25,7 +25,7 @@ def test_numbers_have_no_gap_and_stay_within_acked_plus_window(steps, size):
         assert len(used) <= window.acked + size
 
 
-def test_a_full_window_gives_no_number():
+def test_a_full_window_cannot_allocate_a_request_number():
     window = SessionWindow(1, 2)
     window.allocate()
     window.allocate()
@@ -37,7 +37,7 @@ def test_a_full_window_gives_no_number():
     assert (window.acked, window.allocate()) == (2, 3)
 
 
-def test_a_number_that_was_never_used_is_not_accepted():
+def test_an_unallocated_request_number_is_never_acknowledged():
     window = SessionWindow(1, 4)
     window.allocate()
     window.accept(2)

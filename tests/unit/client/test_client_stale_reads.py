@@ -23,14 +23,14 @@ LIES = {
 }
 
 
-async def test_one_good_answer_is_enough_and_its_age_is_told():
+async def test_one_valid_proof_completes_a_stale_read_and_reports_its_age():
     replicas = Replicas(GOOD)
     stored = await replicas.prove()
     assert (stored.proven.value, stored.proven.seq, stored.age_s) == (b"value 7", 128, AGE_S)
     assert replicas.asked == [1]
 
 
-async def test_replicas_with_the_same_reason_for_no_proof_are_reported_together():
+async def test_replicas_that_fail_for_the_same_reason_are_reported_together():
     with pytest.raises(NoProof, match=r"replica: replica 0: not a proof.*; replicas 1, 2, 3: sent no proof") as caught:
         await Replicas(b"", b"", b"", b"\x94").prove()
     assert str(caught.value).count("no stable checkpoint") == 1
@@ -49,12 +49,12 @@ async def test_a_proof_by_the_replicas_of_an_earlier_epoch_is_refused():
         await Replicas(*[GOOD] * 4, epochs=later).prove()
 
 
-async def test_an_unresponsive_replica_is_left_for_the_next(monkeypatch):
+async def test_an_unresponsive_replica_is_skipped(monkeypatch):
     monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     assert (await Replicas(None, GOOD).prove()).proven.value == b"value 7"
 
 
-async def test_an_unresponsive_replica_delays_one_read_and_no_later_read(monkeypatch):
+async def test_an_unresponsive_replica_delays_only_the_first_read(monkeypatch):
     monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(None, *[GOOD] * 9)
     for _ in range(9):
@@ -63,7 +63,7 @@ async def test_an_unresponsive_replica_delays_one_read_and_no_later_read(monkeyp
     assert 1 not in replicas.asked[1:]
 
 
-async def test_a_client_connected_to_a_faulty_replica_only_waits_for_the_next_connection():
+async def test_a_read_waits_for_another_connection_if_the_only_connected_replica_fails():
     replicas = Replicas(b"", GOOD)
     replicas.down = {0, 2, 3}
     asking = asyncio.ensure_future(replicas.prove())
@@ -74,7 +74,7 @@ async def test_a_client_connected_to_a_faulty_replica_only_waits_for_the_next_co
     assert replicas.asked == [1, 3]
 
 
-async def test_replicas_that_cannot_be_reached_are_named(monkeypatch):
+async def test_the_error_lists_unreachable_replicas(monkeypatch):
     monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(b"", b"")
     replicas.down = {0, 3}
@@ -82,18 +82,18 @@ async def test_replicas_that_cannot_be_reached_are_named(monkeypatch):
         await replicas.prove()
 
 
-async def test_a_checkpoint_older_than_asked_for_is_refused():
+async def test_a_checkpoint_older_than_the_maximum_age_is_rejected():
     assert (await Replicas(GOOD).prove(max_age=AGE_S)).age_s == AGE_S
     with pytest.raises(NoProof, match=r"checkpoint 128 is 2\.0 s old"):
         await Replicas(GOOD, GOOD, GOOD, GOOD).prove(max_age=1.9)
 
 
-async def test_when_none_helps_each_reason_is_told():
+async def test_the_error_lists_the_reason_for_each_failed_replica():
     with pytest.raises(NoProof, match=r"replica 0: .*replica 1: .*replica 2: .*replica 3: "):
         await Replicas(*list(LIES.values())[:4]).prove()
 
 
-async def test_an_answer_on_another_replicas_connection_is_none():
+async def test_an_answer_from_a_replica_that_was_not_asked_is_ignored():
     replicas = Replicas(GOOD)
     asking = asyncio.ensure_future(replicas.prove())
     await asyncio.sleep(0)

@@ -112,7 +112,7 @@ def _now_ns() -> int:
     return round(asyncio.get_running_loop().time() * 1e9)
 
 
-class Cluster:
+class SubscriberConnections:
     """The connections of one client."""
 
     def __init__(self, n: int = 4, delay_s: Callable[[int], float] = lambda _: DELAY_S) -> None:
@@ -217,7 +217,7 @@ def random_lies(rng: random.Random) -> Lie:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_connections_and_epochs(seed):
+def test_events_arrive_once_and_in_order_despite_faults_and_epoch_changes(seed):
     rng = random.Random(seed)
     operations = [b"emit %s" % b" ".join(rng.choices((b"a=%d" % at, b"b"), k=rng.randrange(4))) for at in range(30)]
     operations.append(b"emit a=last")
@@ -226,7 +226,7 @@ def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_co
     answer = state.reads.poll_events(Subscription(1, 1, b"a").encode(), client=b"", client_name="ada").answer
     true = cast("EventPage", decode_answer(answer[1:])).events
 
-    def corrupt(cluster: Cluster) -> None:
+    def corrupt(cluster: SubscriberConnections) -> None:
         """Make f replicas lie, and leave f correct replicas with nothing executed yet."""
         n = len(cluster.replicas)
         numbers, f = rng.sample(range(n), n), Quorums.of(n).f
@@ -235,7 +235,9 @@ def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_co
         cluster.execute(at=tuple(numbers[2 * f :]))
 
     async def main() -> None:
-        cluster = Cluster(rng.choice((4, 5, 7)), lambda _: rng.choice((DELAY_S, 0.03, 0.3)) * rng.random())
+        cluster = SubscriberConnections(
+            rng.choice((4, 5, 7)), lambda _: rng.choice((DELAY_S, 0.03, 0.3)) * rng.random()
+        )
         cluster.history.append(b"open")
         corrupt(cluster)
         subscribed = asyncio.ensure_future(cluster.subscribe(len(true), progress=bool(seed % 2)))
@@ -255,9 +257,9 @@ def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_co
     simulate(main())
 
 
-def test_a_liar_and_a_replica_that_has_not_executed_the_grant_end_no_subscription():
+def test_refusals_from_one_faulty_and_one_lagging_replica_cannot_end_a_subscription():
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.replicas[0].lie = refusal
         cluster.execute(b"open", at=(2, 3))
         asyncio.get_running_loop().call_later(3, lambda: cluster.execute(b"emit a", at=(2, 3)))
@@ -266,9 +268,9 @@ def test_a_liar_and_a_replica_that_has_not_executed_the_grant_end_no_subscriptio
     simulate(main())
 
 
-def test_a_subscription_ends_with_the_right_although_one_replica_is_silent_and_one_answered_before():
+def test_losing_permission_ends_a_subscription_even_with_one_replica_silent():
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.replicas[0].lie = silence
         cluster.execute(b"open")
         cluster.execute(b"emit a", at=(1,))
@@ -280,9 +282,9 @@ def test_a_subscription_ends_with_the_right_although_one_replica_is_silent_and_o
     simulate(main())
 
 
-def test_an_event_after_a_quiet_time_waits_for_no_pause():
+def test_an_event_after_an_idle_period_is_delivered_immediately():
     async def main() -> None:
-        cluster, loop = Cluster(), asyncio.get_running_loop()
+        cluster, loop = SubscriberConnections(), asyncio.get_running_loop()
         cluster.execute(b"open")
         emitted_s = 20.3
         loop.call_at(emitted_s, cluster.execute, b"emit a")
@@ -292,9 +294,9 @@ def test_an_event_after_a_quiet_time_waits_for_no_pause():
     simulate(main())
 
 
-def test_a_replica_that_answers_first_and_then_falls_silent_delays_an_event_for_one_pause_at_most():
+def test_a_replica_going_silent_delays_events_by_at_most_one_poll_interval():
     async def main() -> None:
-        cluster, loop = Cluster(delay_s=lambda number: DELAY_S * (1 + number)), asyncio.get_running_loop()
+        cluster, loop = SubscriberConnections(delay_s=lambda number: DELAY_S * (1 + number)), asyncio.get_running_loop()
         cluster.execute(b"open", b"emit a")
         cluster.replicas[0].lie = lambda true, since: true if since == 1 else None
         loop.call_at(10 * DELAY_S, cluster.execute, b"emit a")
@@ -304,9 +306,9 @@ def test_a_replica_that_answers_first_and_then_falls_silent_delays_an_event_for_
     simulate(main())
 
 
-def test_a_quiet_subscription_asks_each_replica_once_and_its_position_moves():
+def test_an_idle_subscription_advances_with_only_one_request_per_replica():
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.execute(b"open")
         subscribed = asyncio.ensure_future(cluster.subscribe(1, progress=True))
         for _ in range(30):
@@ -319,11 +321,11 @@ def test_a_quiet_subscription_asks_each_replica_once_and_its_position_moves():
 
 
 @pytest.mark.parametrize("is_new_epoch", [False, True])
-def test_a_quiet_subscription_goes_on_after_the_events_since_its_beginning_are_gone(is_new_epoch, monkeypatch):
+def test_an_idle_subscription_resumes_after_events_at_its_start_offset_expire(is_new_epoch, monkeypatch):
     monkeypatch.setattr(Club, "event_retention", lambda *_: EventRetention(seconds=1))
 
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.execute(b"open")
         subscribed = asyncio.ensure_future(cluster.subscribe(1))
         for _ in range(10):
@@ -342,11 +344,11 @@ def test_a_quiet_subscription_goes_on_after_the_events_since_its_beginning_are_g
     simulate(main())
 
 
-def test_a_subscriber_hears_that_it_is_too_late_although_its_question_waits_at_one_replica(monkeypatch):
+def test_expired_events_are_reported_even_with_one_silent_and_one_lagging_replica(monkeypatch):
     monkeypatch.setattr(Club, "event_retention", lambda *_: EventRetention(seconds=1))
 
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.replicas[0].lie = silence
         cluster.execute(b"open", b"emit b", b"emit b")
         await asyncio.sleep(10)
@@ -358,9 +360,9 @@ def test_a_subscriber_hears_that_it_is_too_late_although_its_question_waits_at_o
     simulate(main())
 
 
-def test_each_of_many_quiet_subscriptions_ends_with_a_right_that_is_in_the_services_state():
+def test_all_idle_subscriptions_end_when_the_service_withdraws_permission():
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.execute(b"open")
         asyncio.get_running_loop().call_later(5, cluster.execute, b"close")
         ends = await asyncio.gather(*[cluster.subscribe(1) for _ in range(20)], return_exceptions=True)
@@ -369,9 +371,9 @@ def test_each_of_many_quiet_subscriptions_ends_with_a_right_that_is_in_the_servi
     simulate(main())
 
 
-def test_a_liar_that_answers_for_the_other_replicas_too_hides_no_event():
+def test_a_faulty_replica_cannot_hide_events_by_answering_for_other_replicas():
     async def main() -> None:
-        cluster = Cluster(delay_s=lambda number: 5 if number else DELAY_S)
+        cluster = SubscriberConnections(delay_s=lambda number: 5 if number else DELAY_S)
         cluster.execute(b"open", b"emit a")
         subscribed = asyncio.ensure_future(cluster.subscribe(1, progress=True))
         cluster.replicas[0].lie = silence
@@ -383,9 +385,9 @@ def test_a_liar_that_answers_for_the_other_replicas_too_hides_no_event():
     simulate(main())
 
 
-def test_a_liar_that_answers_at_once_without_news_is_asked_ever_more_rarely():
+def test_the_client_backs_off_from_a_replica_that_sends_empty_answers():
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.execute(b"open")
         cluster.replicas[0].lie = lambda true, since: encode_ok(encode_answer(EventPage((), since)))
         subscribed = asyncio.ensure_future(cluster.subscribe(1))
@@ -396,9 +398,9 @@ def test_a_liar_that_answers_at_once_without_news_is_asked_ever_more_rarely():
     simulate(main())
 
 
-def test_a_question_waits_for_room_on_its_connection():
+def test_a_subscription_request_waits_while_the_connection_is_full():
     async def main() -> None:
-        cluster = Cluster()
+        cluster = SubscriberConnections()
         cluster.execute(b"open", b"emit a")
         cluster.is_full = True
         asyncio.get_running_loop().call_later(3, setattr, cluster, "is_full", False)
@@ -407,7 +409,7 @@ def test_a_question_waits_for_room_on_its_connection():
     simulate(main())
 
 
-def test_an_answer_with_more_events_than_a_correct_replica_gives_is_not_decoded():
+def test_an_answer_with_too_many_events_fails_to_decode():
     state = ReplicatedState(Club())
     state.apply_all([b"open", b"emit" + b" =" * 600], client=b"", client_name="", seq=1, time_ns=1, budget=1 << 30)
     fullest = state.reads.poll_events(Subscription(1, 1, b"").encode(), client=b"", client_name="").answer[1:]

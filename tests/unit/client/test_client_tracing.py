@@ -31,7 +31,7 @@ class Recorder:
         self.attributes[name] = value
 
 
-async def test_a_call_is_a_span_that_says_where_it_executed():
+async def test_the_span_of_a_call_records_its_sequence_number():
     async def call() -> Result:
         return Result(b"", 7)
 
@@ -50,7 +50,7 @@ async def test_the_span_of_a_read_says_how_the_read_was_served():
     assert (spans.attributes["name"], spans.attributes["bft.was_ordered"]) == ("bft.query", False)
 
 
-async def test_a_call_that_fails_is_a_span_that_says_how():
+async def test_the_span_of_a_failed_call_records_the_error():
     async def call() -> Result:
         raise bft.Timeout("no result", ambiguous=True)
 
@@ -67,13 +67,13 @@ def test_without_opentelemetry_there_is_no_tracer(monkeypatch):
     assert tracer() is None
 
 
-def test_only_with_a_provider_a_call_needs_a_span(monkeypatch):
+def test_tracing_is_enabled_only_when_a_provider_is_configured(monkeypatch):
     assert tracer() is None
     monkeypatch.setattr(trace, "get_tracer_provider", trace.NoOpTracerProvider)  # any provider but the proxy
     assert tracer() is not None
 
 
-def test_a_provider_that_the_environment_names_is_used(monkeypatch):
+def test_a_tracer_provider_set_in_the_environment_is_used(monkeypatch):
     monkeypatch.setenv("OTEL_PYTHON_TRACER_PROVIDER", "default_tracer_provider")
     script = "from bft.client._tracing import tracer; assert tracer() is not None"
     subprocess.run([sys.executable, "-c", script], check=True)

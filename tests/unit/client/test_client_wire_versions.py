@@ -33,7 +33,7 @@ async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, monkeypa
     assert (before, after) == (None, agreed)
 
 
-async def test_an_administrator_is_told_that_a_replica_is_too_old_for_a_request(tmp_path, monkeypatch):
+async def test_an_admin_request_to_an_outdated_replica_suggests_upgrading_it(tmp_path, monkeypatch):
     add_later_forms(monkeypatch)
     make_cluster(tmp_path)
     old = End(tmp_path, 0, RELEASE_0_2)

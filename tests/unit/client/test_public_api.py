@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[3]
 PUBLIC = {name: getattr(bft, name) for name in client.__all__}
 
 
-def test_importing_bft_imports_nothing_of_the_client_before_it_is_asked_for():
+def test_importing_bft_loads_the_client_lazily():
     script = "import bft, sys; assert not any(m.startswith('bft.') for m in sys.modules); bft.connect, bft.sync"
     subprocess.run([sys.executable, "-c", script], check=True)
 
@@ -34,14 +34,14 @@ def test_the_documentation_lists_exactly_the_public_names():
     assert sorted(re.findall(r"`(\w+)`", table)) == sorted(PUBLIC)
 
 
-def test_the_reference_has_every_public_name_and_every_method_of_a_client():
+def test_the_api_reference_covers_every_public_name_and_client_method():
     page = (ROOT / "docs" / "reference" / "api.md").read_text()
     listed = set(re.findall(r"^\.\. auto\w+:: bft\.(?:[a-z_]+\.)*([\w.]+)$", page, re.MULTILINE))
     methods = {f"Client.{name}" for name in dir(bft.Client) if not name.startswith("_")}
     assert {*PUBLIC, *methods} - listed == set()
 
 
-def test_no_page_uses_a_name_that_is_not_public():
+def test_the_documentation_uses_only_public_names():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "docs").rglob("*.py")]
     texts = [page.read_text() for page in pages if page.name != "CHANGELOG.md"]
     assert {name for text in texts for name in re.findall(r"\bbft\.([A-Z]\w+)", text)} <= PUBLIC.keys()
@@ -61,7 +61,7 @@ def _our_classes(annotation: object) -> set[type]:
     return inner | {annotation} if isinstance(annotation, type) and annotation.__module__.startswith("bft") else inner
 
 
-def test_every_class_in_a_signature_or_in_a_field_of_a_result_is_public():
+def test_every_class_in_a_public_signature_or_result_field_is_public():
     hints = [hint for function in _functions() for hint in typing.get_type_hints(function).values()]
     hints += [typing.get_type_hints(proof.verify)["return"] for proof in (bft.Receipt, bft.StateProof)]
     for value in PUBLIC.values():
@@ -72,7 +72,7 @@ def test_every_class_in_a_signature_or_in_a_field_of_a_result_is_public():
     assert met - {*PUBLIC.values()} == {bft.sync.SyncClient, bft.sync.SyncReceiptClient}
 
 
-def test_every_error_that_a_docstring_names_is_public():
+def test_every_error_mentioned_in_a_docstring_is_public():
     errors, names = [bft.BftError], set()
     for error in errors:
         errors += error.__subclasses__()
@@ -82,13 +82,13 @@ def test_every_error_that_a_docstring_names_is_public():
     assert words & names <= PUBLIC.keys()
 
 
-def test_a_timeout_is_caught_as_the_builtin_one_and_no_result_is_named_like_an_exception():
+def test_timeout_is_a_builtin_timeout_error_and_error_names_denote_exceptions():
     with pytest.raises(TimeoutError, match=r"^too late$"):
         raise bft.Timeout("too late", ambiguous=True)
     assert all(issubclass(value, bft.BftError) for name, value in PUBLIC.items() if name.endswith("Error"))
 
 
-def test_no_call_of_an_administrator_is_a_method_of_a_client():
+def test_the_client_exposes_no_admin_methods():
     calls = {name for name in vars(Admin) if not name.startswith("_")}
     assert "revoke" in calls
     assert not calls & {*dir(bft.Client), *dir(bft.sync.SyncClient)}
@@ -101,7 +101,7 @@ def test_only_the_simulator_imports_a_private_module_of_the_client():
     assert {path.relative_to(ROOT).parts[:2] for path in users} == {("bft", "client"), ("bft", "sim")}
 
 
-def test_every_public_name_can_be_had_and_others_cannot():
+def test_public_names_resolve_and_unknown_names_raise_attribute_error():
     assert all(getattr(bft, name) is not None for name in dir(bft))
     with pytest.raises(AttributeError, match="no attribute 'conect'"):
         bft.conect  # type: ignore[attr-defined]  # noqa: B018

@@ -53,7 +53,7 @@ def on_the_clients_thread(client: Any, action: Any) -> None:
     assert done.wait(SOON_S)
 
 
-def test_a_forgotten_watch_may_be_finished_by_a_garbage_collector_on_the_clients_own_thread(client: Any) -> None:
+def test_an_abandoned_watch_can_be_garbage_collected_on_the_client_thread(client: Any) -> None:
     gc.disable()
     try:
         forgotten: list[Any] = [client.watch()]
@@ -67,14 +67,14 @@ def test_a_forgotten_watch_may_be_finished_by_a_garbage_collector_on_the_clients
     assert client.store_status() == 0
 
 
-def test_a_watch_that_is_left_has_ended_before_the_next_call(client: Any) -> None:
+def test_breaking_out_of_a_watch_closes_it_before_the_next_call(client: Any) -> None:
     for number in client.watch():
         if number == 3:
             break
     assert client.store_status() == 0
 
 
-def test_a_finaliser_that_asks_the_client_on_its_own_thread_gets_an_error_instead_of_waiting(client: Any) -> None:
+def test_a_call_from_the_client_thread_raises_an_error_instead_of_deadlocking(client: Any) -> None:
     errors: list[BaseException] = []
 
     def ask() -> None:
@@ -95,7 +95,7 @@ def test_a_client_can_be_closed_on_its_own_thread(client: Any) -> None:
         client.store_status()
 
 
-def test_every_thread_that_asks_while_the_client_is_closed_gets_an_answer_or_an_error() -> None:
+def test_closing_the_client_makes_concurrent_callers_fail_instead_of_hang() -> None:
     def ask_for_ever(client: Any) -> None:
         while True:
             client.store_status()

@@ -93,7 +93,7 @@ def cluster_of(parameters: Parameters, name: str = "test", *, epoch: int = 0) ->
     return ClusterConfig(name, epoch, "bft.kv:KeyValue", (), replicas, parameters)
 
 
-class World:
+class ScriptedClient:
     """One client and the answers of n replicas.  Tests advance `now`; there is no jitter and no probing."""
 
     def __init__(self, n: int = 4, *, session_window: int = 128, chance=lambda: 1.0, **settings) -> None:
@@ -116,7 +116,7 @@ class World:
         )
 
     @classmethod
-    def registered(cls, n: int = 4, **settings) -> "World":
+    def registered(cls, n: int = 4, **settings) -> "ScriptedClient":
         world = cls(n, **settings)
         world.register()
         return world

@@ -70,14 +70,14 @@ def refusal(message, authenticator=None):
 
 class TestGoodMessages:
     @pytest.mark.parametrize("name", MESSAGES)
-    def test_what_its_signers_signed_is_let_through(self, name):
+    def test_a_correctly_signed_message_is_accepted(self, name):
         assert open_at(gate(), MESSAGES[name]) == MESSAGES[name]
 
     @pytest.mark.parametrize("message", [FetchBatches(3), Status(1, True, 2, 3, 4)])
-    def test_what_nobody_signs_is_let_through(self, message):
+    def test_message_types_that_need_no_signature_are_accepted(self, message):
         assert open_at(gate(), message) == message
 
-    def test_a_batch_that_does_not_match_its_header_is_for_the_core_to_reject(self):
+    def test_checking_a_batch_against_its_header_is_left_to_the_core(self):
         proposal = Proposal(HEADER, Batch(1, BATCH.requests))
         assert proposal.batch.digest != HEADER.message.digest
         assert open_at(gate(), proposal) == proposal
@@ -133,11 +133,11 @@ NESTED_FORGERIES: dict[str, Callable[[], Any]] = {
 class TestBodies:
     """A request covered by a certified digest does not need its signature verified."""
 
-    def test_the_requests_of_a_body_are_not_verified(self):
+    def test_request_signatures_in_fetched_batch_bodies_are_not_verified(self):
         bodies = Bodies((BATCH, Batch(1, (forged(request(9)),))))
         assert open_at(gate(), bodies) == bodies
 
-    def test_the_digest_of_a_body_tells_a_forged_request(self):
+    def test_a_forged_request_changes_the_batch_digest(self):
         """The core accepts a body only if it has the digest that a quorum prepared, and this body does not."""
         first, *rest = BATCH.requests
         opened = open_at(gate(), Bodies((Batch(BATCH.time_ns, (forged(first), *rest)),)))
@@ -153,21 +153,21 @@ class TestBodies:
 
 class TestForgeries:
     @pytest.mark.parametrize("name", [n for n, m in MESSAGES.items() if isinstance(m, Authenticated)])
-    def test_a_forged_envelope_is_refused(self, name):
+    def test_a_forged_outer_signature_is_rejected(self, name):
         assert "did not sign" in refusal(forged(MESSAGES[name]))
 
     @pytest.mark.parametrize("name", NESTED_FORGERIES)
-    def test_a_forged_signature_inside_is_refused(self, name):
+    def test_a_forged_nested_signature_is_rejected(self, name):
         assert "did not sign" in refusal(NESTED_FORGERIES[name]())
 
     @pytest.mark.parametrize("name", NESTED_FORGERIES)
-    def test_it_is_refused_when_everything_else_is_known_already(self, name):
+    def test_a_nested_forgery_is_rejected_even_when_the_other_signatures_are_cached(self, name):
         authenticator = gate()
         for message in MESSAGES.values():
             open_at(authenticator, message)
         assert "did not sign" in refusal(NESTED_FORGERIES[name](), authenticator)
 
-    def test_a_forged_statement_inside_a_message_does_not_become_known(self):
+    def test_a_forged_nested_statement_is_not_cached_as_verified(self):
         verified = VerifiedStatements(LIMITS.parameters)
         refusal(NESTED_FORGERIES["view-change of a new-view"](), gate(verified=verified))
         assert not verified.table(MessageType.VIEW_CHANGE).knows(
@@ -179,19 +179,19 @@ class TestForgeries:
         for _ in range(3):
             assert "did not sign" in refusal(forged(COMMITS[0]), authenticator)
 
-    def test_another_replicas_signature_is_refused(self):
+    def test_a_vote_signed_by_the_wrong_replica_is_rejected(self):
         vote = Commit(5, 9, D, 2)
         payload = encode_payload(vote)
         signature = KEYS[3].sign(DOMAIN.signing_input(MessageType.COMMIT, payload))
         assert "replica 2 did not sign" in refusal(Authenticated(vote, payload, signature))
 
-    def test_a_header_signed_by_a_backup_in_the_primarys_name_is_refused(self):
+    def test_a_pre_prepare_signed_by_a_backup_impersonating_the_primary_is_rejected(self):
         header = PrePrepare(5, 9, D, 1)  # replica 1 is the primary of view 5
         payload = encode_payload(header)
         signature = KEYS[2].sign(DOMAIN.signing_input(MessageType.PRE_PREPARE, payload))
         assert "did not sign" in refusal(SIGNERS[2].sign(Prepare(Authenticated(header, payload, signature), 2)))
 
-    def test_a_header_signed_by_a_backup_in_its_own_name_is_refused(self):
+    def test_a_pre_prepare_issued_by_a_backup_is_rejected(self):
         header = SIGNERS[2].sign(PrePrepare(5, 9, D, 2))
         assert "not the primary" in refusal(SIGNERS[2].sign(Prepare(header, 2)))
 
@@ -199,10 +199,10 @@ class TestForgeries:
 class TestDomains:
     @pytest.mark.parametrize("other", [Domain("demo-2", 7), Domain("demo-1", 8)], ids=["cluster", "epoch"])
     @pytest.mark.parametrize("name", [name for name in MESSAGES if name != "bodies"])  # not signed by a replica
-    def test_what_was_signed_elsewhere_is_refused(self, name, other):
+    def test_a_message_signed_for_another_cluster_or_epoch_is_rejected(self, name, other):
         assert "did not sign" in refusal(MESSAGES[name], gate(other))
 
-    def test_a_signature_for_one_type_does_not_hold_for_another(self):
+    def test_a_signature_for_one_message_type_is_invalid_for_another(self):
         """A header and a COMMIT with the same fields have the same payload; only the type distinguishes them."""
         header = SIGNERS[1].sign(PrePrepare(5, 9, D, 1))
         commit = Commit(5, 9, D, 1)
@@ -224,18 +224,18 @@ class TestClientKeys:
         ],
         ids=["order 4", "order 1", "order 2", "not canonical", "no point"],
     )
-    def test_a_key_that_many_signatures_fit_is_refused(self, raw):
+    def test_a_small_order_or_invalid_client_key_is_rejected(self, raw):
         message = Request(raw, 1, 1, 0, RequestKind.APPLICATION, (b"put",))
         statement = Authenticated(message, encode_payload(message), b"\x01" + bytes(63))
         assert "client key" in refusal(statement)
         assert "client key" in refusal(Proposal(HEADER, Batch(1, (statement,))))
 
-    def test_a_request_on_its_clients_connection_is_let_through(self):
+    def test_a_request_signed_by_the_connected_client_is_accepted(self):
         kind, body = encode_body(request())
         assert kind is MessageType.REQUEST
         assert gate().open_request(CLIENT_KEY.public.raw, body) == request()
 
-    def test_a_request_of_another_client_than_the_connections_is_refused(self):
+    def test_a_request_whose_client_does_not_match_the_connection_is_rejected(self):
         _, body = encode_body(request())
         with pytest.raises(InvalidMessage, match="key of the connection"):
             gate().open_request(KEYS[0].public.raw, body)
@@ -254,68 +254,68 @@ class TestConnections:
             gate().open_peer(sender, *encode_body(COMMITS[0]))
 
     @pytest.mark.parametrize("kind", [2, 8, 32, 33, 48, 49, 50, 99])
-    def test_what_replicas_do_not_say_to_each_other_is_refused(self, kind):
+    def test_message_types_not_used_between_replicas_are_rejected(self, kind):
         with pytest.raises(InvalidMessage, match="type"):
             gate().open_peer(0, kind, b"\x90")
 
-    def test_a_statement_may_come_on_another_replicas_connection(self):
+    def test_a_signed_statement_can_be_relayed_by_another_replica(self):
         assert open_at(gate(), COMMITS[0], sender=3) == COMMITS[0]
 
 
 class TestVotes:
-    def test_a_wanted_vote_is_let_through(self):
+    def test_a_vote_that_is_still_needed_is_accepted(self):
         assert gate().open_vote(0, *encode_body(COMMITS[0]), lambda vote: False) == COMMITS[0]
 
-    def test_a_wanted_vote_is_verified(self):
+    def test_a_vote_that_is_still_needed_has_its_signature_verified(self):
         with pytest.raises(InvalidMessage, match="did not sign"):
             gate().open_vote(0, *encode_body(forged(COMMITS[0])), lambda vote: False)
 
-    def test_a_redundant_vote_is_neither_verified_nor_let_through(self):
+    def test_a_redundant_vote_is_dropped_without_verification(self):
         verified = VerifiedStatements(LIMITS.parameters)
         assert gate(verified=verified).open_vote(0, *encode_body(forged(PREPARES[0])), lambda vote: True) is None
         assert len(verified) == 0
 
-    def test_what_is_no_vote_is_refused(self):
+    def test_a_checkpoint_passed_as_a_vote_is_rejected(self):
         with pytest.raises(InvalidMessage, match="expected a PREPARE or COMMIT"):
             gate().open_vote(0, *encode_body(STABLE.checkpoints[0]), lambda vote: True)
 
 
 class TestWhatIsKnown:
-    def test_nothing_is_verified_twice(self):
+    def test_no_signature_is_verified_twice(self):
         authenticator = gate()
         for _ in range(3):
             open_at(authenticator, NEW_VIEW)
         distinct = 1 + len(VIEW_CHANGES) + 1 + len(STABLE.checkpoints) + 1 + len(PREPARES)
         assert authenticator.verifications == distinct
 
-    def test_a_known_header_leaves_one_signature_of_a_prepare(self):
+    def test_a_prepare_with_a_cached_header_needs_only_one_verification(self):
         authenticator = gate()
         open_at(authenticator, PREPARES[0])
         verified_before = len(authenticator._verified)
         open_at(authenticator, PREPARES[1])
         assert (verified_before, len(authenticator._verified)) == (2, 3)
 
-    def test_what_the_replica_signed_itself_is_known(self):
+    def test_a_replica_does_not_verify_its_own_signatures(self):
         verified = VerifiedStatements(LIMITS.parameters)
         own = KeySigner(KEYS[0], DOMAIN, verified).sign(COMMITS[0].message)
         stranger, signer = gate(), gate(verified=verified)
         assert open_at(stranger, own) == open_at(signer, own)
         assert (stranger.verifications, signer.verifications) == (1, 0)
 
-    def test_a_request_that_a_proposal_repeats_is_verified_once(self):
+    def test_a_request_repeated_in_a_proposal_is_verified_once(self):
         authenticator = gate()
         open_at(authenticator, Proposal(HEADER, Batch(1, (request(1),) * 5)))
         assert authenticator.verifications == 2  # including the header
 
-    def test_a_forged_envelope_costs_one_verification_whatever_is_in_it(self):
+    def test_verification_stops_at_a_forged_outer_signature(self):
         authenticator = gate()
         refusal(Proposal(forged(HEADER), Batch(1, tuple(map(request, range(1, 6))))), authenticator)
         assert authenticator.verifications == 1
 
-    def test_a_known_statement_does_not_pass_for_a_request(self):
+    def test_the_verification_cache_key_includes_the_message_type(self):
         assert len({VerifiedStatements.key(kind, COMMITS[0]) for kind in range(1, 9)}) == 8
 
-    def test_the_oldest_are_forgotten_and_use_keeps_young(self):
+    def test_the_cache_evicts_the_least_recently_used_keys(self):
         verified = RecentKeys(4)
         a, b, c, d, e = (bytes([i]) for i in range(5))
         for key in (a, b, c):
@@ -327,14 +327,14 @@ class TestWhatIsKnown:
         assert verified.knows(a)
 
     @pytest.mark.parametrize("earlier", [0, 20_000, 50_000])
-    def test_a_full_table_of_pending_requests_is_remembered(self, earlier):
+    def test_the_cache_can_hold_the_maximum_number_of_pending_requests(self, earlier):
         table = VerifiedStatements(Parameters(n=4)).table(MessageType.REQUEST)
         keys = [b"%d" % number for number in range(earlier + Parameters(n=4).pending_bytes_max // ENTRY_BYTES)]
         for key in keys:
             table.add(key)
         assert all(map(table.knows, keys[earlier:]))
 
-    def test_no_number_of_requests_makes_a_view_change_verify_a_vote_again(self):
+    def test_a_flood_of_requests_does_not_evict_cached_votes(self):
         verified = VerifiedStatements(LIMITS.parameters)
         authenticator = gate(verified=verified)
         for vote in PREPARES:
@@ -346,7 +346,7 @@ class TestWhatIsKnown:
         open_at(authenticator, VIEW_CHANGES[0])
         assert authenticator.verifications == before + 1
 
-    def test_memory_is_bounded(self):
+    def test_the_verification_cache_has_a_bounded_size(self):
         table = RecentKeys(10)
         for number in range(1, 30):
             table.add(b"%d" % number)
@@ -365,7 +365,7 @@ class TestShortNewView:
         omitted = list(self.HELD)[:count]
         assert gate().open_short_new_view(self.body(omitted=omitted), self.HELD) == NEW_VIEW
 
-    def test_only_the_primarys_new_signatures_are_verified(self):
+    def test_a_short_new_view_requires_verifying_only_the_new_signatures(self):
         authenticator = gate()
         for vote in VIEW_CHANGES:
             open_at(authenticator, vote)
@@ -373,32 +373,32 @@ class TestShortNewView:
         authenticator.open_short_new_view(self.body(), self.HELD)
         assert authenticator.verifications - before == 1 + len(NEW_VIEW.message.pre_prepares)
 
-    def test_without_an_omitted_view_change_nothing_is_verified_or_let_through(self):
+    def test_a_short_new_view_referencing_an_unknown_view_change_is_dropped_unverified(self):
         authenticator = gate()
         assert authenticator.open_short_new_view(self.body(), dict(list(self.HELD.items())[1:])) is None
         assert authenticator.verifications == 0
 
-    def test_a_wrong_signature_is_refused(self):
+    def test_a_short_new_view_with_a_bad_signature_is_rejected(self):
         with pytest.raises(InvalidMessage, match="did not sign this NewView"):
             gate().open_short_new_view(self.body(forged(NEW_VIEW)), self.HELD)
 
-    def test_a_forged_view_change_that_travels_along_is_refused(self):
+    def test_a_short_new_view_carrying_a_forged_view_change_is_rejected(self):
         votes = (*VIEW_CHANGES[:2], forged(VIEW_CHANGES[2]))
         message = replace(NEW_VIEW.message, view_changes=votes)
         signed = KeySigner(KEYS[message.replica], DOMAIN).sign(message)
         with pytest.raises(InvalidMessage, match="did not sign this ViewChange"):
             gate().open_short_new_view(self.body(signed), self.HELD)
 
-    def test_one_view_change_cannot_be_named_three_times(self):
+    def test_a_short_new_view_cannot_list_one_view_change_three_times(self):
         with pytest.raises(InvalidMessage, match="does not follow"):
             gate().open_short_new_view(self.body(digests=(VIEW_CHANGES[0].digest,) * 3), self.HELD)
 
-    def test_a_view_change_that_the_new_view_does_not_name_cannot_travel_along(self):
+    def test_a_short_new_view_cannot_carry_an_unlisted_view_change(self):
         body = self.body(digests=tuple(self.HELD)[:2], view_changes=(VIEW_CHANGES[2],))
         with pytest.raises(InvalidMessage, match="not part of"):
             gate().open_short_new_view(body, self.HELD)
 
-    def test_the_short_form_never_reaches_the_core(self):
+    def test_a_short_new_view_never_reaches_the_core(self):
         with pytest.raises(InvalidMessage, match="not allowed between replicas"):
             gate().open_peer(0, MessageType.SHORT_NEW_VIEW, self.body())
 
@@ -413,6 +413,6 @@ class TestSigner:
         assert statement.signature == key.sign(DOMAIN.signing_input(kind, statement.payload))
 
 
-def test_a_gate_needs_the_key_of_every_replica():
+def test_an_authenticator_requires_the_key_of_every_replica():
     with pytest.raises(ValueError, match="4 replicas, got 3 keys"):
         Authenticator(DOMAIN, REPLICA_KEYS[:3], LIMITS)

@@ -44,13 +44,13 @@ def reply(replica=1, index=1):
 
 
 class TestReplies:
-    def test_a_reply_is_read_and_fit_for_a_receipt(self):
+    def test_a_valid_reply_is_decoded_and_verified(self):
         _, body = encode_body(Replies((reply(),)))
         (opened,) = open_replies(1, body, gate().limits)
         assert opened == reply()
         assert gate().verify_reply(opened)
 
-    def test_a_reply_in_another_replicas_name_is_refused(self):
+    def test_a_reply_claiming_to_be_from_another_replica_is_rejected(self):
         _, body = encode_body(Replies((reply(replica=1),)))
         with pytest.raises(InvalidMessage, match=r"replica 2 sent a reply .* from replica 1"):
             open_replies(2, body, gate().limits)
@@ -67,15 +67,15 @@ class TestReplies:
         ],
         ids=["outcome", "index", "no path", "path", "signature", "root"],
     )
-    def test_a_reply_that_proves_nothing_is_no_receipt(self, wrong):
+    def test_a_reply_with_a_bad_proof_or_signature_fails_verification(self, wrong):
         assert not gate().verify_reply(wrong)
 
-    def test_a_reply_of_no_replica_is_no_receipt(self):
+    def test_a_reply_from_a_nonexistent_replica_fails_verification(self):
         message = BatchResult(5, 9, reply().result.message.root, N)
         wrong = replace(reply(), result=Authenticated(message, encode_payload(message), bytes(64)))
         assert not gate().verify_reply(wrong)
 
-    def test_a_refusal_is_read(self):
+    def test_a_refusal_is_decoded_correctly(self):
         refused = Refusal(1, 2, "overloaded")
         _, body = encode_body(refused)
         assert open_refusal(body, gate().limits) == refused
@@ -103,17 +103,17 @@ class TestEarlyReplies:
         assert open_early_reply(body, gate().limits) == early
 
     @pytest.mark.parametrize("count", [0, EARLY_OPERATIONS_MAX + 1])
-    def test_an_early_reply_without_a_result_or_with_too_many_is_refused(self, count):
+    def test_an_early_reply_with_zero_or_too_many_results_is_rejected(self, count):
         _, body = encode_body(EarlyReply(0, replace(outcome(1), results=(b"ok",) * count)))
         with pytest.raises(InvalidMessage):
             open_early_reply(body, gate().limits)
 
-    def test_a_client_reads_no_long_early_reply(self):
+    def test_a_client_rejects_an_oversized_early_reply(self):
         frame = encode_frame(EarlyReply(0, replace(outcome(1), results=(bytes(2 * EARLY_RESULT_BYTES_MAX),))))
         with pytest.raises(InvalidMessage):
             list(FrameSplitter(gate().limits.sdk).feed(frame))
 
     @pytest.mark.parametrize("link", ["peer", "client"])
-    def test_a_replica_reads_no_early_reply(self, link):
+    def test_a_replica_rejects_incoming_early_replies(self, link):
         with pytest.raises(InvalidMessage):
             list(FrameSplitter(getattr(gate().limits, link)).feed(encode_frame(EarlyReply(0, outcome(1)))))

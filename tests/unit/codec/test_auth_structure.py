@@ -264,7 +264,7 @@ FOUNDED: dict[str, PeerMessage] = {
 
 class TestUnfounded:
     @pytest.mark.parametrize("name", UNFOUNDED)
-    def test_it_is_refused_and_no_signature_is_verified(self, name, verified):
+    def test_a_structurally_invalid_message_is_rejected_before_any_signature_check(self, name, verified):
         message, reason = UNFOUNDED[name]
         with pytest.raises(InvalidMessage) as caught:
             open_at(gate(), message)
@@ -272,7 +272,7 @@ class TestUnfounded:
         assert verified == []
 
     @pytest.mark.parametrize("name", UNFOUNDED)
-    def test_every_signature_of_it_is_genuine(self, name, verified, monkeypatch):
+    def test_the_structurally_invalid_test_messages_have_valid_signatures(self, name, verified, monkeypatch):
         """This shows that the test above rejects these messages only because of their structure."""
         monkeypatch.setattr(bft.codec.auth.Authenticator, "_structure_error", lambda *_: None)
         message, _ = UNFOUNDED[name]
@@ -280,14 +280,14 @@ class TestUnfounded:
         assert verified
 
     @pytest.mark.parametrize("sender", [0, 2, 3])
-    def test_a_proposal_on_another_connection_than_its_primarys_is_refused(self, sender, verified):
+    def test_a_proposal_not_sent_directly_by_its_primary_is_rejected(self, sender, verified):
         proposal = Proposal(HEADER, BATCH)
         with pytest.raises(InvalidMessage) as caught:
             open_at(gate(), proposal, sender=sender)
         assert NOT_OWN in str(caught.value)
         assert verified == []
 
-    def test_it_is_refused_when_all_its_signatures_are_known(self, verified):
+    def test_a_structurally_invalid_message_is_rejected_even_with_cached_signatures(self, verified):
         """The cache holds signatures, not the conclusions drawn from a signature."""
         authenticator = gate()
         open_at(authenticator, MESSAGES["batches"])
@@ -297,15 +297,15 @@ class TestUnfounded:
 
 class TestFounded:
     @pytest.mark.parametrize("name", FOUNDED)
-    def test_it_is_let_through(self, name):
+    def test_a_structurally_valid_message_is_accepted(self, name):
         assert open_at(gate(), FOUNDED[name]) == FOUNDED[name]
 
     @pytest.mark.parametrize("name", [name for name, message in MESSAGES.items() if not isinstance(message, Proposal)])
     @pytest.mark.parametrize("sender", range(4))
-    def test_all_but_proposals_may_come_on_any_connection(self, name, sender):
+    def test_any_replica_may_relay_any_message_except_a_proposal(self, name, sender):
         assert open_at(gate(), MESSAGES[name], sender=sender) == MESSAGES[name]
 
-    def test_a_proposal_on_its_primarys_connection_is_let_through(self, verified):
+    def test_a_proposal_sent_directly_by_its_primary_is_accepted(self, verified):
         proposal = Proposal(HEADER, BATCH)
         assert open_at(gate(), proposal, sender=1) == proposal
         assert len(verified) == 1 + len(BATCH.requests)

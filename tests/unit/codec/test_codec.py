@@ -101,7 +101,7 @@ def body_refusal(message_or_kind, body=None):
 class TestCanonicalForm:
     CANONICAL = encode_payload(COMMIT)
 
-    def test_the_shortest_form_is_read(self):
+    def test_the_canonical_encoding_is_accepted(self):
         assert decode_payload(MessageType.COMMIT, self.CANONICAL, LIMITS).unverified == COMMIT
 
     @pytest.mark.parametrize(
@@ -118,16 +118,16 @@ class TestCanonicalForm:
             (b"\x94", b"\xdd\x00\x00\x00\x04"),  # fixarray as array32
         ],
     )
-    def test_a_longer_form_of_the_same_value_is_refused(self, short, long):
+    def test_a_non_canonical_encoding_of_the_same_value_is_rejected(self, short, long):
         assert short in self.CANONICAL
         longer = self.CANONICAL.replace(short, long, 1)
         assert msgpack.unpackb(longer, use_list=False) == COMMIT_FIELDS
         assert "canonical" in refusal(MessageType.COMMIT, longer)
 
-    def test_a_longer_form_inside_an_unsigned_frame_is_refused(self):
+    def test_a_non_canonical_encoding_in_an_unsigned_frame_is_rejected(self):
         assert "canonical" in body_refusal(MessageType.FETCH_BATCHES, b"\x91\xcc\x05")
 
-    def test_text_in_a_longer_form_is_refused(self):
+    def test_a_non_canonical_string_encoding_is_rejected(self):
         assert "canonical" in body_refusal(MessageType.REFUSAL, b"\x93\x01\x02\xd9\x01x")
 
     @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ class TestCanonicalForm:
         ],
         ids=["proposal", "bodies", "batches"],
     )
-    def test_a_batch_has_one_encoding_with_a_reading_of_the_clock_and_one_without(self, kind, around):
+    def test_batch_encoding_is_canonical_with_or_without_a_clock_reading(self, kind, around):
         without, with_reading = pack(around((127, (), ()))), pack(around((127, (), (), 9)))
         for body in (without, with_reading):
             assert encode_body(decode_body(kind, body, LIMITS).unverified) == (kind, body)
@@ -150,35 +150,35 @@ class TestCanonicalForm:
 
 class TestTypes:
     @pytest.mark.parametrize("wrong", [True, False, -1, None, 1.0, "5", b"5", (5,)], ids=repr)
-    def test_only_an_unsigned_integer_is_an_integer(self, wrong):
+    def test_an_integer_field_accepts_only_unsigned_integers(self, wrong):
         payload = msgpack.packb((wrong, *COMMIT_FIELDS[1:]))
         assert "view" in refusal(MessageType.COMMIT, payload)
 
     @pytest.mark.parametrize("wrong", [0, 1, None, b"", "true", ()], ids=repr)
-    def test_only_a_boolean_is_a_boolean(self, wrong):
+    def test_a_boolean_field_accepts_only_booleans(self, wrong):
         assert "active" in body_refusal(MessageType.STATUS, msgpack.packb((1, wrong, 2, 3, 4, (), 5, 0)))
 
     @pytest.mark.parametrize("wrong", [D[:31], D + b"\0", "x" * 32, 7, None, ()], ids=repr)
-    def test_only_32_bytes_are_a_digest(self, wrong):
+    def test_a_digest_must_be_exactly_32_bytes(self, wrong):
         assert refusal(MessageType.COMMIT, msgpack.packb((5, 300, wrong, 1)))
 
     @pytest.mark.parametrize("wrong", [D[:31], D + b"\0", "x" * 32], ids=repr)
-    def test_only_32_bytes_are_a_client_key(self, wrong):
+    def test_a_client_key_must_be_exactly_32_bytes(self, wrong):
         assert "`client`" in refusal(MessageType.REQUEST, msgpack.packb((wrong, 1, 2, 3, 0, (b"op",))))
 
     @pytest.mark.parametrize("wrong", [bytes(63), bytes(65), "x" * 64, None], ids=repr)
-    def test_only_64_bytes_are_a_signature(self, wrong):
+    def test_a_signature_must_be_exactly_64_bytes(self, wrong):
         assert "signature" in body_refusal(MessageType.COMMIT, msgpack.packb((encode_payload(COMMIT), wrong)))
 
     @pytest.mark.parametrize("wrong", [b"text", 5, None], ids=repr)
-    def test_only_text_is_text(self, wrong):
+    def test_a_string_field_accepts_only_strings(self, wrong):
         assert "`reason`" in body_refusal(MessageType.REFUSAL, msgpack.packb((1, 2, wrong)))
 
     def test_text_that_is_not_utf_8_is_refused(self):
         assert body_refusal(MessageType.REFUSAL, b"\x93\x01\x02\xa1\xff")
 
     @pytest.mark.parametrize("operations", [("text",), (1,), b"op", ((b"op",),)], ids=repr)
-    def test_operations_are_bytes(self, operations):
+    def test_operations_must_be_an_array_of_byte_strings(self, operations):
         assert "operations" in refusal(MessageType.REQUEST, msgpack.packb((D, 1, 2, 3, 0, operations)))
 
     @pytest.mark.parametrize("kind", [99, 255, True])
@@ -198,7 +198,7 @@ class TestTypes:
             b"",
         ],
     )
-    def test_what_is_no_array_is_refused(self, value):
+    def test_a_body_that_is_not_an_array_is_rejected(self, value):
         assert body_refusal(MessageType.FETCH_BATCHES, value)
         assert body_refusal(MessageType.FETCH_BATCHES, b"\x91" + value)
 
@@ -206,7 +206,7 @@ class TestTypes:
     def test_a_missing_or_additional_field_is_refused(self, fields):
         assert refusal(MessageType.COMMIT, msgpack.packb(fields))
 
-    def test_nesting_without_end_is_refused(self):
+    def test_excessively_deep_nesting_is_rejected(self):
         assert body_refusal(MessageType.PROPOSAL, b"\x91" * 100_000)
 
     @pytest.mark.parametrize("kind", [0, 2, 8, 9, 15, 31, 47, 255])
@@ -227,7 +227,7 @@ class TestAllocation:
             b"\x91\xc9\xff\xff\xff\xff\x05",  # extension
         ],
     )
-    def test_nothing_is_allocated_for_a_length_that_is_only_claimed(self, body):
+    def test_a_huge_declared_length_does_not_cause_a_large_allocation(self, body):
         tracemalloc.start()
         try:
             body_refusal(MessageType.BATCHES, body)
@@ -246,7 +246,7 @@ class TestAllocation:
         ],
         ids=["array", "map"],
     )
-    def test_nothing_is_allocated_for_more_items_than_allowed(self, body):
+    def test_an_oversized_array_or_map_is_rejected_without_allocating_its_items(self, body):
         tracemalloc.start()
         try:
             body_refusal(MessageType.BATCHES, body)
@@ -262,28 +262,28 @@ class TestWhoSigns:
         kind, _ = encode_body(signed(message))
         assert "no replica 4" in refusal(kind, encode_payload(replace(message, replica=N)))
 
-    def test_a_header_of_another_replica_than_the_primary_is_refused(self):
+    def test_a_pre_prepare_from_a_backup_is_rejected(self):
         assert "not the primary" in refusal(MessageType.PRE_PREPARE, encode_payload(PrePrepare(5, 300, D, 2)))
 
-    def test_such_a_header_inside_a_prepare_is_refused(self):
+    def test_a_prepare_containing_a_pre_prepare_from_a_backup_is_rejected(self):
         header = signed(PrePrepare(5, 300, D, 2))
         assert "not the primary" in body_refusal(signed(Prepare(header, 3)))
 
-    def test_a_new_view_of_another_replica_than_the_primary_is_refused(self):
+    def test_a_new_view_from_a_backup_is_rejected(self):
         assert "not the primary" in refusal(MessageType.NEW_VIEW, encode_payload(NewView(5, (), (), 2)))
 
-    def test_evidence_about_two_replicas_is_refused(self):
+    def test_evidence_with_two_different_signers_is_rejected(self):
         evidence = Evidence(signed(COMMIT), signed(replace(COMMIT, replica=2)))
         assert "different signers" in body_refusal(evidence)
 
     @pytest.mark.parametrize("kind", [1, 7, 8, 0, 16, 99])
-    def test_evidence_about_what_nobody_can_contradict_is_refused(self, kind):
+    def test_evidence_containing_an_unsupported_message_type_is_rejected(self, kind):
         statement = (encode_payload(COMMIT), bytes(64))
         assert "evidence" in body_refusal(MessageType.EVIDENCE, msgpack.packb((kind, statement, kind, statement)))
         assert "evidence" in body_refusal(MessageType.EVIDENCE, msgpack.packb((4, statement, kind, statement)))
 
     @pytest.mark.parametrize("accused", [(N,), (1, 0), (1, 1), tuple(range(N + 1)), ("1",), (2**64 - 1,)])
-    def test_each_accused_replica_is_named_once_and_in_order(self, accused):
+    def test_a_status_with_an_invalid_list_of_accused_replicas_is_rejected(self, accused):
         assert "accused" in body_refusal(MessageType.STATUS, msgpack.packb((1, True, 2, 3, 4, accused, 5, 0)))
 
 
@@ -296,21 +296,21 @@ class TestCounts:
         decode_body(kind, body, LIMITS)
         assert body_refusal(make(most + 1))
 
-    def test_operations_of_a_request(self):
+    def test_the_number_of_operations_per_request_is_limited(self):
         self.check(lambda count: signed(replace(REQUEST, operations=(b"",) * count)), PARAMETERS.operations_max)
 
     def test_a_request_without_operations_is_refused(self):
         assert "operations" in body_refusal(signed(replace(REQUEST, operations=())))
 
-    def test_bytes_of_a_request(self):
+    def test_the_size_of_a_request_is_limited(self):
         around = len(encode_payload(replace(REQUEST, operations=(bytes(900),)))) - 900
         most = PARAMETERS.request_bytes_max - around
         self.check(lambda size: signed(replace(REQUEST, operations=(bytes(size),))), most)
 
-    def test_requests_of_a_batch(self):
+    def test_the_number_of_requests_per_batch_is_limited(self):
         self.check(lambda count: Proposal(HEADER, Batch(1, (signed(REQUEST),) * count)), PARAMETERS.batch_requests_max)
 
-    def test_bytes_of_a_batch(self):
+    def test_the_size_of_a_batch_is_limited(self):
         first = signed(replace(REQUEST, operations=(bytes(600),)))
         around = len(first.payload) - 600
         rest = PARAMETERS.batch_bytes_max - len(first.payload) - around
@@ -319,26 +319,26 @@ class TestCounts:
             lambda size: Proposal(HEADER, Batch(1, (first, signed(replace(REQUEST, operations=(bytes(size),)))))), rest
         )
 
-    def test_a_single_request_may_be_larger_than_a_batch(self):
+    def test_a_single_request_may_exceed_the_batch_size_limit(self):
         limits = Limits.of(dataclasses.replace(PARAMETERS, batch_bytes_max=10))
         kind, body = encode_body(Proposal(HEADER, Batch(1, (signed(REQUEST),))))
         assert decode_body(kind, body, limits).unverified.batch.size > 10
 
-    def test_commits_of_a_certified_batch(self):
+    def test_the_number_of_commits_per_certified_batch_is_limited(self):
         self.check(lambda count: Batches((CertifiedBatch(Batch(0, ()), (signed(COMMIT),) * count),)), N)
 
     def test_a_certified_batch_without_commits_is_refused(self):
         assert "commits" in body_refusal(Batches((CertifiedBatch(Batch(0, ()), ()),)))
 
-    def test_batches_of_an_answer(self):
+    def test_the_number_of_certified_batches_per_message_is_limited(self):
         certified = CertifiedBatch(Batch(0, ()), (signed(COMMIT),))
         self.check(lambda count: Batches((certified,) * count), PARAMETERS.window)
 
-    def test_checkpoints_of_a_certificate(self):
+    def test_the_number_of_checkpoints_per_certificate_is_limited(self):
         checkpoint = signed(Checkpoint(5, D, 1))
         self.check(lambda count: signed(ViewChange(1, CheckpointCertificate((checkpoint,) * count), (), 1)), N)
 
-    def test_prepares_of_a_certificate(self):
+    def test_the_number_of_prepares_per_certificate_is_limited(self):
         prepare = signed(Prepare(HEADER, 2))
         self.check(
             lambda count: signed(
@@ -347,82 +347,82 @@ class TestCounts:
             N,
         )
 
-    def test_prepared_certificates_of_a_view_change(self):
+    def test_the_number_of_prepared_certificates_per_view_change_is_limited(self):
         certificate = PreparedCertificate(HEADER, ())
         self.check(
             lambda count: signed(ViewChange(9, CheckpointCertificate(()), (certificate,) * count, 1)),
             PARAMETERS.window,
         )
 
-    def test_view_changes_of_a_new_view(self):
+    def test_the_number_of_view_changes_per_new_view_is_limited(self):
         change = signed(ViewChange(9, CheckpointCertificate(()), (), 1))
         self.check(lambda count: signed(NewView(9, (change,) * count, (), 1)), N)
 
-    def test_headers_of_a_new_view(self):
+    def test_the_number_of_pre_prepares_per_new_view_is_limited(self):
         self.check(lambda count: signed(NewView(9, (), (HEADER,) * count, 1)), PARAMETERS.window)
 
-    def test_digests_asked_for(self):
+    def test_the_number_of_digests_per_fetch_request_is_limited(self):
         self.check(lambda count: FetchBodies((D,) * count), PARAMETERS.window)
 
-    def test_names_asked_for(self):
+    def test_the_number_of_nodes_per_state_transfer_request_is_limited(self):
         self.check(lambda count: FetchState(1, (bytes(NAME_BYTES),) * count), PARAMETERS.transfer_nodes_max)
 
-    def test_nodes_of_an_answer(self):
+    def test_the_number_of_nodes_per_state_chunk_is_limited(self):
         self.check(lambda count: StateChunk(1, ((bytes(NAME_BYTES), b"node"),) * count), PARAMETERS.transfer_nodes_max)
 
-    def test_votes_returned_to_who_asks(self):
+    def test_the_number_of_votes_per_recovery_reply_is_limited(self):
         vote = signed(Commit(1, 2, D, 1))
         self.check(
             lambda count: ReplyStable(1, 2, CheckpointCertificate(()), (vote,) * count, ()), 4 * PARAMETERS.window
         )
 
-    def test_view_changes_returned_to_who_asks(self):
+    def test_a_recovery_reply_carries_at_most_one_view_change(self):
         change = signed(ViewChange(9, CheckpointCertificate(()), (), 1))
         self.check(lambda count: ReplyStable(1, 2, CheckpointCertificate(()), (), (change,) * count), 1)
 
     @pytest.mark.parametrize("most", [0, NAME_BYTES])
-    def test_bytes_of_a_name(self, most):
+    def test_a_state_node_name_must_be_empty_or_full_length(self, most):
         self.check(lambda count: FetchState(1, (bytes(count),)), most)
         self.check(lambda count: StateChunk(1, ((bytes(count), b"node"),)), most)
 
-    def test_letters_of_a_reason(self):
+    def test_the_length_of_a_refusal_reason_is_limited(self):
         self.check(lambda count: Refusal(1, 2, "x" * count), 256)
 
-    def test_a_text_is_measured_in_bytes(self):
+    def test_string_limits_count_bytes_rather_than_characters(self):
         self.check(lambda count: Refusal(1, 2, "é" * count), 128)
         self.check(lambda count: AskReady(b"", "é" * count), 12)
 
-    def test_bytes_of_a_query(self):
+    def test_the_size_of_a_query_is_limited(self):
         self.check(lambda size: Query(1, (b"x", bytes(size - 1))), QUERY_BYTES)
 
-    def test_operations_of_a_query_and_their_results(self):
+    def test_the_number_of_operations_and_results_per_query_is_limited(self):
         self.check(lambda count: Query(1, (b"",) * count), QUERY_OPERATIONS)
         self.check(lambda count: QueryAnswer(1, 2, (b"",) * count), QUERY_OPERATIONS)
 
-    def test_watch(self):
+    def test_the_size_of_a_watch_operation_is_limited(self):
         self.check(lambda size: Watch(1, 2, bytes(size)), WATCH_OPERATION)
 
-    def test_bytes_of_a_key_to_prove(self):
+    def test_the_key_size_in_a_proof_request_is_limited(self):
         self.check(lambda size: Prove(1, bytes(size)), PROVE_KEY)
 
 
 @pytest.mark.parametrize("field", ["cluster", "name"])
 @pytest.mark.parametrize("wrong", ["", "a b", "a/b/c", "a/", "/a", "a/..", "..", "x" * 65, "é"])
-def test_a_hello_with_an_impossible_name_is_refused(field, wrong):
+def test_a_hello_with_an_invalid_name_is_rejected(field, wrong):
     assert body_refusal(replace(Hello("demo-1", 0, Role.REPLICA, "0"), **{field: wrong}))
 
 
-def test_in_a_hello_only_the_holders_name_has_a_members_prefix():
+def test_a_hello_allows_member_prefixes_on_client_names_but_not_cluster_names():
     hello = Hello("demo-1", 0, Role.CLIENT, "north/alice")
     assert decode_body(*encode_body(hello), LIMITS).unverified == hello
     assert body_refusal(replace(hello, cluster="north/demo"))
 
 
-def test_a_hello_in_an_unknown_role_is_refused():
+def test_a_hello_with_an_unknown_role_is_rejected():
     assert body_refusal(MessageType.HELLO, msgpack.packb(("demo-1", 0, "root", "0", ())))
 
 
-def test_a_hello_with_the_most_and_longest_first_values_fits_its_frame():
+def test_the_largest_possible_hello_fits_in_its_frame():
     hello = Hello("d" * 64, 2**64 - 1, Role.REPLICA, "0" * 64, (("k" * 48, "v" * 48),) * 80)
     kind, body = encode_body(hello)
     assert decode_body(kind, body, LIMITS).unverified == hello
@@ -432,11 +432,11 @@ def test_a_hello_with_the_most_and_longest_first_values_fits_its_frame():
 @pytest.mark.parametrize(
     "values", [(("k", "v"),) * 81, (("k", "v" * 49),), (("k\n", "v"),), (("k", "é"),), (("k", 1),), (("k",),), "kv"]
 )
-def test_a_hello_with_first_values_that_no_file_gives_is_refused(values):
+def test_a_hello_with_invalid_initial_settings_is_rejected(values):
     assert body_refusal(MessageType.HELLO, msgpack.packb(("demo-1", 0, "replica", "0", values)))
 
 
-def test_a_statement_that_occurs_often_is_claimed_once():
+def test_a_repeated_statement_is_listed_for_verification_only_once():
     prepares = tuple(signed(Prepare(HEADER, i)) for i in (0, 2, 3))
     change = signed(ViewChange(9, CheckpointCertificate(()), (PreparedCertificate(HEADER, prepares),), 2))
     kind, body = encode_body(change)
@@ -455,30 +455,30 @@ class TestProvenRequests:
         kind, body = encode_body(message)
         return [each for kind, each in decode_body(kind, body, LIMITS).claims if kind is MessageType.REQUEST]
 
-    def test_the_requests_of_a_proposal_are_claims(self):
+    def test_requests_in_a_proposal_are_listed_for_verification(self):
         assert self.requests_claimed(Proposal(HEADER, self.BATCH)) == list(self.BATCH.requests)
 
     @pytest.mark.parametrize("message", CARRIERS)
-    def test_the_requests_of_bodies_and_batches_are_none(self, message):
+    def test_requests_in_fetched_batches_are_not_listed_for_verification(self, message):
         assert self.requests_claimed(message) == []
 
-    def test_the_commits_of_a_certified_batch_are_claims(self):
+    def test_commits_in_a_certified_batch_are_listed_for_verification(self):
         kind, body = encode_body(self.CARRIERS[1])
         assert [each for _, each in decode_body(kind, body, LIMITS).claims] == [signed(COMMIT)]
 
     @pytest.mark.parametrize("signature", [b"", bytes(63), bytes(65)])
-    def test_only_64_bytes_are_a_signature_here_too(self, signature):
+    def test_request_signatures_in_a_batch_body_must_be_64_bytes(self, signature):
         batch = Batch(1, (signed(REQUEST, signature),))
         assert "64 - at `batches[0][1][0][1]`" in body_refusal(Bodies((batch,)))
 
-    def test_a_malformed_request_is_refused_here_too(self):
+    def test_a_malformed_request_in_a_batch_body_is_rejected(self):
         batch = Batch(1, (signed(replace(REQUEST, operations=())),))
         assert "operations" in body_refusal(Bodies((batch,)))
 
-    def test_requests_of_a_body(self):
+    def test_the_number_of_requests_per_batch_body_is_limited(self):
         TestCounts.check(lambda count: Bodies((Batch(1, (signed(REQUEST),) * count),)), PARAMETERS.batch_requests_max)
 
-    def test_bodies_of_an_answer(self):
+    def test_the_number_of_batch_bodies_per_message_is_limited(self):
         TestCounts.check(lambda count: Bodies((self.BATCH,) * count), PARAMETERS.window)
 
 
@@ -504,10 +504,10 @@ class TestResults:
         kind, body = encode_body(self.reply(0))
         assert decode_body(kind, body, LIMITS).unverified == self.reply(0)
 
-    def test_results_of_an_outcome(self):
+    def test_the_number_of_results_per_outcome_is_limited(self):
         TestCounts.check(self.reply, PARAMETERS.operations_max)
 
-    def test_a_status_that_does_not_exist_is_refused(self):
+    def test_an_unknown_reply_status_is_rejected(self):
         kind, body = encode_body(self.reply(1))
         status = b"\xcd\x01\x2c\x00\x91"  # 300, 0 and the results
         assert body.count(status) == 1
@@ -515,7 +515,7 @@ class TestResults:
 
 
 @pytest.mark.parametrize("n", [1, 4, 7, 13])
-def test_the_largest_new_view_fits_its_frame_and_fills_most_of_it(n):
+def test_the_largest_new_view_fits_within_a_tight_frame_limit(n):
     """A frame's bound is neither too small for a correct replica nor much larger than needed."""
     parameters = Parameters(n=n)
     limits = Limits.of(parameters)
@@ -532,7 +532,7 @@ def test_the_largest_new_view_fits_its_frame_and_fills_most_of_it(n):
     assert 0.8 * limits.peer[kind] < len(body) < 16 << 20
 
 
-def test_a_status_is_as_long_as_its_bound_allows():
+def test_the_largest_status_message_exactly_matches_its_size_limit():
     top = 2**64 - 1
     frame = encode_frame(
         Status(
@@ -563,7 +563,7 @@ def nested_arrays(size: int) -> bytes:
         (MessageType.PROPOSAL, b"\x92" + nested_arrays(10_000) + b"\x90"),
     ],
 )
-def test_a_message_is_refused_at_the_first_array_that_has_no_place_in_it(kind, body):
+def test_decoding_a_message_stops_at_the_first_unexpected_array(kind, body):
     with pytest.raises(InvalidMessage, match="Expected `bytes`, got `array`"):
         decode_body(kind, body, Limits.of(PARAMETERS))
 
@@ -576,19 +576,19 @@ def endless() -> list[object]:
 
 
 @pytest.mark.parametrize("value", [((b"before", -1, 2**70),), ((b"before", object()),), (b"before", endless())])
-def test_what_cannot_be_encoded_leaves_nothing_behind_in_the_next_message(value):
+def test_an_encoding_failure_does_not_corrupt_the_next_message(value):
     with pytest.raises((OverflowError, TypeError, RecursionError)):
         pack(value)
     assert pack((1, b"next")) == b"\x92\x01\xc4\x04next"
 
 
 @pytest.mark.parametrize("depth", [600, 1015])
-def test_a_hostile_message_that_cannot_be_encoded_again_leaves_nothing_behind_in_the_next_one(depth):
+def test_rejecting_a_deeply_nested_message_does_not_corrupt_the_next_encoding(depth):
     body = b"\x92" + b"\x91" * depth + b"\x90" + b"\xc4\x00"
     with pytest.raises(InvalidMessage):
         decode_body(MessageType.COMMIT, body, LIMITS)
     assert pack((1, b"next")) == b"\x92\x01\xc4\x04next"
 
 
-def test_replies_are_refused_at_the_first_array_that_has_no_place_in_them():
+def test_decoding_replies_stops_at_the_first_unexpected_array():
     assert "`result[0]`" in body_refusal(MessageType.REPLIES, b"\x95" + nested_arrays(10_000) + b"\x90" * 4)

@@ -43,28 +43,28 @@ def worked_example():
     return "\n".join(f"{name + ':':<19}{value.hex()}" for name, value in lines.items())
 
 
-def test_the_worked_example_is_what_the_code_writes():
+def test_the_documented_example_matches_the_actual_encoding():
     assert f"```\n{worked_example()}\n```" in DOCUMENT.read_text()
 
 
 @pytest.mark.parametrize("kind", MessageType)
-def test_every_type_is_described_under_its_number(kind):
+def test_every_message_type_is_documented_with_its_number(kind):
     assert f"\n| {kind.value} | {kind.name} |" in DOCUMENT.read_text()
 
 
 @pytest.mark.parametrize("version", WIRE_VERSIONS)
-def test_every_wire_version_is_described_with_its_name(version):
+def test_every_wire_version_is_documented_with_its_alpn_name(version):
     assert f"\n| {version} | `bft/{version}` |" in DOCUMENT.read_text()
 
 
 @pytest.mark.parametrize("n", [4, 7, 13])
-def test_the_largest_frame_between_replicas_is_the_documents(n):
+def test_the_documented_maximum_frame_size_matches_the_code(n):
     longest = max(Limits.of(Parameters(n=n)).peer.values())
     assert f"\n| {n} | {longest} |" in DOCUMENT.read_text()
 
 
 @pytest.mark.parametrize("status", ReplyStatus)
-def test_every_status_is_in_the_document(status):
+def test_every_reply_status_is_documented(status):
     words = status.name.lower().replace("_", " ").replace("outside window", "outside the window")
     assert f"{status.value} {words}" in " ".join(DOCUMENT.read_text().split())
 

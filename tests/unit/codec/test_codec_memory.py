@@ -51,7 +51,7 @@ BATCHES = {
 
 
 @pytest.mark.parametrize("name", BATCHES)
-def test_a_decoded_batch_takes_at_most_its_footprint(name: str) -> None:
+def test_a_decoded_batch_stays_within_its_estimated_memory_footprint(name: str) -> None:
     kind, body = encode_body(m.Bodies((BATCHES[name](),)))
     decode_body(kind, body, LIMITS)  # fills the codec's caches
     with traced() as memory:
@@ -61,7 +61,7 @@ def test_a_decoded_batch_takes_at_most_its_footprint(name: str) -> None:
     assert memory.kept <= footprint.of_batch(batch) <= footprint.of_batch_max(PARAMETERS)
 
 
-def test_a_cached_outcome_takes_at_most_its_footprint() -> None:
+def test_a_cached_outcome_stays_within_its_estimated_memory_footprint() -> None:
     with traced() as memory:
         results = [tuple([bytes(16) for _ in range(count)]) for count in (1, 1, 1, 1024)]
         status = m.ReplyStatus.EXECUTED
@@ -83,7 +83,7 @@ def test_a_cached_outcome_takes_at_most_its_footprint() -> None:
     assert memory.kept <= size
 
 
-def test_the_verified_statements_take_at_most_their_bound() -> None:
+def test_the_verification_cache_stays_within_its_memory_limit() -> None:
     with traced() as memory:
         verified = VerifiedStatements(Parameters(n=4))
         for kind, length in ((MessageType.REQUEST, 32), (MessageType.PREPARE, 1 + 64 + PREPARE)):
@@ -93,7 +93,7 @@ def test_the_verified_statements_take_at_most_their_bound() -> None:
     assert memory.kept <= verified.memory_bytes_max
 
 
-def test_an_answer_is_one_batch_or_several_small_ones() -> None:
+def test_only_a_single_batch_may_exceed_the_transfer_size_limit() -> None:
     large, small = batch_of(1, 1, PARAMETERS.transfer_bytes_max), batch_of(1, 1, PARAMETERS.transfer_bytes_max // 3)
     for batches in ((large,), (small, small)):
         assert decode_body(*encode_body(m.Bodies(batches)), LIMITS).unverified.batches == batches
@@ -102,7 +102,7 @@ def test_an_answer_is_one_batch_or_several_small_ones() -> None:
 
 
 @pytest.mark.parametrize("kind", [MessageType.BATCHES, MessageType.BODIES])
-def test_a_frame_full_of_short_items_is_refused_before_they_fill_the_memory(kind: MessageType) -> None:
+def test_decoding_a_frame_of_many_tiny_items_uses_bounded_memory(kind: MessageType) -> None:
     """Each three-byte item would use sixty bytes of memory."""
     block = (("ab",) * 256,) * 256
     body = pack(((block,) * (LIMITS.peer[kind] // len(pack(block))),))

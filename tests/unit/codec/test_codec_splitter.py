@@ -25,17 +25,17 @@ def frame(kind, body, version=FIRST_WIRE_VERSION):
     return (len(body) + 2).to_bytes(4, "big") + bytes((version, kind)) + body
 
 
-def test_a_claimed_4_gib_is_refused_on_seeing_the_length():
+def test_a_4_gib_frame_is_rejected_from_its_length_prefix_alone():
     assert "4294967295" in refusal(b"\xff\xff\xff\xff")
 
 
-def test_a_length_above_every_bound_is_refused_on_seeing_the_length():
+def test_an_oversized_frame_is_rejected_from_its_length_prefix_alone():
     longest = max(LIMITS.peer.values())
     assert FrameSplitter(LIMITS.peer).feed(longest.to_bytes(4, "big")) == []
     assert str(longest + 1) in refusal((longest + 1).to_bytes(4, "big"))
 
 
-def test_a_length_above_the_bound_of_its_type_is_refused_on_seeing_the_type():
+def test_a_frame_too_large_for_its_type_is_rejected_from_its_header():
     most = LIMITS.peer[MessageType.STATUS]
     head = bytes((FIRST_WIRE_VERSION, MessageType.STATUS))
     assert FrameSplitter(LIMITS.peer).feed(most.to_bytes(4, "big") + head) == []
@@ -48,16 +48,16 @@ def test_a_frame_too_short_for_a_body_is_refused(length):
 
 
 @pytest.mark.parametrize("version", [0, FIRST_WIRE_VERSION - 1, FIRST_WIRE_VERSION + 1, 255])
-def test_another_version_is_refused_and_named(version):
+def test_a_wrong_wire_version_is_rejected_and_reported(version):
     assert f"version {version}" in refusal(frame(MessageType.STATUS, b"\x95", version))
 
 
 @pytest.mark.parametrize("kind", [0, 2, 8, 32, 49, 255])
-def test_a_type_that_the_connection_does_not_take_is_refused(kind):
+def test_a_frame_type_not_allowed_on_the_connection_is_rejected(kind):
     assert f"type {kind}" in refusal(frame(kind, b"\x90"))
 
 
-def test_clients_get_through_only_what_clients_and_administrators_send():
+def test_client_connections_accept_only_client_and_admin_message_types():
     assert set(LIMITS.client) == {
         MessageType.HEARTBEAT,
         MessageType.HELLO,
@@ -83,7 +83,7 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
     assert "type 18" in refusal(STATUS, LIMITS.client)
 
 
-def test_a_torn_frame_is_kept_until_its_rest_comes():
+def test_a_partial_frame_is_buffered_until_the_rest_arrives():
     splitter = FrameSplitter(LIMITS.peer)
     assert splitter.feed(STATUS[:7]) == []
     assert splitter.buffered == 7
@@ -92,7 +92,7 @@ def test_a_torn_frame_is_kept_until_its_rest_comes():
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 5, 7, 64])
-def test_dripped_input_gives_the_same_frames(step):
+def test_input_split_into_small_pieces_yields_the_same_frames(step):
     other = encode_frame(FetchBatches(300))
     stream = (STATUS + other) * 5
     splitter = FrameSplitter(LIMITS.peer)
@@ -100,7 +100,7 @@ def test_dripped_input_gives_the_same_frames(step):
     assert frames == [(MessageType.STATUS, STATUS[6:]), (MessageType.FETCH_BATCHES, other[6:])] * 5
 
 
-def test_a_refused_stream_is_refused_again():
+def test_a_rejected_stream_keeps_failing_on_further_input():
     splitter = FrameSplitter(LIMITS.peer)
     splitter.feed(STATUS[:2])
     for _ in range(2):
@@ -122,7 +122,7 @@ class CountingSplitter(FrameSplitter):
         return super()._split(stream, most)
 
 
-def test_a_large_frame_that_drips_in_is_looked_at_a_bounded_number_of_times():
+def test_a_large_frame_arriving_in_small_pieces_is_not_repeatedly_rescanned():
     """Intermediate pieces are only appended, so the total time is linear."""
     splitter = CountingSplitter(BOUNDS)
     stream = frame(MessageType.PROPOSAL, bytes(BIG))
@@ -131,7 +131,7 @@ def test_a_large_frame_that_drips_in_is_looked_at_a_bounded_number_of_times():
     assert splitter.looks <= 4
 
 
-def test_memory_stays_near_the_size_of_what_arrived():
+def test_memory_use_is_proportional_to_the_bytes_actually_received():
     """No quadratic copies, no buffer of the claimed size in advance."""
     splitter = FrameSplitter(BOUNDS)
     piece = bytes(1000)
@@ -147,7 +147,7 @@ def test_memory_stays_near_the_size_of_what_arrived():
     assert peak < 400_000
 
 
-def test_the_frames_beyond_the_most_wait_for_the_next_call():
+def test_frames_beyond_the_per_call_limit_are_returned_by_later_calls():
     splitter = FrameSplitter({MessageType.HEARTBEAT: 3})
     counts = [len(splitter.feed(encode_frame(Heartbeat()) * 5, 2))]
     while splitter.has_more:

@@ -100,7 +100,7 @@ def test_the_size_limit_is_close_to_the_largest_message(channel, message):
     assert getattr(LIMITS, channel)[kind] <= 1.02 * len(body) + 8
 
 
-def test_the_room_for_a_field_may_depend_on_the_cluster():
+def test_a_field_size_limit_can_depend_on_cluster_parameters():
     small = Limits.of(Parameters(n=4, batch_requests_max=16, checkpoint_interval=2, window=4, pipeline_depth=2))
     question = AskReceipt(1, 1, bytes(32 * LIMITS.batch_requests_max))
     answer = Entries(1, bytes(small.peer[MessageType.ENTRIES]), b"")
@@ -125,7 +125,7 @@ class Fraction(Flat, frozen=True):
 
 
 @pytest.mark.parametrize("message", [UnlimitedBytes, UnlimitedItems, Fraction])
-def test_a_field_without_a_limit_or_an_encoding_cannot_be_read(message):
+def test_a_field_with_no_limit_or_an_unsupported_type_raises_type_error(message):
     with pytest.raises(TypeError, match="flat message"):
         Declaration(message, MessageType.INSPECT, Channel.CLIENT, None, None).read(b"")
 

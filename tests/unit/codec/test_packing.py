@@ -23,5 +23,5 @@ with ThreadPoolExecutor(len(keys)) as threads:
 
 
 @pytest.mark.parametrize("pure", ["", "1"], ids=["compiled msgpack", "msgpack in Python"])
-def test_no_thread_gets_the_bytes_of_another(pure):
+def test_concurrent_threads_do_not_mix_up_their_encoded_bytes(pure):
     subprocess.run([sys.executable, "-c", _THREADS], env=os.environ | {"MSGPACK_PUREPYTHON": pure}, check=True)

@@ -28,7 +28,7 @@ def with_version(frame: bytes, version: int) -> bytes:
     return frame[:4] + bytes((version,)) + frame[5:]
 
 
-def test_only_the_types_of_release_0_1_have_version_10():
+def test_only_message_types_from_release_0_1_have_wire_version_10():
     """If this fails, enter the new type in `_LATER_TYPES` of bft/codec/versions.py."""
     assert {kind for kind in MessageType if INTRODUCED_IN[kind] == 10} == TYPES_OF_0_1
     assert max(INTRODUCED_IN.values()) <= max(WIRE_VERSIONS)
@@ -42,18 +42,18 @@ def test_the_newest_version_is_preferred(later_forms):
     ("selected", "version"),
     [("bft/11", 11), ("bft/10", None), (None, None), ("bft/12", 12), ("bft/13", None), ("h2", None), ("", None)],
 )
-def test_the_selected_name_determines_the_version(selected, version):
+def test_the_negotiated_alpn_name_determines_the_wire_version(selected, version):
     assert agreed_version(selected) == version
 
 
 @pytest.mark.parametrize("wire_version", [11, 12])
-def test_an_old_form_keeps_its_bytes_and_passes_on_every_connection(later_forms, wire_version):
+def test_an_old_message_type_is_unchanged_and_accepted_by_newer_wire_versions(later_forms, wire_version):
     frame = encode_frame(OLD)
     assert frame == bytes.fromhex("0000000a 0a 3d 93 01 02 c403") + b"key"
     assert received(frame, wire_version) == OLD
 
 
-def test_an_added_field_passes_only_from_its_version_on(later_forms):
+def test_an_extended_message_is_rejected_on_an_older_wire_version(later_forms):
     frame = encode_frame(NEW)
     assert received(frame, 12) == NEW
     with pytest.raises(InvalidMessage, match=r"version 12.*version 11: upgrade"):
@@ -61,6 +61,6 @@ def test_an_added_field_passes_only_from_its_version_on(later_forms):
 
 
 @pytest.mark.parametrize(("message", "claimed", "wire_version"), [(NEW, 11, 11), (NEW, 10, 12), (OLD, 11, 11)])
-def test_a_frame_cannot_claim_another_version_than_its_type_has(later_forms, message, claimed, wire_version):
+def test_a_frame_version_must_match_the_version_of_its_message_type(later_forms, message, claimed, wire_version):
     with pytest.raises(InvalidMessage, match="must have wire version"):
         received(with_version(encode_frame(message), claimed), wire_version)

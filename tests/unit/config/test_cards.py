@@ -45,14 +45,14 @@ def with_field(card: Card, place: int, value: object) -> bytes:
 
 
 @pytest.mark.parametrize("replicas", [[], [OFFER], [OFFER, OFFER._replace(public_key=STRANGER.public.raw, proof=b"")]])
-def test_a_card_survives_its_bytes_and_its_file(card, tmp_path, replicas):
+def test_a_card_round_trips_through_bytes_and_through_a_file(card, tmp_path, replicas):
     card = Card.signed(card.member, replicas, ADMINISTRATOR, made_ns=1 << 62)
     (tmp_path / "north.card").write_text(card.dump())
     assert Card.load(tmp_path / "north.card") == Card.decode(card.encode()) == card
     assert card.fingerprint in card.dump().splitlines()[0]
 
 
-def test_a_card_with_any_byte_altered_cut_or_added_is_refused(card):
+def test_an_altered_truncated_or_extended_card_is_rejected(card):
     encoded = card.encode()
     altered = [encoded[:at] + bytes([byte ^ 1]) + encoded[at + 1 :] for at, byte in enumerate(encoded)]
     for hostile in (*altered, *[encoded[:at] for at in range(len(encoded))], encoded + b"\0"):
@@ -61,7 +61,7 @@ def test_a_card_with_any_byte_altered_cut_or_added_is_refused(card):
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_refused_with_the_same_words_even_if_signed(noise):
+def test_random_bytes_are_always_rejected_with_the_same_error_message(noise):
     """The error message becomes a result in the replicated state."""
     for hostile in (noise, signed(noise)):
         with pytest.raises(ValueError, match=r"^this is no card$"):
@@ -69,7 +69,7 @@ def test_any_bytes_are_refused_with_the_same_words_even_if_signed(noise):
 
 
 @given(place=st.integers(0, 4), value=values)
-def test_a_signed_card_with_any_value_in_a_field_is_refused_or_has_this_one_encoding(card, place, value):
+def test_a_card_with_a_fuzzed_field_is_rejected_or_encodes_canonically(card, place, value):
     hostile = with_field(card, place, value)
     try:
         found = Card.decode(hostile)
@@ -78,13 +78,13 @@ def test_a_signed_card_with_any_value_in_a_field_is_refused_or_has_this_one_enco
     assert found.encode() == hostile
 
 
-def test_a_second_encoding_of_a_card_is_refused(card):
+def test_a_non_canonical_card_encoding_is_rejected(card):
     body = card.encode()[:-64]
     with pytest.raises(ValueError, match="card"):
         Card.decode(signed(body.replace(b"\xa5north", b"\xd9\x05north", 1)))
 
 
-def test_only_the_key_on_the_card_signs_the_card(card):
+def test_a_card_must_be_signed_by_its_own_administrator_key(card):
     with pytest.raises(ValueError, match="did not sign"):
         Card.signed(card.member, card.replicas, STRANGER, made_ns=7)
 
@@ -100,19 +100,19 @@ def test_an_address_that_could_deceive_an_approver_is_refused(card, host):
         Card.signed(card.member, [OFFER._replace(peer=Address(host, 1))], ADMINISTRATOR, made_ns=7)
 
 
-def test_a_card_that_would_not_fit_into_an_epoch_change_proof_is_refused(card):
+def test_a_card_too_large_for_an_epoch_change_proof_is_rejected(card):
     with pytest.raises(ValueError, match="at most"):
         Card.signed(card.member, [OFFER._replace(proof=bytes(CARD_BYTES_MAX))], ADMINISTRATOR, made_ns=7)
 
 
-def test_a_proof_of_possession_counts_for_one_key_and_one_member():
+def test_a_proof_of_possession_is_bound_to_one_key_and_member():
     assert OFFER.is_held_by("north")
     assert not OFFER.is_held_by("south")
     assert not OFFER._replace(public_key=STRANGER.public.raw).is_held_by("north")
     assert not OFFER._replace(proof=b"").is_held_by("north")
 
 
-def test_the_fingerprint_tells_two_cards_of_a_member_apart(card):
+def test_different_cards_from_one_member_have_different_fingerprints(card):
     assert replace(card, replicas=()).fingerprint != card.fingerprint
 
 
@@ -128,7 +128,7 @@ def test_the_fingerprint_tells_two_cards_of_a_member_apart(card):
         ('name = "north"', 'name = "south"', "south must have one or two CAs"),
     ],
 )
-def test_an_edited_file_is_refused_in_one_line(card, tmp_path, old, new, says):
+def test_an_edited_card_file_is_rejected_with_a_one_line_error(card, tmp_path, old, new, says):
     path = tmp_path / "north.card"
     path.write_text(card.dump().replace(old, new))
     with pytest.raises(ConfigurationError) as caught:

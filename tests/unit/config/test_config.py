@@ -72,11 +72,11 @@ def replace_in(path, old, new):
     path.write_text(text.replace(old, new, 1))
 
 
-def test_a_dumped_cluster_reads_back_equal(home, cluster):
+def test_a_cluster_configuration_round_trips_through_its_file(home, cluster):
     assert load_cluster(home) == load_cluster(home / "cluster.toml") == cluster
 
 
-def test_the_fingerprint_is_the_beginning_of_the_files_sha256(home):
+def test_the_fingerprint_is_a_prefix_of_the_cluster_file_sha256(home):
     digits = "".join(filter(str.isalnum, load_cluster(home).fingerprint))
     assert len(digits) >= 32
     assert sha256((home / "cluster.toml").read_bytes()).hexdigest().startswith(digits)
@@ -93,11 +93,11 @@ def test_the_fingerprint_is_the_beginning_of_the_files_sha256(home):
         (Role.ADMIN, "south/a", 1, None),
     ],
 )
-def test_a_certificate_is_a_replicas_only_with_role_pinned_key_and_member(cluster, role, name, key, number):
+def test_a_replica_certificate_must_match_in_role_key_and_member(cluster, role, name, key, number):
     assert cluster.replica_of(Certificate(Subject(role, name), PublicKey(key_of(key)), 0, 0, 1, b"")) == number
 
 
-def test_no_member_has_the_ca_of_another(home, cluster):
+def test_a_member_cannot_use_the_ca_of_another_member(home, cluster):
     north, south = (b64encode(authority.der).decode() for authority in cluster.authorities)
     replace_in(home / "cluster.toml", north, south)
     with pytest.raises(ConfigurationError, match="north must have one or two CAs"):
@@ -105,7 +105,7 @@ def test_no_member_has_the_ca_of_another(home, cluster):
 
 
 @pytest.mark.parametrize("name", ["cluster.toml", "replica.toml"])
-def test_a_file_of_a_newer_format_is_called_so_and_not_a_matter_of_one_key(home, name):
+def test_a_newer_file_format_is_reported_instead_of_its_unknown_keys(home, name):
     (home / name).write_text("format = 2\nnovelty = true\n" + (home / name).read_text())
     with pytest.raises(ConfigurationError, match=f"{name} has format version 2, and this bft reads 1: install a newer"):
         load_replica(home)
@@ -115,7 +115,7 @@ def test_times_are_in_milliseconds_in_the_file(home):
     assert "request_timeout_ms = 1500" in (home / "cluster.toml").read_text()
 
 
-def test_a_replica_listens_where_it_is_advertised_unless_told_otherwise(home):
+def test_a_replica_listens_on_its_advertised_address_by_default(home):
     config = load_replica(home, {})
     assert config.listen_peer == Address("10.9.9.9", 9)
     assert config.listen_client == entry(1).client
@@ -159,7 +159,7 @@ def test_environment_variables_override_the_file(home):
         ("cluster.toml", "threshold = 2", "", '"threshold" is missing'),
     ],
 )
-def test_a_wrong_setting_is_named_in_one_line(home, file, old, new, says):
+def test_an_invalid_setting_is_identified_in_a_one_line_error(home, file, old, new, says):
     replace_in(home / file, old, new)
     with pytest.raises(ConfigurationError) as caught:
         load_replica(home, {})
@@ -168,17 +168,17 @@ def test_a_wrong_setting_is_named_in_one_line(home, file, old, new, says):
     assert "\n" not in str(caught.value)
 
 
-def test_the_clients_cluster_in_the_environment_is_no_setting_of_a_replica(home):
+def test_a_replica_ignores_the_bft_cluster_environment_variable(home):
     """BFT_CLUSTER names the cluster that `bft kv` talks to."""
     assert load_replica(home, {"BFT_CLUSTER": "elsewhere"}).cluster == load_replica(home, {}).cluster
 
 
-def test_a_wrong_environment_variable_is_named(home):
+def test_an_invalid_environment_variable_is_reported_by_name(home):
     with pytest.raises(ConfigurationError, match="environment variable BFT_ID: must be an integer"):
         load_replica(home, {"BFT_ID": "-1"})
 
 
-def test_a_missing_file_is_a_failure_of_the_environment(home):
+def test_a_missing_file_raises_an_environment_failure(home):
     (home / "cluster.toml").unlink()
     with pytest.raises(EnvironmentFailure, match=r"cluster\.toml: no such file"):
         load_cluster(home)
@@ -187,13 +187,13 @@ def test_a_missing_file_is_a_failure_of_the_environment(home):
 
 
 @pytest.mark.parametrize("text", ["host", "host:", ":1", "host:65536", "a b:1", "::1:80", "[::1]", "host:1:2"])
-def test_what_is_no_address_is_refused(text):
+def test_an_invalid_address_is_rejected(text):
     with pytest.raises(ValueError, match="invalid address"):
         Address.parse(text)
 
 
 @pytest.mark.parametrize("text", ["example.org:443", "[::1]:80", "127.0.0.1:0"])
-def test_an_address_reads_back_as_it_was_written(text):
+def test_an_address_round_trips_through_parsing(text):
     assert str(Address.parse(text)) == text
 
 

@@ -56,7 +56,7 @@ def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "installed"
 
 
-def test_under_version_1_of_execution_a_module_finds_the_files_beside_it_as_with_0_1(tmp_path, monkeypatch):
+def test_a_single_module_service_can_read_adjacent_files_under_execution_version_1(tmp_path, monkeypatch):
     source = BANK.replace("from mint.rules.fees import FEE", "").replace(
         'FEE, files("mint").joinpath("rate.txt").read_text(),', ""
     )
@@ -74,7 +74,7 @@ def test_the_built_in_service_has_no_release():
         assert runtime_of(code.release) is None
 
 
-def test_a_folder_a_zip_file_and_a_config_map_with_the_same_files_have_one_digest(installed, tmp_path, monkeypatch):
+def test_folder_zip_and_config_map_releases_have_the_same_digest(installed, tmp_path, monkeypatch):
     release = read(installed)
     (tmp_path / "mint.whl").write_bytes(release.as_zip())
     mounted = write(tmp_path / "mounted/mint/..2026_12_29", {name[5:]: text for name, text in FILES.items()})
@@ -87,14 +87,14 @@ def test_a_folder_a_zip_file_and_a_config_map_with_the_same_files_have_one_diges
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_every_file_counts_also_in_a_zip_file(installed, tmp_path, name):
+def test_changing_any_file_in_a_zip_changes_the_release_digest(installed, tmp_path, name):
     with zipfile.ZipFile(tmp_path / "other.zip", "w") as archive:
         for each, text in FILES.items():
             archive.writestr(each, f"{text} " if each == name else text)
     assert read(tmp_path / "other.zip").digest != read(installed).digest
 
 
-def test_plain_source_keeps_the_digest_of_0_1(installed, tmp_path):
+def test_a_source_only_release_keeps_its_digest_from_version_0_1(installed, tmp_path):
     names = sorted([name for name in FILES if name.endswith(".py")])
     of_0_1 = sha256(b"".join([msgpack.packb((name[5:].encode(), FILES[name].encode())) for name in names]))
     assert read(installed).source_digest == of_0_1.hexdigest()[:40] != read(installed).digest
@@ -112,7 +112,7 @@ def test_byte_code_is_neither_hashed_nor_executed(installed, tmp_path):
     assert (read(installed), fee()) == (honest, (1, "19", "19"))
 
 
-def test_files_that_change_after_the_start_do_not_reach_the_service(installed):
+def test_file_changes_after_loading_do_not_affect_the_service(installed):
     with loaded(SERVICE) as code:
         write(installed, {"mint/rules/fees.py": "FEE = 99", "mint/rate.txt": "0", "mint/late.py": ""})
         assert vars(code.cls)["fee"](None) == (1, "19", "19")
@@ -133,7 +133,7 @@ def test_files_that_change_after_the_start_do_not_reach_the_service(installed):
     ],
     ids=["an extension", "byte code without source", "too large", "a hidden file"],
 )
-def test_code_that_cannot_be_a_release_has_an_objection_and_still_loads_for_version_1(installed, added, told):
+def test_an_invalid_release_is_flagged_but_still_loads_for_execution_version_1(installed, added, told):
     write(installed, added)
     try:
         with loaded(SERVICE) as code:
@@ -145,12 +145,12 @@ def test_code_that_cannot_be_a_release_has_an_objection_and_still_loads_for_vers
             del sys.modules[name]
 
 
-def test_a_link_to_a_folder_above_is_an_objection(installed):
+def test_a_symlink_to_a_parent_folder_makes_a_release_invalid(installed):
     (installed / "mint/rules/again").symlink_to(installed / "mint")
     assert "its own parent folders" in read(installed).objection
 
 
-def test_reading_a_release_executes_nothing(installed):
+def test_reading_a_release_does_not_execute_its_code(installed):
     write(installed, {"mint/__init__.py": "raise SystemError"})
     assert read(installed).digest
     with pytest.raises(ServiceNotFound, match="SystemError"):
@@ -158,6 +158,6 @@ def test_reading_a_release_executes_nothing(installed):
 
 
 @pytest.mark.parametrize("paths", [[b"../x.py"], [b"/x.py"], [b"a//x.py"], [b"a", b"a/x.py"], [b"", b"x.py"], [b"x\0"]])
-def test_a_published_release_cannot_name_a_file_outside_its_package(paths):
+def test_a_published_release_cannot_contain_paths_outside_its_package(paths):
     with pytest.raises(ValueError, match="not valid in a package"):
         Release.of_published(SERVICE, encode_files(dict.fromkeys(paths, b"")))

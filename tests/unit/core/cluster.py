@@ -9,7 +9,7 @@ from bft.protocol.parameters import MS
 from tests.paper.stage import TENANT, Stage
 
 
-class Cluster:
+class CoreCluster:
     """A cluster of ``n`` replicas. Those in ``dead`` neither send nor receive anything."""
 
     def __init__(self, n: int, *, dead: tuple[int, ...] = ()) -> None:

@@ -54,7 +54,7 @@ def asked(new: list[Any]) -> dict[int, QueryStable]:
     return {e.to: e.message for e in new if isinstance(e, fx.Send) and isinstance(e.message, QueryStable)}
 
 
-def test_the_highest_view_that_a_liar_can_claim_is_a_bound_that_can_be_written_down():
+def test_recovery_survives_a_peer_that_claims_the_largest_possible_view():
     """The view bound must stay encodable.
 
     Otherwise writing it to the WAL would fail at every start, and a single liar could keep an amnesiac out forever.
@@ -80,27 +80,27 @@ def prepared(stage: Restarted) -> None:
 
 
 class TestAsking:
-    def test_a_replica_that_never_ran_may_sign_at_once(self, stage):
+    def test_a_replica_may_sign_immediately_on_its_first_start(self, stage):
         assert stage.replica.recovery_state == ""
         prepared(stage)
 
-    def test_at_every_other_start_a_replica_asks_all_peers(self, stage):
+    def test_a_restarted_replica_asks_all_peers_for_its_earlier_votes(self, stage):
         assert asked(stage.again()) == {peer: QueryStable(NONCE, 0, 0) for peer in (0, 2, 3)}
 
-    def test_it_signs_nothing_before_quorum_minus_one_answered(self, stage):
+    def test_a_restarted_replica_signs_nothing_until_enough_peers_have_answered(self, stage):
         stage.again()
         new = stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))
         new += stage.answer(0) + stage.wait(WAITED)
         assert said(new) == []
         assert "asking" in stage.replica.recovery_state
 
-    def test_after_the_answers_it_sends_the_votes_that_it_owes(self, stage):
+    def test_a_restarted_replica_sends_its_pending_votes_once_all_peers_have_answered(self, stage):
         stage.again()
         stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))
         assert said(stage.answer(0) + stage.answer(2) + stage.answer(3)) == ["Prepare"]
         assert stage.replica.recovery_state == ""
 
-    def test_it_waits_a_short_time_for_the_last_peers(self, stage):
+    def test_a_restarted_replica_waits_only_briefly_for_the_last_peer(self, stage):
         stage.again()
         stage.answer(0)
         stage.answer(2)
@@ -108,32 +108,32 @@ class TestAsking:
         stage.wait(WAITED)
         assert stage.replica.recovery_state == ""
 
-    def test_an_answer_to_an_earlier_start_does_not_count(self, stage):
+    def test_an_answer_with_an_old_nonce_is_rejected(self, stage):
         stage.again()
         for peer in (0, 2, 3):
             assert fx.Rejected(peer, "ReplyStable", Rejection.NOT_WANTED) in stage.answer(peer, nonce=NONCE - 1)
         assert stage.replica.recovery_state != ""
 
-    def test_a_second_answer_of_a_peer_does_not_count(self, stage):
+    def test_a_second_answer_from_the_same_peer_is_rejected(self, stage):
         stage.again()
         stage.answer(0)
         assert fx.Rejected(0, "ReplyStable", Rejection.DUPLICATE) in stage.answer(0)
         stage.wait(WAITED)
         assert stage.replica.recovery_state != ""
 
-    def test_an_answer_with_votes_of_others_is_rejected(self, stage):
+    def test_an_answer_containing_votes_signed_by_another_replica_is_rejected(self, stage):
         """Otherwise a liar could pass its own votes off as the replica's."""
         stage.again()
         foreign = stage.commit(0, seq=1, digest=NULL_DIGEST)
         assert fx.Rejected(0, "ReplyStable", Rejection.WRONG_SIGNER) in stage.answer(0, votes=[foreign])
 
-    def test_an_answer_with_a_checkpoint_that_no_quorum_certifies_is_rejected(self, stage):
+    def test_an_answer_with_an_uncertified_checkpoint_is_rejected(self, stage):
         stage.again()
         two = CheckpointCertificate(stage.certificate(4).checkpoints[:2])
         new = stage.receive(0, ReplyStable(NONCE, 0, two, (), ()))
         assert fx.Rejected(0, "ReplyStable", Rejection.BAD_CERTIFICATE) in new
 
-    def test_a_returned_vote_that_the_wal_holds_is_no_sign_of_amnesia(self, stage):
+    def test_a_returned_vote_that_is_in_the_wal_does_not_indicate_amnesia(self, stage):
         prepared(stage)
         vote = stage.prepare(1, seq=1, digest=stage.batch().digest)
         stage.again()
@@ -141,7 +141,7 @@ class TestAsking:
             stage.answer(peer, votes=[vote])
         assert stage.replica.recovery_state == ""
 
-    def test_a_peer_returns_the_statements_of_the_asker(self, stage):
+    def test_a_restarted_peer_is_sent_its_own_earlier_votes_on_request(self, stage):
         stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))
         vote = stage.prepare(2, seq=1, digest=stage.batch().digest)
         change = stage.view_change(2, view=1)
@@ -150,7 +150,7 @@ class TestAsking:
         new = stage.receive(2, QueryStable(9, 0, 0))
         assert fx.Send(2, ReplyStable(9, 0, GENESIS, (vote,), (change,))) in new
 
-    def test_all_votes_are_returned_though_another_replica_showed_them_first(self, stage):
+    def test_all_votes_are_returned_even_if_another_replica_relayed_them_first(self, stage):
         """Otherwise a liar could relay the votes first so that each counts twice, and half would be left out."""
         votes = [stage.prepare(2, seq=seq, digest=NULL_DIGEST) for seq in range(1, L + 1)]
         votes += [stage.commit(2, seq=seq, digest=NULL_DIGEST) for seq in range(1, L + 1)]
@@ -164,7 +164,7 @@ class TestAsking:
         ]
         assert [vote for vote in votes if vote not in answer.votes] == []
 
-    def test_questions_are_answered_at_most_twice_in_a_status_interval(self, stage):
+    def test_a_flood_of_recovery_queries_is_answered_only_once(self, stage):
         new = [effect for _ in range(100) for effect in stage.receive(2, QueryStable(9, 0, 0))]
         assert len([e for e in new if isinstance(e, fx.Send) and isinstance(e.message, ReplyStable)]) == 1
 
@@ -172,7 +172,7 @@ class TestAsking:
 class TestWhatCommittedBeforeTheStart:
     """Before a restart, a replica can have signed in the next epoch only if this epoch's last batch had committed."""
 
-    def test_a_quorum_of_peers_shows_what_had_not_committed(self, stage):
+    def test_answers_from_a_quorum_bound_the_batches_committed_before_the_restart(self, stage):
         stage.again()
         for peer, stable in ((0, 0), (2, 4)):
             stage.answer(peer, stable=stable)
@@ -180,7 +180,7 @@ class TestWhatCommittedBeforeTheStart:
         stage.answer(3)
         assert [seq for seq in range(4, 24, 4) if stage.replica.asked_before(seq)] == [16, 20]
 
-    def test_a_replica_that_did_not_ask_knows_nothing(self, stage):
+    def test_earlier_commits_cannot_be_ruled_out_without_asking_the_peers(self, stage):
         assert not stage.replica.asked_before(100)
 
 
@@ -195,7 +195,7 @@ LOST = {
 
 class TestAmnesia:
     @pytest.mark.parametrize("name", LOST)
-    def test_a_returned_statement_that_the_wal_lacks_shows_amnesia(self, stage, name):
+    def test_a_returned_vote_that_is_missing_from_the_wal_reveals_amnesia(self, stage, name):
         stage.again()
         votes, changes = LOST[name](stage)
         new = stage.answer(0, votes=votes, changes=changes)
@@ -205,7 +205,7 @@ class TestAmnesia:
         stage.wait(WAITED)
         assert "lost its disk" in stage.replica.recovery_state
 
-    def test_a_lost_vote_shows_amnesia_even_below_a_newer_stable_checkpoint(self, stage):
+    def test_a_lost_vote_reveals_amnesia_even_below_a_newer_stable_checkpoint(self, stage):
         """Peers send their stable checkpoint immediately, but it does not show what else is missing from the WAL."""
         stage.again()
         stage.receive(0, StableCheckpoint(stage.certificate(8)))
@@ -221,14 +221,14 @@ class TestAmnesia:
             stage.answer(peer, stable=8, votes=[vote])
         assert stage.replica.recovery_state == ""
 
-    def test_a_vote_in_a_view_that_began_after_the_end_of_the_wal_shows_amnesia(self, stage):
+    def test_a_vote_from_a_view_missing_from_the_wal_reveals_amnesia(self, stage):
         """The WAL ends between the replica's VIEW-CHANGE and the NEW-VIEW."""
         left = fx.LeftView(stage.view_change(1, view=1))
         stage.again(records=[left])
         stage.answer(0, votes=[stage.commit(1, view=1, seq=1, digest=NULL_DIGEST)], view=1)
         assert "lost its disk" in stage.replica.recovery_state
 
-    def test_a_lost_statement_that_is_returned_late_makes_the_replica_recover_again(self, stage):
+    def test_a_late_answer_with_a_lost_vote_restarts_recovery(self, stage):
         """The peer that holds the vote was unreachable when the others answered."""
         stage.again()
         stage.answer(0)
@@ -238,21 +238,21 @@ class TestAmnesia:
         stage.answer(3, changes=[stage.view_change(1, view=1)])
         assert "lost its disk" in stage.replica.recovery_state
 
-    def test_the_bounds_need_a_quorum_of_others(self, stage):
+    def test_an_amnesiac_needs_answers_from_a_quorum_to_compute_its_rejoin_bounds(self, stage):
         stage.again(amnesiac=True)
         stage.answer(0)
         stage.answer(2)
         assert "2 of 3 peers" in stage.replica.recovery_state
         assert fx.Persist(fx.Amnesia(2 * L, 3)) in stage.answer(3)
 
-    def test_h_is_two_windows_above_the_highest_proven_checkpoint(self, stage):
+    def test_the_rejoin_checkpoint_is_two_windows_above_the_highest_proven_checkpoint(self, stage):
         stage.again(amnesiac=True)
         stage.answer(0, stable=4)
         stage.answer(2, stable=16)
         new = stage.answer(3, stable=8)
         assert fx.AmnesiaDetected(16 + 2 * L, 3) in new
 
-    def test_one_liar_cannot_raise_the_bound_on_views(self, stage):
+    def test_one_liar_cannot_permanently_raise_the_view_bound_for_rejoining(self, stage):
         """V is based on the quorum-th lowest reported view, which may be a lie until all correct peers answer."""
         stage = Restarted(n=7, me=1)
         stage.again(amnesiac=True)
@@ -262,7 +262,7 @@ class TestAmnesia:
         assert fx.AmnesiaDetected(2 * L, 2**60 + 4) in stage.answer(5, view=5)
         assert fx.AmnesiaDetected(2 * L, 5 + 4) in stage.answer(6, view=5)
 
-    def test_liars_cannot_lower_the_bound_on_views(self, stage):
+    def test_liars_cannot_lower_the_view_bound_for_rejoining(self, stage):
         stage = Restarted(n=7, me=1)
         stage.again(amnesiac=True)
         for peer in (0, 2):
@@ -289,7 +289,7 @@ class TestAmnesia:
             ("a VIEW-CHANGE", lambda s: ([], [s.view_change(1, view=4)])),
         ],
     )
-    def test_a_disk_copied_during_recovery_needs_new_bounds_if_the_replica_signed_later(self, stage, name, said_since):
+    def test_rejoin_bounds_from_an_outdated_disk_copy_are_recomputed(self, stage, name, said_since):
         """Found by seeds 401847, 403294 and 403312: the H and V in the copy do not cover later votes."""
         stage.again(records=[fx.Amnesia(2 * L, 3)])
         votes, changes = said_since(stage)
@@ -315,19 +315,19 @@ class TestAmnesia:
         stage.wait(WAITED)
         assert stage.replica.recovery_state == ""
 
-    def test_lost_statements_within_the_bounds_do_not_move_them(self, stage):
+    def test_lost_votes_within_the_rejoin_bounds_leave_the_bounds_unchanged(self, stage):
         stage.again(records=[fx.Amnesia(2 * L, 3)])
         votes = [stage.commit(1, view=3, seq=2 * L, digest=NULL_DIGEST), stage.checkpoint(1, seq=2 * L, root=b"r" * 32)]
         changes = [stage.view_change(1, view=3)]
         assert not [e for e in stage.answer(0, votes=votes, changes=changes) if isinstance(e, fx.Persist)]
 
-    def test_an_amnesiac_answers_no_question(self, stage):
+    def test_an_amnesiac_rejects_recovery_queries_from_its_peers(self, stage):
         """An amnesiac has also lost the votes of its peers, so its answer must not count towards a quorum."""
         stage.again(amnesiac=True)
         new = stage.receive(2, QueryStable(9, 0, 0))
         assert fx.Rejected(2, "QueryStable", Rejection.UNANSWERABLE) in new
 
-    def test_a_replica_that_only_restarted_answers(self, stage):
+    def test_a_restarted_replica_with_an_intact_disk_answers_recovery_queries(self, stage):
         """Otherwise replicas that restart at the same time would wait for each other forever."""
         stage.again()
         new = stage.receive(2, QueryStable(9, 0, 0))
@@ -347,7 +347,7 @@ class TestAmnesia:
         assert stage.replica.recovery_state != ""
 
 
-def test_after_all_answers_a_replica_asks_no_more(stage):
+def test_a_restarted_replica_stops_asking_once_all_peers_have_answered(stage):
     stage.again()
     for peer in (0, 2, 3):
         stage.answer(peer)
@@ -355,7 +355,7 @@ def test_after_all_answers_a_replica_asks_no_more(stage):
     assert asked(stage.step(Tick())) == {}
 
 
-def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_rolled_back(stage):
+def test_a_second_restart_during_recovery_does_not_hide_a_wal_rollback(stage):
     """The lost vote is from view 0, but by the second crash the WAL shows that the replica has entered view 2."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
@@ -369,7 +369,7 @@ def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_roll
 
 
 @pytest.mark.parametrize("moved", [False, True])
-def test_a_late_answer_makes_the_replica_recover_again_even_after_a_view_change(stage, moved):
+def test_a_late_answer_reveals_amnesia_even_after_a_view_change(stage, moved):
     """The WAL was rolled back, and the replica resumed signing after two answers.
 
     Only the third peer, which was unreachable, has the lost vote.
@@ -387,7 +387,7 @@ def test_a_late_answer_makes_the_replica_recover_again_even_after_a_view_change(
     assert "lost its disk" in stage.replica.recovery_state
 
 
-def test_a_late_answer_with_votes_from_after_the_restart_is_no_sign_of_amnesia(stage):
+def test_votes_cast_after_the_restart_do_not_indicate_amnesia(stage):
     stage.again()
     stage.answer(0)
     stage.answer(2)
@@ -417,7 +417,7 @@ def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
     assert stage.replica.recovery_state == ""
 
 
-def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its_recovery():
+def test_a_rejoining_amnesiac_votes_for_the_checkpoints_it_passed_during_recovery():
     """Otherwise one more faulty replica could prevent every checkpoint in a full window from becoming stable.
 
     Here replica 3 executes up to the high watermark, but stops before any peer has received its CHECKPOINTs.
@@ -444,7 +444,7 @@ def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its
 
 
 @pytest.mark.parametrize("is_beyond_the_bound", [False, True])
-def test_an_amnesiacs_state_transfer_turns_to_newer_checkpoints_only_until_its_bound(stage, is_beyond_the_bound):
+def test_an_amnesiac_stops_switching_transfer_targets_at_its_rejoin_checkpoint(stage, is_beyond_the_bound):
     """If it kept switching beyond H, the checkpoints of a busy cluster could prevent the transfer from finishing."""
     parameters = stage.parameters
     first = parameters.checkpoint_interval
@@ -463,7 +463,7 @@ def test_an_amnesiacs_state_transfer_turns_to_newer_checkpoints_only_until_its_b
     assert targets[-1] == bound
 
 
-def test_a_slow_amnesiac_stays_with_the_milestone_although_it_is_below_its_bound(stage):
+def test_a_slow_amnesiac_falls_back_to_fetching_the_milestone_checkpoint(stage):
     """The milestone is the only checkpoint that peers keep for long.
 
     An amnesiac used to abandon it for every newer checkpoint, and so never finished its transfer.

@@ -7,13 +7,13 @@ import pytest
 from bft.core import effects as fx
 from bft.protocol.messages import QueryStable
 from bft.protocol.parameters import SECOND
-from tests.unit.core.cluster import Cluster
+from tests.unit.core.cluster import CoreCluster
 
 
 @pytest.fixture(params=[(1, 2), (0, 1), (5, 6)], ids=["two backups", "the primary and the next", "two others"])
-def struck(request: Any) -> tuple[Cluster, tuple[int, ...]]:
+def struck(request: Any) -> tuple[CoreCluster, tuple[int, ...]]:
     """Seven replicas, two of which have lost their disks after six requests."""
-    cluster = Cluster(7)
+    cluster = CoreCluster(7)
     for number in range(1, 7):
         cluster.order(number)
     assert set(cluster.executed) == {6}
@@ -21,7 +21,7 @@ def struck(request: Any) -> tuple[Cluster, tuple[int, ...]]:
     return cluster, request.param
 
 
-def test_of_seven_both_sign_again_and_carry_the_cluster_when_two_others_fail(struck):
+def test_two_amnesiacs_out_of_seven_rejoin_and_count_towards_the_quorum_again(struck):
     cluster, amnesiacs = struck
     cluster.pass_time(60 * SECOND)
     assert cluster.silent == []
@@ -33,7 +33,7 @@ def test_of_seven_both_sign_again_and_carry_the_cluster_when_two_others_fail(str
     assert min(done for replica, done in enumerate(cluster.executed) if replica not in cluster.dead) > before
 
 
-def test_of_seven_the_others_go_on_while_the_two_are_recovering(struck):
+def test_seven_replicas_make_progress_while_two_of_them_are_recovering(struck):
     cluster, amnesiacs = struck
     cluster.order(7)
     for _ in range(60):
@@ -45,9 +45,9 @@ def test_of_seven_the_others_go_on_while_the_two_are_recovering(struck):
     assert all(cluster.signed[replica] > 0 for replica in amnesiacs)
 
 
-def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
+def test_four_replicas_stop_ordering_when_two_lose_their_disks_together() -> None:
     """More than f replicas are faulty: the amnesiacs cannot bound their old votes, and the rest are not a quorum."""
-    cluster = Cluster(4)
+    cluster = CoreCluster(4)
     for number in range(1, 7):
         cluster.order(number)
     before = cluster.executed
@@ -60,9 +60,9 @@ def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
     assert max(cluster.executed) == max(before)
 
 
-def test_of_four_an_answer_of_one_amnesiac_does_not_count_for_the_other() -> None:
+def test_two_amnesiacs_do_not_answer_each_other() -> None:
     """Bounding a replica's earlier votes requires answers from a quorum of peers, and an amnesiac cannot answer."""
-    cluster = Cluster(4)
+    cluster = CoreCluster(4)
     cluster.order(1)
     cluster.lose_disk(1, 2)
     cluster.pass_time(10 * SECOND)
@@ -72,9 +72,9 @@ def test_of_four_an_answer_of_one_amnesiac_does_not_count_for_the_other() -> Non
         assert "2 of 3 peers have reported" in cluster.stages[replica].replica.recovery_state
 
 
-def test_of_four_two_can_lose_their_disks_one_after_the_other() -> None:
+def test_four_replicas_survive_losing_two_disks_one_after_the_other() -> None:
     """Losing one disk at a time stays within f faults, however often it happens."""
-    cluster = Cluster(4)
+    cluster = CoreCluster(4)
     for number in range(1, 7):
         cluster.order(number)
     for replica in (1, 2):

@@ -43,7 +43,7 @@ def leave(stage: Stage, view: int, shown: dict[int, tuple[PreparedCertificate, .
 
 
 @pytest.mark.parametrize("views", [3, 12])
-def test_a_slot_keeps_at_most_three_bodies_however_many_views_fill_it(views: int) -> None:
+def test_a_slot_keeps_at_most_three_batch_bodies_across_many_views(views: int) -> None:
     stage = Stage(n=4, me=1)
     for view in range(views):
         if view % 4 != 1:
@@ -52,7 +52,7 @@ def test_a_slot_keeps_at_most_three_bodies_however_many_views_fill_it(views: int
     assert stage.replica.sizes["bodies"] <= 3 * stage.parameters.window
 
 
-def test_a_slot_keeps_at_most_three_bodies_after_a_crash() -> None:
+def test_a_slot_keeps_at_most_three_batch_bodies_after_a_crash() -> None:
     stage = Stage(n=4, me=1)
     for view in (0, 2, 3, 4, 6):
         fill_view(stage, view, slots=8)
@@ -61,7 +61,7 @@ def test_a_slot_keeps_at_most_three_bodies_after_a_crash() -> None:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_the_body_of_a_batch_that_prepared_is_served_whatever_later_views_propose_there(crash: bool) -> None:
+def test_a_prepared_batch_is_still_served_after_later_views_reuse_its_slot(crash: bool) -> None:
     """The replica's VIEW-CHANGEs contain the certificate, so a new primary may need the body."""
     stage = Stage(n=4, me=1)
     first = stage.batch(1)
@@ -84,7 +84,7 @@ def forgotten(stage: Stage) -> tuple[Batch, PreparedCertificate]:
     return first, stage.prepared(view=0, seq=1, digest=first.digest)
 
 
-def test_a_certificate_whose_body_no_correct_replica_holds_does_not_stop_a_view() -> None:
+def test_a_certificate_for_an_unavailable_batch_does_not_block_the_new_view() -> None:
     """A faulty replica can send the certificate to every new primary, which must then use the other VIEW-CHANGEs."""
     stage = Stage(n=4, me=1)
     first, proof = forgotten(stage)
@@ -96,7 +96,7 @@ def test_a_certificate_whose_body_no_correct_replica_holds_does_not_stop_a_view(
     assert not message.pre_prepares
 
 
-def test_a_primary_fetches_the_body_that_a_correct_replica_shows_prepared_and_then_begins() -> None:
+def test_a_new_primary_starts_its_view_after_fetching_a_missing_prepared_batch() -> None:
     stage = Stage(n=4, me=1)
     first, proof = forgotten(stage)
     leave(stage, 5, {3: (proof,)}, by=(2, 3))
@@ -106,7 +106,7 @@ def test_a_primary_fetches_the_body_that_a_correct_replica_shows_prepared_and_th
     assert answer.batches == (first,)
 
 
-def test_bodies_are_asked_for_until_all_are_here() -> None:
+def test_missing_batch_bodies_are_requested_until_all_have_arrived() -> None:
     """A reply contains as many bodies as fit. The rest are requested immediately, not a status interval later."""
     stage = Stage(n=4, me=1, checkpoint_interval=16)
     batches = [stage.batch(seq) for seq in range(1, 21)]
@@ -118,7 +118,7 @@ def test_bodies_are_asked_for_until_all_are_here() -> None:
     assert sent(stage.receive(3, Bodies(tuple(batches[16:]))), NewView)
 
 
-def test_a_body_that_was_not_asked_for_is_not_kept() -> None:
+def test_an_unsolicited_batch_body_is_discarded() -> None:
     """Otherwise a liar could fill the memory of the next primary with bodies."""
     stage = Stage(n=4, me=1)
     _, proof = forgotten(stage)
@@ -128,7 +128,7 @@ def test_a_body_that_was_not_asked_for_is_not_kept() -> None:
     assert stage.replica.sizes["bodies"] == before
 
 
-def test_a_new_view_that_re_proposes_an_unfinished_batch_of_the_last_view_needs_no_fetch() -> None:
+def test_a_batch_reproposed_from_the_previous_view_needs_no_fetch() -> None:
     stage = Stage(n=4, me=1)
     (batch,) = fill_view(stage, 2, slots=1)
     proof = stage.prepared(view=2, seq=1, digest=batch.digest)
@@ -137,7 +137,7 @@ def test_a_new_view_that_re_proposes_an_unfinished_batch_of_the_last_view_needs_
     assert [p.digest for p in sent(happened, Prepare)] == [batch.digest]
 
 
-def test_a_batch_that_was_ordered_twice_is_served_until_the_second_is_dropped() -> None:
+def test_a_batch_ordered_twice_is_served_until_both_copies_are_dropped() -> None:
     stage = Stage(n=4, me=1, archive_batches_max=2)
     twice = stage.batch(1)
     served = []
@@ -154,7 +154,7 @@ def test_a_batch_that_was_ordered_twice_is_served_until_the_second_is_dropped() 
 
 
 @pytest.mark.parametrize(("slowest", "served"), [(4, []), (3, [4]), (0, [1, 2, 3, 4]), (None, [1, 2, 3, 4])])
-def test_below_the_checkpoint_much_is_kept_only_for_peers_that_lack_it(slowest: int | None, served: list[int]) -> None:
+def test_batches_below_the_checkpoint_are_kept_only_for_lagging_peers(slowest: int | None, served: list[int]) -> None:
     """Keeping them all let one client with large values permanently double the memory of every replica."""
     stage = Stage(n=4, me=1, archive_settled_bytes_max=0)
     for replica, executed in ((0, 4), (2, 4), (3, slowest)):

@@ -118,25 +118,25 @@ FAULTS: dict[str, Fault] = {
 
 @pytest.mark.parametrize("is_shared", [False, True], ids=["three links", "one link"])
 @pytest.mark.parametrize("value_bytes", [4000, 100_000, 900_000])
-def test_a_state_crosses_slow_links_about_once_and_fills_them(value_bytes: int, is_shared: bool) -> None:
+def test_state_transfer_saturates_slow_links_with_little_duplicate_data(value_bytes: int, is_shared: bool) -> None:
     outcome = catch_up("state", value_bytes, is_shared=is_shared)
     assert outcome.moved < 1.2
     assert outcome.took_ns < 1.2 * STATE_BYTES * SLOW_NS / (1 if is_shared else 3) + 2 * SECOND
 
 
 @pytest.mark.parametrize("is_shared", [False, True], ids=["three links", "one link"])
-def test_batches_cross_slow_links_once_after_each_peer_has_shown_its_pace(is_shared: bool) -> None:
+def test_fetching_batches_over_slow_links_transfers_little_duplicate_data(is_shared: bool) -> None:
     assert catch_up("batches", 100_000, is_shared=is_shared).moved < 1.4
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(("by", "value_bytes"), [("state", 4000), ("state", 900_000), ("batches", 100_000)])
-def test_a_faulty_peer_does_not_multiply_the_bytes_of_the_others(by: str, value_bytes: int, fault: str) -> None:
+def test_a_faulty_peer_causes_little_duplicate_traffic_during_catch_up(by: str, value_bytes: int, fault: str) -> None:
     assert catch_up(by, value_bytes, fault=FAULTS[fault]).moved < 1.25
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(("by", "value_bytes"), [("state", 4000), ("state", 900_000), ("batches", 100_000)])
-def test_a_faulty_peer_holds_fast_links_up_for_about_one_timeout(by: str, value_bytes: int, fault: str) -> None:
+def test_a_faulty_peer_delays_catch_up_by_about_one_timeout_at_most(by: str, value_bytes: int, fault: str) -> None:
     undisturbed = catch_up(by, value_bytes, byte_ns=FAST_NS)
     assert catch_up(by, value_bytes, byte_ns=FAST_NS, fault=FAULTS[fault]).took_ns < undisturbed.took_ns + 1500 * MS

@@ -36,41 +36,41 @@ def halted() -> Stage:
     return stage
 
 
-def test_neither_time_nor_a_restart_releases_the_vote(halted: Stage) -> None:
+def test_the_high_watermark_vote_stays_withheld_over_time_and_across_restarts(halted: Stage) -> None:
     halted.wait(10 * SECOND)
     halted.restart()
     halted.wait(10 * SECOND)
     assert voted(halted.effects) == {K}
 
 
-def test_the_vote_follows_at_once_when_the_checkpoint_before_is_stable(halted: Stage) -> None:
+def test_the_withheld_vote_is_sent_once_the_previous_checkpoint_is_stable(halted: Stage) -> None:
     assert voted(halted.receive(0, StableCheckpoint(certificate(halted, K)))) == {L}
 
 
-def test_the_vote_follows_also_if_only_a_new_view_shows_the_stable_checkpoint(halted: Stage) -> None:
+def test_a_stable_checkpoint_in_a_new_view_releases_the_withheld_vote(halted: Stage) -> None:
     changes = [halted.signers[peer].sign(ViewChange(2, certificate(halted, K), (), peer)) for peer in (0, 2, 3)]
     halted.receive(2, halted.new_view(2, changes))
     assert voted(halted.effects) == {K, L}
 
 
-def test_a_released_vote_completes_the_certificate(halted: Stage) -> None:
+def test_a_vote_released_by_the_operator_completes_the_checkpoint_certificate(halted: Stage) -> None:
     for vote in certificate(halted, L).checkpoints[:2]:
         halted.receive(vote.message.replica, vote)
     assert voted(halted.step(ReleaseCheckpoint(root_at(halted, L)))) == {L}
     assert halted.replica.stable.seq == L
 
 
-def test_a_release_for_another_root_spends_nothing(halted: Stage) -> None:
+def test_releasing_the_checkpoint_vote_for_the_wrong_root_has_no_effect(halted: Stage) -> None:
     assert not voted(halted.step(ReleaseCheckpoint(bytes(32))))
     assert voted(halted.step(ReleaseCheckpoint(root_at(halted, L)))) == {L}
 
 
-def test_a_replica_that_does_not_know_its_earlier_votes_casts_no_released_one(halted: Stage) -> None:
+def test_the_operator_cannot_release_the_checkpoint_vote_of_a_recovering_replica(halted: Stage) -> None:
     halted.restart(nonce=7)
     assert not voted(halted.step(ReleaseCheckpoint(root_at(halted, L))))
 
 
-def test_a_corrected_replica_votes_at_the_watermark_and_contradicts_no_earlier_vote() -> None:
+def test_after_a_bug_fix_a_replica_resumes_checkpoint_voting_without_contradicting_itself() -> None:
     pair = Pair()
     pair.order(2, L, wrong_at=2)
     (wrong_vote,) = sent(pair.wrong.effects, Checkpoint)
@@ -79,7 +79,7 @@ def test_a_corrected_replica_votes_at_the_watermark_and_contradicts_no_earlier_v
     assert set(sent(pair.wrong.effects, Checkpoint)) == {wrong_vote, Checkpoint(L, root, pair.wrong.me)}
 
 
-def test_a_second_release_gets_no_vote_for_a_second_root() -> None:
+def test_releasing_a_checkpoint_vote_twice_never_signs_a_second_root() -> None:
     pair = Pair()
     pair.order(2, L, wrong_at=2)
     pair.wrong.step(ReleaseCheckpoint(root_at(pair.wrong, L)))
@@ -87,7 +87,7 @@ def test_a_second_release_gets_no_vote_for_a_second_root() -> None:
     assert not voted(pair.wrong.step(ReleaseCheckpoint(root_at(pair.honest, L))))
 
 
-def test_a_vote_at_the_end_of_a_recovery_completes_the_certificate() -> None:
+def test_the_vote_sent_when_recovery_ends_completes_the_checkpoint_certificate() -> None:
     stage = Restarted(n=4, me=1)
     stage.again(records=[])
     for seq in range(1, K + 1):

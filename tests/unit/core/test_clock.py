@@ -12,7 +12,7 @@ from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rejections import Rejection
 from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
 from tests.paper.stage import TENANT, Stage, executed, rejections, sent
-from tests.unit.core.cluster import Cluster
+from tests.unit.core.cluster import CoreCluster
 
 HOUR = 3600 * SECOND
 AHEAD_NS = 100 * MS  # a backup votes immediately for a reading that is at most this far ahead
@@ -113,13 +113,13 @@ def test_a_primary_cannot_advance_the_clock_faster_than_time_passes(backup: Back
     assert rejections(backup.receive(0, backup.proposal(seq=2, batch=batch))) == [Rejection.AHEAD]
 
 
-def test_a_proposal_that_is_a_little_ahead_waits_here_instead_of_being_sent_again(backup: Backup) -> None:
+def test_a_proposal_slightly_ahead_of_the_clock_is_held_rather_than_rejected(backup: Backup) -> None:
     batch = Batch(backup.now.wall_ns, (backup.request(2),), (), backup.reading_ns + 2 * SECOND)
     assert backup.receive(0, backup.proposal(seq=2, batch=batch)) == []
     assert {vote.seq for vote in sent(backup.wait(2 * SECOND), Prepare)} == {2}
 
 
-def test_small_steps_ahead_do_not_add_up(backup: Backup) -> None:
+def test_small_clock_advances_cannot_add_up_beyond_the_allowed_error(backup: Backup) -> None:
     begun_ns = backup.agreed_ns
     for _ in range(50):
         if backup.accepts(backup.agreed_ns + AHEAD_NS // 2):
@@ -127,7 +127,7 @@ def test_small_steps_ahead_do_not_add_up(backup: Backup) -> None:
     assert 0 < backup.agreed_ns - begun_ns <= CLOCK_ERROR_NS
 
 
-def test_a_primary_that_holds_the_clock_back_for_one_batch_gains_the_error_and_no_more(backup: Backup) -> None:
+def test_after_a_late_reading_the_clock_may_jump_only_by_the_allowed_error(backup: Backup) -> None:
     backup.pass_time(5 * SECOND)
     begun_ns = backup.reading_ns - 3 * SECOND
     backup.execute(begun_ns)
@@ -135,13 +135,13 @@ def test_a_primary_that_holds_the_clock_back_for_one_batch_gains_the_error_and_n
     assert not backup.accepts(begun_ns + CLOCK_ERROR_NS + 1)
 
 
-def test_a_backup_votes_for_a_reading_that_is_ahead_as_soon_as_the_time_has_passed(backup: Backup) -> None:
+def test_a_backup_votes_for_an_early_proposal_once_its_clock_catches_up(backup: Backup) -> None:
     assert backup.propose(backup.reading_ns + AHEAD_NS + 30 * MS)
     assert sent(backup.wait(30 * MS - 1), Prepare) == []
     assert [vote.seq for vote in sent(backup.wait(1), Prepare)] == [2]
 
 
-def test_a_backup_that_executes_later_than_the_primary_votes_for_the_next_batch_later(backup: Backup) -> None:
+def test_a_backup_that_executes_late_delays_its_vote_for_the_next_batch(backup: Backup) -> None:
     """The COMMITs for batch 2 take a second to arrive, and batch 3 overtakes them."""
     slow = backup.batch(2)
     backup.receive(0, backup.proposal(seq=2, batch=slow))
@@ -169,28 +169,28 @@ def test_a_clock_that_is_held_back_cannot_jump_forward_afterwards(backup: Backup
     assert not backup.accepts(backup.reading_ns)
 
 
-def test_a_clock_that_is_held_back_cannot_jump_forward_while_the_batch_is_in_flight(backup: Backup) -> None:
+def test_a_batch_in_flight_cannot_hide_a_clock_jump(backup: Backup) -> None:
     """A backup used to accept both batches before executing either, so a 15-second lease expired immediately."""
     backup.pass_time(20 * SECOND)
     assert backup.votes_for(backup.reading_ns - 15 * SECOND, ahead=1)
     assert not backup.votes_for(backup.reading_ns, ahead=2)
 
 
-def test_batches_that_come_in_the_wrong_order_cannot_hide_a_jump(backup: Backup) -> None:
+def test_batches_arriving_out_of_order_cannot_hide_a_clock_jump(backup: Backup) -> None:
     backup.pass_time(20 * SECOND)
     assert not backup.votes_for(backup.reading_ns, ahead=2)
     backup.execute(backup.reading_ns - 15 * SECOND)
     assert 3 not in {vote.seq for vote in sent(backup.wait(SECOND), Prepare)}
 
 
-def test_the_first_batches_of_a_cluster_cannot_hide_a_jump() -> None:
+def test_the_first_batches_of_a_cluster_cannot_hide_a_clock_jump() -> None:
     """Both readings are close enough to the wall clock, but together they would end a 50-second lease immediately."""
     backup = Backup()
     assert backup.votes_for(backup.reading_ns - 29 * SECOND, ahead=1)
     assert not backup.votes_for(backup.reading_ns + 29 * SECOND, ahead=2)
 
 
-def test_a_primary_proposes_no_reading_behind_an_open_batch_that_it_could_not_vote_for() -> None:
+def test_after_a_long_idle_period_the_primary_proposes_only_one_batch_at_first() -> None:
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
     primary.wait(20 * SECOND)
@@ -199,7 +199,7 @@ def test_a_primary_proposes_no_reading_behind_an_open_batch_that_it_could_not_vo
     assert len(sent(primary._vote(2, first.batch.digest, 0), Proposal)) == 1
 
 
-def test_a_state_transfer_forgets_the_time_that_was_counted_before(backup: Backup) -> None:
+def test_a_state_transfer_resets_the_locally_measured_elapsed_time(backup: Backup) -> None:
     """The skipped batches may have held the clock back, and a lease may have started in one of them."""
     backup.pass_time(20 * SECOND)
     backup.replica._context.begin(backup.now)
@@ -207,7 +207,7 @@ def test_a_state_transfer_forgets_the_time_that_was_counted_before(backup: Backu
     assert not backup.accepts(backup.agreed_ns + 1)
 
 
-def test_after_a_state_transfer_the_time_that_f_plus_1_peers_have_reported_counts_at_once(backup: Backup) -> None:
+def test_a_replica_adopts_the_time_reported_by_peers_after_a_state_transfer(backup: Backup) -> None:
     backup.pass_time(20 * SECOND)
     for replica in (2, 3):
         backup.status(replica, ahead_ns=0)
@@ -215,7 +215,7 @@ def test_after_a_state_transfer_the_time_that_f_plus_1_peers_have_reported_count
     assert backup.accepts(backup.reading_ns)
 
 
-def test_a_backup_does_not_blame_a_primary_for_the_time_that_the_one_before_took_away() -> None:
+def test_a_new_primary_is_not_blamed_for_time_lost_by_its_predecessor() -> None:
     """The backup has not received the old primary's batch yet, so its own clock does not reflect the lost time."""
     backup = Stage(n=4, me=3)
     first = backup.commit_batch(1)
@@ -229,7 +229,7 @@ def test_a_backup_does_not_blame_a_primary_for_the_time_that_the_one_before_took
     assert sent(backup.effects, Complaint) == []
 
 
-def test_a_liar_and_a_replica_that_was_set_back_by_an_hour_do_not_stop_the_primarys_clock() -> None:
+def test_a_primary_ignores_peers_whose_clocks_are_an_hour_behind() -> None:
     """One peer lies, and the other runs release 0.1, whose clock can be set back by any reading.
 
     Every correct primary used to follow those two, and was then deposed for holding the clock back.
@@ -248,7 +248,7 @@ def test_a_liar_and_a_replica_that_was_set_back_by_an_hour_do_not_stop_the_prima
     assert proposal.batch.clock_ns == begun_ns + SECOND
 
 
-def test_a_backup_counts_the_time_that_a_quorum_has_vouched_for_and_no_more(backup: Backup) -> None:
+def test_a_fetched_batch_advances_the_clock_to_its_reading_and_no_further(backup: Backup) -> None:
     """Each fetched batch used to let the primary advance the clock by an extra second."""
     for _ in range(5):
         backup.catch_up(ahead_ns=SECOND)
@@ -256,7 +256,7 @@ def test_a_backup_counts_the_time_that_a_quorum_has_vouched_for_and_no_more(back
         assert not backup.accepts(backup.agreed_ns + 1)
 
 
-def test_a_backup_votes_for_a_clock_that_is_held_back_for_long_and_complains(backup: Backup) -> None:
+def test_a_backup_complains_about_a_stalled_clock_but_keeps_voting(backup: Backup) -> None:
     stopped_ns = backup.reading_ns
     for _ in range(3):
         backup.pass_time(10 * SECOND)
@@ -266,7 +266,7 @@ def test_a_backup_votes_for_a_clock_that_is_held_back_for_long_and_complains(bac
     assert backup.replica.active
 
 
-def test_a_backup_complains_of_a_clock_that_is_held_back_in_small_steps() -> None:
+def test_a_backup_complains_when_the_clock_is_held_back_in_small_steps() -> None:
     backup = Backup(checkpoint_interval=16)
     stopped_ns, complaints = backup.reading_ns, []
     for _ in range(14):
@@ -275,7 +275,7 @@ def test_a_backup_complains_of_a_clock_that_is_held_back_in_small_steps() -> Non
     assert complaints.index(True) == 10  # the first step counts in full, and each later one for a quarter
 
 
-def test_a_reading_from_long_ago_stops_the_clock_and_does_not_set_it_back(backup: Backup) -> None:
+def test_a_very_old_reading_does_not_set_the_clock_back(backup: Backup) -> None:
     """Otherwise no lease would expire for decades, even under the next primary."""
     backup.execute(1)
     backup.pass_time(5 * SECOND)
@@ -289,7 +289,7 @@ def test_after_an_idle_hour_the_next_batch_advances_the_clock_by_an_hour(backup:
     assert backup.agreed_ns - begun_ns == HOUR
 
 
-def test_a_wall_clock_that_steps_does_not_move_the_agreed_clock() -> None:
+def test_a_wall_clock_jump_does_not_move_the_agreed_clock() -> None:
     """Setting all wall clocks an hour ahead for one write used to make 3-second leases last for an hour."""
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
@@ -302,7 +302,7 @@ def test_a_wall_clock_that_steps_does_not_move_the_agreed_clock() -> None:
     assert primary.replica._executor.time_ns - begun_ns == 3 * SECOND
 
 
-def test_a_batch_that_took_long_makes_the_clock_run_slow(backup: Backup) -> None:
+def test_a_slow_commit_makes_the_agreed_clock_lose_time(backup: Backup) -> None:
     """This is intended, because a lease renewal would have been delayed just as long."""
     sent_ns = backup.reading_ns
     backup.pass_time(5 * SECOND)
@@ -310,7 +310,7 @@ def test_a_batch_that_took_long_makes_the_clock_run_slow(backup: Backup) -> None
     assert not backup.accepts(backup.reading_ns)
 
 
-def test_a_replica_that_was_cut_off_learns_from_f_plus_1_others_how_late_it_is(backup: Backup) -> None:
+def test_a_lagging_replica_learns_the_time_from_f_plus_1_peers(backup: Backup) -> None:
     backup.pass_time(5 * SECOND)
     backup.execute(backup.reading_ns - 5 * SECOND)  # the batch arrives late because the connection was down
     backup.status(2, ahead_ns=0)
@@ -325,7 +325,7 @@ def test_f_liars_cannot_advance_the_clock_with_their_status(backup: Backup) -> N
     assert not backup.accepts(backup.reading_ns + 10 * SECOND)
 
 
-def test_an_outage_of_the_cluster_does_not_count(backup: Backup) -> None:
+def test_the_agreed_clock_does_not_advance_during_a_cluster_outage(backup: Backup) -> None:
     """Clients cannot renew their leases during an outage."""
     agreed_ns = backup.agreed_ns
     backup.now = Instant(0, backup.now.wall_ns + HOUR)  # a reboot resets the monotonic clock
@@ -334,7 +334,7 @@ def test_an_outage_of_the_cluster_does_not_count(backup: Backup) -> None:
     assert backup.accepts(agreed_ns)
 
 
-def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
+def test_a_primary_cannot_push_the_clock_further_ahead_when_backups_restart(backup: Backup) -> None:
     """A restarted backup knows only the last reading, which may already have been ahead."""
     agreed_ns = backup.reading_ns + SECOND
     backup.pass_time(5 * SECOND)
@@ -344,7 +344,7 @@ def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
     assert not backup.accepts(agreed_ns + CLOCK_ERROR_NS + 1)
 
 
-def test_backups_that_restarted_complain_of_a_primary_that_takes_back_an_idle_hour(backup: Backup) -> None:
+def test_a_restarted_backup_complains_when_the_primary_discards_an_idle_hour(backup: Backup) -> None:
     """Otherwise, after a rolling upgrade, a faulty primary could extend every lease by an hour."""
     stopped_ns = backup.reading_ns
     backup.pass_time(HOUR)
@@ -355,7 +355,7 @@ def test_backups_that_restarted_complain_of_a_primary_that_takes_back_an_idle_ho
     assert backup.complains_of(stopped_ns + SECOND)
 
 
-def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Backup) -> None:
+def test_a_liar_cannot_make_a_restarted_replica_report_an_outdated_time(backup: Backup) -> None:
     """Reports from the liar and the restarted replica would be enough to make a correct primary propose that time."""
     backup.pass_time(HOUR)
     backup.restart()
@@ -367,7 +367,7 @@ def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Ba
     assert {status.clock_ns >= backup.reading_ns for status in sent(backup.wait(SECOND // 4), Status)} == {True}
 
 
-def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_passed() -> None:
+def test_a_restarted_primary_learns_the_elapsed_time_before_proposing() -> None:
     primary = Stage(n=4, me=0, journal_interval_ns=2 * HOUR)
     primary.commit_batch(1)
     begun_ns = primary.replica._executor.time_ns
@@ -387,7 +387,7 @@ def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_
     assert proposal.batch.clock_ns >= begun_ns + HOUR
 
 
-def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_the_time() -> None:
+def test_a_restarted_primary_does_not_wait_forever_for_clock_reports() -> None:
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
     begun_ns = primary.replica._executor.time_ns
@@ -401,7 +401,7 @@ def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_t
 
 
 @pytest.mark.parametrize(("executed", "passed_ns"), [(0, SECOND // 2), (1, 2 * SECOND)])
-def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int, passed_ns: int) -> None:
+def test_a_new_primary_proposes_a_time_that_backups_accept_immediately(executed: int, passed_ns: int) -> None:
     """Backups that execute a batch only in the new view count time from then on.
 
     They used to reject the next batch twice.
@@ -429,12 +429,12 @@ def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int
     assert proposal.batch.clock_ns == first.clock_ns + passed_ns
 
 
-def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
+def test_one_view_change_is_enough_to_resume_after_a_long_outage() -> None:
     """The primary used to discard the time since a batch that only some backups had executed.
 
     Those backups then rejected its proposals.
     """
-    cluster = Cluster(4)
+    cluster = CoreCluster(4)
     cluster.order(1)
     cluster.pass_time(2 * SECOND)
     cluster.dead = {3}
@@ -449,7 +449,7 @@ def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
     assert [stage.replica.view for stage in cluster.stages[1:]] == [1] * 3
 
 
-def restart(cluster: Cluster, replica: int) -> None:
+def restart(cluster: CoreCluster, replica: int) -> None:
     """Shut the replica down cleanly, so that a primary keeps its view, then restart it and reconnect it."""
     stage = cluster.stages[replica]
     before = len(stage.effects)
@@ -459,8 +459,8 @@ def restart(cluster: Cluster, replica: int) -> None:
     cluster._deliver([(replica, effect) for effect in stage.effects[before:]])
 
 
-def test_a_primary_that_restarts_after_an_idle_hour_has_not_lost_the_hour() -> None:
-    cluster = Cluster(4)
+def test_idle_time_still_counts_after_the_primary_restarts() -> None:
+    cluster = CoreCluster(4)
     cluster.order(1)
     begun_ns = cluster.stages[0].replica._executor.time_ns
     cluster.pass_time(60 * SECOND)
@@ -470,8 +470,8 @@ def test_a_primary_that_restarts_after_an_idle_hour_has_not_lost_the_hour() -> N
     assert cluster.stages[0].replica._executor.time_ns - begun_ns >= 59 * SECOND
 
 
-def test_a_liar_cannot_make_a_correct_primary_propose_a_reading_that_is_refused() -> None:
-    cluster = Cluster(4)
+def test_a_liar_cannot_make_a_correct_primary_propose_an_outdated_time() -> None:
+    cluster = CoreCluster(4)
     cluster.order(1)
     cluster.dead = {2}
     restart(cluster, 0)
@@ -484,7 +484,7 @@ def test_a_liar_cannot_make_a_correct_primary_propose_a_reading_that_is_refused(
 
 
 def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> None:
-    cluster = Cluster(4)
+    cluster = CoreCluster(4)
     cluster.order(1)
     cluster.dead = {0, 1, 2, 3}
     for replica in range(4):
@@ -496,12 +496,12 @@ def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> N
     assert {stage.replica.view for stage in cluster.stages} == {0}
 
 
-def test_seven_replicas_go_on_when_two_are_down_and_three_restart_after_an_idle_minute() -> None:
+def test_seven_replicas_make_progress_with_two_down_and_three_just_restarted() -> None:
     """The two replicas that kept running are too few to vouch for the idle minute.
 
     They used to reject every reading as held back.
     """
-    cluster = Cluster(7, dead=(6,))
+    cluster = CoreCluster(7, dead=(6,))
     cluster.order(1)
     cluster.dead = {0, 6}
     cluster.pass_time(60 * SECOND)
@@ -522,7 +522,7 @@ def pause(stage: Stage, nanoseconds: int) -> None:
 
 def counted_s(absent: set[int], *, is_paused: bool) -> float:
     """Return how far the agreed clock advances during 20 s without some replicas and the 3 s after they return."""
-    cluster = Cluster(4)
+    cluster = CoreCluster(4)
     cluster.order(1)
     cluster.pass_time(SECOND)
     cluster.order(2)
@@ -540,17 +540,17 @@ def counted_s(absent: set[int], *, is_paused: bool) -> float:
 
 @pytest.mark.parametrize("is_paused", [True, False], ids=["paused", "cut off"])
 @pytest.mark.parametrize("absent", [{0, 1, 2, 3}, {1, 2, 3}, {0, 1, 2}, {0, 1}, {2, 3}], ids=str)
-def test_the_time_without_a_quorum_does_not_count(absent: set[int], is_paused: bool) -> None:
+def test_the_agreed_clock_stops_while_there_is_no_quorum(absent: set[int], is_paused: bool) -> None:
     assert 2 <= counted_s(absent, is_paused=is_paused) <= 3 + 1.5
 
 
 @pytest.mark.parametrize("is_paused", [True, False], ids=["paused", "cut off"])
 @pytest.mark.parametrize("absent", [0, 1])
-def test_one_replica_that_is_absent_takes_no_time_from_the_clock(absent: int, is_paused: bool) -> None:
+def test_one_absent_replica_does_not_slow_the_agreed_clock(absent: int, is_paused: bool) -> None:
     assert counted_s({absent}, is_paused=is_paused) == pytest.approx(23, abs=0.2)
 
 
-def test_a_liar_cannot_make_a_pause_count(backup: Backup) -> None:
+def test_a_liar_cannot_make_a_pause_count_as_elapsed_time(backup: Backup) -> None:
     backup.status(2, ahead_ns=0)
     pause(backup, 20 * SECOND)
     backup.status(3, ahead_ns=20 * SECOND)
@@ -564,7 +564,7 @@ def test_a_primary_cannot_hold_the_clock_back_for_longer_after_a_pause(backup: B
     assert backup.complains_of(backup.reading_ns - 31 * SECOND)
 
 
-def test_a_replica_that_was_paused_reports_no_reading_while_it_reads_old_messages(backup: Backup) -> None:
+def test_a_replica_reports_no_clock_reading_right_after_a_pause(backup: Backup) -> None:
     """Together with a lie, its outdated reading would make a correct primary discard the duration of the pause."""
     pause(backup, HOUR)
     for replica in (0, 2, 3):
@@ -596,7 +596,7 @@ class AlwaysDue(Lease):
 
 
 @pytest.mark.parametrize("ttl_ns", [70 * MS, 20_123 * MS])
-def test_the_primary_of_an_idle_cluster_proposes_an_empty_batch_just_when_a_lease_ends(ttl_ns: int) -> None:
+def test_an_idle_primary_proposes_an_empty_batch_exactly_when_a_lease_expires(ttl_ns: int) -> None:
     primary = Stage(n=4, me=0, service=Lease(ttl_ns))
     primary.commit_batch(1)
     assert sent(primary.wait(ttl_ns - 1), Proposal) == []
@@ -604,7 +604,7 @@ def test_the_primary_of_an_idle_cluster_proposes_an_empty_batch_just_when_a_leas
     assert empty.batch.requests == ()
 
 
-def test_a_primary_whose_clock_stands_still_just_before_a_lease_ends_does_not_keep_waking() -> None:
+def test_a_primary_with_a_stopped_clock_sets_no_timer_for_lease_expiry() -> None:
     primary = Stage(n=4, me=0, service=Lease(1501 * MS))
     primary.commit_batch(1)
     primary.heard.clear()
@@ -612,7 +612,7 @@ def test_a_primary_whose_clock_stands_still_just_before_a_lease_ends_does_not_ke
     assert primary.replica.next_deadline_ns == primary.replica._status_due_ns
 
 
-def test_a_service_that_always_has_work_gets_40_empty_batches_a_second() -> None:
+def test_a_service_with_endless_work_triggers_40_empty_batches_per_second() -> None:
     primary = Stage(n=4, me=0, service=AlwaysDue(1))
     primary.commit_batch(1)
     for _ in range(100):
@@ -621,7 +621,7 @@ def test_a_service_that_always_has_work_gets_40_empty_batches_a_second() -> None
     assert primary.replica.last_executed == 1 + 4
 
 
-def test_work_that_is_due_does_not_let_a_primary_fill_the_window_with_empty_batches(
+def test_empty_batches_less_than_25_ms_apart_are_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)  # no unexpected empty batches are allowed
@@ -638,7 +638,7 @@ def test_work_that_is_due_does_not_let_a_primary_fill_the_window_with_empty_batc
     assert refusals(5, after_ms=50) == []
 
 
-def test_a_batch_that_a_new_view_withholds_cannot_hide_a_jump() -> None:
+def test_a_batch_withheld_during_a_view_change_cannot_hide_a_clock_jump() -> None:
     """Correct replicas have dropped the batch by now. A jump would make any lease in it expire immediately."""
     stage = Stage(n=4, me=1)
     first, second = stage.commit_batch(1), Batch(stage.now.wall_ns, (stage.request(2),))

@@ -32,13 +32,13 @@ def votes(happened: list[Any]) -> list[int]:
 
 
 @pytest.mark.parametrize(("beyond_ns", "voted"), [(CLOCK_ERROR_NS, [3]), (CLOCK_ERROR_NS + 1, [])])
-def test_behind_an_open_sequence_number_only_a_reading_within_the_error_gets_a_vote(
+def test_a_backup_withholds_its_vote_on_clock_jumps_while_earlier_batches_are_pending(
     idle: Stage, beyond_ns: int, voted: list[int]
 ) -> None:
     assert votes(propose(idle, 3, idle.executor.time_ns + beyond_ns)) == voted
 
 
-def test_the_vote_follows_when_the_earlier_batch_is_executed(idle: Stage) -> None:
+def test_the_withheld_vote_is_sent_once_the_earlier_batch_is_executed(idle: Stage) -> None:
     now_ns = idle.now.wall_ns
     assert votes(propose(idle, 2, now_ns) + propose(idle, 3, now_ns)) == [2]
     digest = batch_at(idle, 2, now_ns).digest
@@ -46,7 +46,7 @@ def test_the_vote_follows_when_the_earlier_batch_is_executed(idle: Stage) -> Non
     assert votes(happened) == [3]
 
 
-def test_no_vote_follows_when_a_later_view_held_the_clock_back_in_the_earlier_batch(idle: Stage) -> None:
+def test_the_vote_stays_withheld_if_the_earlier_batch_held_the_clock_back(idle: Stage) -> None:
     propose(idle, 3, idle.now.wall_ns)
     for peer in (0, 1, 3):
         idle.receive(
@@ -60,7 +60,7 @@ def test_no_vote_follows_when_a_later_view_held_the_clock_back_in_the_earlier_ba
     assert (executed(happened), votes(happened), idle.replica.view) == ([2], [], 0)
 
 
-def test_a_restart_does_not_release_the_vote(idle: Stage) -> None:
+def test_a_restart_does_not_release_a_withheld_vote(idle: Stage) -> None:
     propose(idle, 3, idle.now.wall_ns)
     idle.restart(nonce=7)
     for peer in (0, 1, 3):

@@ -7,7 +7,7 @@ from bft.protocol.messages import Complaint
 from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 from tests.paper.stage import Stage, left, rejections, sent
-from tests.unit.core.cluster import Cluster
+from tests.unit.core.cluster import CoreCluster
 
 
 def with_reason(n: int = 7) -> Stage:
@@ -30,14 +30,14 @@ def test_f_complaints_do_not_make_a_replica_complain() -> None:
 
 
 @pytest.mark.parametrize("me", [0, 1], ids=["primary", "backup"])
-def test_a_replica_joins_f_plus_1_complaints_and_stays_in_the_view(me: int) -> None:
+def test_f_plus_1_complaints_make_a_replica_complain_without_leaving_the_view(me: int) -> None:
     stage = Stage(n=7, me=me)
     hear(stage, 2, 3, 4)
     assert set(sent(stage.effects, Complaint)) == {Complaint(0)}
     assert left(stage.effects) == []
 
 
-def test_a_replica_leaves_once_a_quorum_has_complained() -> None:
+def test_a_replica_leaves_the_view_once_a_quorum_has_complained() -> None:
     stage = with_reason()
     hear(stage, 2, 3, 4)
     assert left(stage.effects) == []
@@ -45,7 +45,7 @@ def test_a_replica_leaves_once_a_quorum_has_complained() -> None:
     assert left(stage.effects) == [1]
 
 
-def test_a_view_change_counts_as_its_senders_complaint() -> None:
+def test_a_view_change_message_counts_as_a_complaint() -> None:
     """The sender no longer repeats its COMPLAINT, which may have been lost."""
     stage = with_reason()
     hear(stage, 2, 3, 4)
@@ -64,8 +64,8 @@ def test_a_complaint_is_repeated_with_each_status() -> None:
     assert sent(with_reason().wait(SECOND), Complaint)
 
 
-def test_all_follow_if_the_faulty_replicas_complain_to_one_replica_only() -> None:
-    cluster = Cluster(7, dead=(5, 6))
+def test_all_replicas_change_views_even_if_liars_complain_to_only_one() -> None:
+    cluster = CoreCluster(7, dead=(5, 6))
     for replica in (1, 2):
         cluster.stages[replica].replica._clock.is_held_back = True
     cluster.pass_time(SECOND)

@@ -41,7 +41,7 @@ def reported(happened: list[Any]) -> list[int]:
     return [e.seq for e in happened if isinstance(e, DryRunDiffered)]
 
 
-def test_the_early_replies_to_a_small_batch_have_the_outcomes_of_its_execution():
+def test_early_replies_to_a_small_batch_match_the_final_replies():
     happened = registered().order(2, operation(1, PUT), operation(2, *[PUT] * (EARLY_OPERATIONS_MAX - 1)))
     assert len(outcomes(happened)) == 2
     assert predicted(happened) == outcomes(happened)
@@ -49,17 +49,17 @@ def test_the_early_replies_to_a_small_batch_have_the_outcomes_of_its_execution()
 
 
 @pytest.mark.parametrize("operations", [[PUT] * (EARLY_OPERATIONS_MAX + 1), [encode_put(b"key", bytes(64 << 10))]])
-def test_a_large_batch_is_executed_only_once(operations):
+def test_a_large_batch_produces_no_early_replies(operations):
     happened = registered().order(2, operation(1, *operations))
     assert outcomes(happened)
     assert predicted(happened) == []
 
 
-def test_a_service_that_gives_another_result_than_in_the_dry_run_is_reported():
+def test_a_result_that_differs_from_the_dry_run_is_reported():
     assert reported(registered(Counter()).order(2, operation(1))) == [2]
 
 
-def test_a_service_is_not_reported_when_another_batch_commits_than_was_foretold():
+def test_no_dry_run_mismatch_is_reported_when_a_different_batch_commits():
     stage = registered()
     batch = Batch(stage.now.wall_ns, (operation(1, PUT),))
     stage.receive(0, stage.proposal(seq=2, batch=batch))
@@ -74,7 +74,7 @@ def test_a_service_is_not_reported_when_another_batch_commits_than_was_foretold(
     assert reported(happened) == []
 
 
-def test_a_replica_that_repairs_its_state_foretells_nothing():
+def test_a_replica_sends_no_early_replies_while_repairing_its_state():
     pair = Pair()
     pair.order(2, 4, wrong_at=3)
     pair.wrong.receive(0, pair.certificate(4))
@@ -84,7 +84,7 @@ def test_a_replica_that_repairs_its_state_foretells_nothing():
     assert [outcome.seq for outcome in predicted(pair.wrong.effects)] == [2, 3, 4]
 
 
-def test_nothing_is_foretold_after_the_last_batch_of_an_epoch():
+def test_no_early_replies_are_sent_after_the_last_batch_of_an_epoch():
     """The next epoch executes a different batch at that sequence number."""
     stage = over(registered())
     stage.order(5, operation(5, PUT))

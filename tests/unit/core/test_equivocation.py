@@ -8,7 +8,7 @@ from tests.paper.stage import Stage
 
 
 @pytest.mark.parametrize("shown_first", [False, True])
-def test_a_liar_cannot_push_out_the_statements_of_another_replica(shown_first: bool) -> None:
+def test_replaying_old_votes_does_not_evict_the_latest_vote_of_a_replica(shown_first: bool) -> None:
     """Otherwise a replica would not find out that it has lost votes, and its next vote could be an equivocation."""
     stage = Stage(n=4, me=1)
     window = stage.parameters.window
@@ -24,7 +24,7 @@ def test_a_liar_cannot_push_out_the_statements_of_another_replica(shown_first: b
 
 
 @pytest.mark.parametrize(("decoy_view", "is_commit_first"), [(2, True), (1, False)])
-def test_an_invalid_view_change_does_not_shield_one_that_hides_a_commit(decoy_view: int, is_commit_first: bool) -> None:
+def test_hiding_a_commit_is_detected_despite_a_decoy_view_change(decoy_view: int, is_commit_first: bool) -> None:
     stage = Stage(n=4, me=1)
     unproven = PreparedCertificate(stage.prepared(view=0, seq=2, digest=b"y" * 32).header, ())
     decoy = stage.signers[3].sign(ViewChange(decoy_view, GENESIS, (unproven,), 3))

@@ -8,7 +8,7 @@ from tests.paper.stage import Stage
 
 @pytest.mark.parametrize("left_for", [3, 9])
 @pytest.mark.parametrize(("shown_view", "hides"), [(0, True), (1, False), (2, False)])
-def test_a_certificate_of_an_earlier_view_than_a_commit_hides_the_commit(shown_view, hides, left_for):
+def test_a_commit_conflicts_with_a_view_change_that_shows_an_older_certificate(shown_view, hides, left_for):
     stage = Stage(n=4, me=3)
     digest = stage.batch().digest
     commit = stage.commit(0, view=1, seq=1, digest=digest)
@@ -16,7 +16,7 @@ def test_a_certificate_of_an_earlier_view_than_a_commit_hides_the_commit(shown_v
     assert conflict(commit.message, left.message) == hides
 
 
-def test_a_restarted_replica_still_holds_its_proofs():
+def test_evidence_against_a_peer_survives_a_restart():
     stage = Stage(n=4, me=1)
     for number in (1, 2):
         stage.receive(2, stage.commit(2, seq=1, digest=stage.batch(number).digest))

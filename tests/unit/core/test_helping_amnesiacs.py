@@ -15,7 +15,7 @@ from bft.core.recovery.rejoin_help import AmnesiacHelper, RequestedViewChange
 from bft.protocol.messages import Batch, Checkpoint, Prepare, Proposal, QueryStable, Seq, View
 from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, left, sent
-from tests.unit.core.cluster import Cluster
+from tests.unit.core.cluster import CoreCluster
 from tests.unit.core.parts import new_context, set_time
 
 L = 8  # the distance between the watermarks
@@ -55,25 +55,25 @@ def primary() -> Replica0:
 # --- batches up to H
 
 
-def test_batches_are_ordered_up_to_an_h_that_can_be_true(primary: Replica0) -> None:
+def test_the_primary_orders_batches_up_to_a_plausible_rejoin_checkpoint(primary: Replica0) -> None:
     primary.is_asked(1, until=4 + 2 * L, stable=4)
     assert primary.helper.wants_batch(4 + 2 * L)
     assert not primary.helper.wants_batch(5 + 2 * L)
 
 
-def test_an_impossible_h_brings_nothing(primary: Replica0) -> None:
+def test_an_impossibly_high_rejoin_checkpoint_is_ignored(primary: Replica0) -> None:
     primary.is_asked(1, until=2**63, stable=4)
     assert not primary.helper.wants_batch(5)
 
 
-def test_an_h_that_rises_for_ever_is_granted_once_in_an_interval(primary: Replica0) -> None:
+def test_a_peer_cannot_keep_raising_its_rejoin_checkpoint_within_one_interval(primary: Replica0) -> None:
     for stable in range(0, 400, 4):
         set_time(primary.context, stable)
         primary.is_asked(1, until=stable + 2 * L, stable=stable)
     assert not primary.helper.wants_batch(2 * L + 1)
 
 
-def test_an_idle_primary_fills_the_log_up_to_h_and_no_further() -> None:
+def test_an_idle_primary_orders_empty_batches_exactly_up_to_the_rejoin_checkpoint() -> None:
     stage = Stage(n=4, me=0)
     new = stage.receive(3, QueryStable(0, 2 * L, 3))
     for seq in range(1, 2 * L + 1):
@@ -94,12 +94,12 @@ def test_an_idle_primary_fills_the_log_up_to_h_and_no_further() -> None:
 # --- empty batches that a backup did not expect, because a peer may have asked only the primary
 
 
-def test_a_backup_accepts_an_empty_batch_because_a_peer_may_have_asked_the_primary_alone() -> None:
+def test_a_backup_accepts_an_occasional_unexpected_empty_batch() -> None:
     stage = Stage(n=4, me=1)
     assert sent(stage.receive(0, stage.proposal(seq=1, batch=Batch(stage.now.wall_ns, ()))), Prepare)
 
 
-def test_a_primary_that_proposes_empty_batches_for_ever_is_refused_unless_an_amnesiac_waits_for_one() -> None:
+def test_excess_empty_batches_are_rejected_unless_an_amnesiac_needs_them() -> None:
     """Otherwise a faulty primary could cause endless useless WAL writes on all replicas."""
     stage = Stage(n=4, me=1)
     for _ in range(4 * 4 * L):
@@ -110,7 +110,7 @@ def test_a_primary_that_proposes_empty_batches_for_ever_is_refused_unless_an_amn
     assert sent(stage.receive(0, empty), Prepare)
 
 
-def test_empty_batches_are_counted_for_each_primary_and_interval(primary: Replica0) -> None:
+def test_empty_batches_are_limited_per_primary_and_per_interval(primary: Replica0) -> None:
     helper, interval_ns = primary.helper, primary.context.parameters.rejoin_interval_ns
     for _ in range(4 * 4 * L):
         assert helper.tolerates_batch(1)
@@ -126,23 +126,23 @@ def test_empty_batches_are_counted_for_each_primary_and_interval(primary: Replic
 # --- a view above V
 
 
-def test_the_view_changes_once_h_is_passed(primary: Replica0) -> None:
+def test_the_view_changes_for_an_amnesiac_once_its_rejoin_checkpoint_is_stable(primary: Replica0) -> None:
     primary.is_asked(2)
     assert primary.grants(2, stable=2 * L - 4) is None
     assert primary.grants(2, stable=2 * L) == lost_disk(after=0)
 
 
-def test_an_amnesiac_primary_is_left_at_once(primary: Replica0) -> None:
+def test_an_amnesiac_primary_is_replaced_immediately(primary: Replica0) -> None:
     primary.is_asked(0)
     assert primary.grants(0) == lost_disk(after=0)
 
 
-def test_the_next_primary_is_not_the_one_that_asks(primary: Replica0) -> None:
+def test_the_view_change_skips_the_amnesiac_that_requested_it(primary: Replica0) -> None:
     primary.is_asked(1)
     assert primary.grants(1, stable=2 * L) == lost_disk(after=1)
 
 
-def test_a_v_that_counts_from_the_view_of_a_straggler_can_be_true(primary: Replica0) -> None:
+def test_a_view_bound_based_on_the_view_of_a_straggler_is_accepted(primary: Replica0) -> None:
     """Found by seeds 703293 and 706450: V was f + 2 above the straggler's view, which was above all other views."""
     primary.is_asked(0, above=4)
     assert primary.grants(0, above=4) is None
@@ -150,12 +150,12 @@ def test_a_v_that_counts_from_the_view_of_a_straggler_can_be_true(primary: Repli
     assert primary.grants(0, above=7, others_in=2**40) is None
 
 
-def test_a_v_far_away_brings_nothing(primary: Replica0) -> None:
+def test_an_impossibly_high_view_bound_is_ignored(primary: Replica0) -> None:
     primary.is_asked(2, above=2**40)
     assert primary.grants(2, above=2**40, stable=2 * L) is None
 
 
-def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
+def test_a_liar_cannot_cause_more_view_changes_by_raising_its_view_bound() -> None:
     """Each primary in turn changes the view. Replica 2, which is asking for help, is skipped."""
     current = CurrentView(0)
     helpers = [AmnesiacHelper(a_context(me), current) for me in (0, 1, 3)]
@@ -173,7 +173,7 @@ def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
 
 
 @pytest.mark.parametrize(("n", "alone"), [(4, 0), (7, 2), (10, 4)])
-def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(n: int, alone: int) -> None:
+def test_backups_change_views_for_an_amnesiac_only_if_the_primary_may_have_refused(n: int, alone: int) -> None:
     """Otherwise a liar could make the backups leave one by one, while the rest wait for a timeout."""
     me, liar = n - 2, n - 1
     context, current = a_context(me, n=n), CurrentView(0)
@@ -194,7 +194,7 @@ def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(
 @pytest.mark.parametrize(
     ("me", "stable", "executed", "leaves"), [(1, 0, 0, True), (1, 0, 1, False), (1, 4, 0, False), (0, 0, 0, False)]
 )
-def test_a_backup_leaves_a_primary_that_orders_no_batch_towards_h(me, stable, executed, leaves) -> None:
+def test_a_backup_leaves_the_view_if_the_primary_ignores_an_amnesiac(me, stable, executed, leaves) -> None:
     context, query = a_context(me, n=7), QueryStable(1, 2 * L, 4)
     helper = AmnesiacHelper(context, CurrentView(0))
     helper.on_query(6, query, stable=0)
@@ -206,7 +206,7 @@ def test_a_backup_leaves_a_primary_that_orders_no_batch_towards_h(me, stable, ex
 
 
 def test_further_queries_in_one_round_do_not_undo_a_granted_view_change() -> None:
-    cluster, query = Cluster(7, dead=(0, 6)), Received(6, QueryStable(0, 2 * L, 4))
+    cluster, query = CoreCluster(7, dead=(0, 6)), Received(6, QueryStable(0, 2 * L, 4))
     cluster.tell(1, query)
     backup = cluster.stages[1]
     cluster.pass_time(backup.parameters.straggler_wait_ns + SECOND)
@@ -217,7 +217,7 @@ def test_further_queries_in_one_round_do_not_undo_a_granted_view_change() -> Non
 
 
 @pytest.mark.parametrize("view", [1, 2, 6])
-def test_a_granted_view_change_is_void_if_a_later_view_begins_in_the_same_round(view: View) -> None:
+def test_a_granted_view_change_is_cancelled_if_a_later_view_starts_first(view: View) -> None:
     """Found by seed 96, n = 7: a replica went back from view 7 to view 4 after a long pause."""
     stage = Stage(n=4, me=3)
     changes = [stage.view_change(replica, view=view) for replica in (0, 1, 2)]
@@ -233,13 +233,13 @@ LIAR = 3
 TOO_FAR = 99  # a V too high to cause a view change, so the liar only triggers empty batches
 
 
-def three_and_a_liar() -> Cluster:
+def three_and_a_liar() -> CoreCluster:
     """Return the three correct replicas of a cluster of four. The test acts as replica 3."""
-    return Cluster(4, dead=(LIAR,))
+    return CoreCluster(4, dead=(LIAR,))
 
 
 @pytest.mark.parametrize("told", [[0], [0, 1], [0, 2]])
-def test_a_liar_that_asks_only_some_for_batches_deposes_no_correct_primary(told: list[int]) -> None:
+def test_faking_amnesia_to_only_some_replicas_does_not_depose_the_primary(told: list[int]) -> None:
     cluster = three_and_a_liar()
     for replica in told:
         cluster.tell(replica, Received(LIAR, QueryStable(0, 2 * L, TOO_FAR)))
@@ -269,21 +269,21 @@ def views_passed(told: Callable[[int], list[int]]) -> int:
 
 
 @pytest.mark.parametrize("at_once", [1, 2, 3])
-def test_a_liar_that_asks_one_after_the_other_for_views_gets_no_more_than_from_all(at_once: int) -> None:
+def test_repeatedly_faking_amnesia_causes_only_a_bounded_number_of_view_changes(at_once: int) -> None:
     """Each view that only one replica leaves costs a timeout."""
     assert views_passed(lambda number: [(number + each) % LIAR for each in range(at_once)]) <= 2 * (1 + 3)
 
 
-def test_a_liar_that_asks_each_until_it_gets_no_more_gets_f_and_three_views_of_each() -> None:
+def test_a_fake_amnesiac_obtains_at_most_f_plus_3_view_changes_per_replica() -> None:
     assert views_passed(lambda number: [min(number // 13, LIAR - 1)]) <= LIAR * (1 + 3)
 
 
-def test_a_liar_that_asks_only_backups_for_views_gets_none() -> None:
+def test_faking_amnesia_only_to_backups_causes_no_view_change() -> None:
     """Otherwise the backups would take turns leaving each new view, and most requests would wait for a timeout."""
     assert views_passed(lambda _: [1, 2]) == 0
 
 
-def test_all_replicas_pass_over_the_amnesiac_as_primary_together() -> None:
+def test_all_replicas_skip_the_view_that_the_amnesiac_would_lead() -> None:
     """Otherwise the old primary would skip the amnesiac's view while the backups wait in it for a timeout."""
     cluster = three_and_a_liar()
     for number in range(1, 6):

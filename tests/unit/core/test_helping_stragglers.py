@@ -57,7 +57,7 @@ def primary() -> Replica0:
     return Replica0()
 
 
-def test_a_straggler_gets_a_view_change_after_half_a_minute(primary: Replica0) -> None:
+def test_the_primary_changes_views_for_a_straggler_after_30_seconds(primary: Replica0) -> None:
     assert primary.ask(29) == []
     assert primary.ask(10) == [31]
 
@@ -69,7 +69,7 @@ def test_a_recovering_primary_helps_a_straggler_as_soon_as_it_may_sign(primary: 
     assert primary.ask(10) == [41]
 
 
-def test_a_replica_that_asks_for_ever_waits_twice_as_long_each_time_up_to_an_hour(primary: Replica0) -> None:
+def test_the_wait_for_a_persistent_straggler_doubles_up_to_an_hour(primary: Replica0) -> None:
     granted = primary.ask(24 * HOUR)
     waits = [later - earlier for earlier, later in pairwise(granted)]
     assert [round(wait / 30) for wait in waits[:7]] == [2, 4, 8, 16, 32, 64, 128]
@@ -77,7 +77,7 @@ def test_a_replica_that_asks_for_ever_waits_twice_as_long_each_time_up_to_an_hou
     assert len([at for at in granted if at <= HOUR]) == 6
 
 
-def test_after_an_hour_of_normal_operation_the_wait_is_short_again_and_not_before(primary: Replica0) -> None:
+def test_the_straggler_backoff_resets_only_after_an_hour_of_normal_operation(primary: Replica0) -> None:
     primary.ask(31)
     primary.hear(HOUR // 2, active=True)
     assert primary.ask(31) == []
@@ -85,13 +85,13 @@ def test_after_an_hour_of_normal_operation_the_wait_is_short_again_and_not_befor
     assert len(primary.ask(31)) == 1
 
 
-def test_an_absence_does_not_make_the_wait_short_again(primary: Replica0) -> None:
+def test_a_long_absence_does_not_reset_the_straggler_backoff(primary: Replica0) -> None:
     primary.ask(31)
     primary.now_s += 24 * HOUR
     assert primary.ask(31) == []
 
 
-def test_a_backup_counts_the_view_changes_too_because_it_will_be_primary(primary: Replica0) -> None:
+def test_backups_also_track_the_straggler_backoff(primary: Replica0) -> None:
     primary.current.view = 1
     primary.vote(3, 2)
     vote = ViewChange(2, GENESIS, (), 3)
@@ -102,7 +102,9 @@ def test_a_backup_counts_the_view_changes_too_because_it_will_be_primary(primary
 
 
 @pytest.mark.parametrize("sender", [2, 3])
-def test_a_view_change_counts_only_if_the_primary_passes_it_on(primary: Replica0, sender: ReplicaId) -> None:
+def test_only_view_changes_forwarded_by_the_primary_increase_the_straggler_backoff(
+    primary: Replica0, sender: ReplicaId
+) -> None:
     primary.current.view = 1
     primary.vote(3, 2)
     primary.helper.on_passed_on(sender, ViewChange(2, GENESIS, (), 3))
@@ -110,7 +112,7 @@ def test_a_view_change_counts_only_if_the_primary_passes_it_on(primary: Replica0
     assert len(primary.ask(32)) == 1
 
 
-def test_a_primary_can_lengthen_the_wait_of_a_replica_once_in_its_view(primary: Replica0) -> None:
+def test_a_primary_can_increase_the_straggler_backoff_only_once_per_view(primary: Replica0) -> None:
     """Otherwise a faulty primary could make a correct replica wait forever."""
     primary.current.view = 1
     primary.vote(3, 2)
@@ -120,43 +122,43 @@ def test_a_primary_can_lengthen_the_wait_of_a_replica_once_in_its_view(primary: 
     assert len(primary.ask(62)) == 1
 
 
-def test_a_backup_changes_no_view_for_a_straggler(primary: Replica0) -> None:
+def test_a_backup_does_not_change_views_for_a_straggler(primary: Replica0) -> None:
     primary.current.view = 1
     assert primary.ask(HOUR) == []
 
 
-def test_during_a_view_change_a_straggler_gets_nothing(primary: Replica0) -> None:
+def test_a_straggler_is_ignored_during_a_view_change(primary: Replica0) -> None:
     primary.current.active = False
     assert primary.ask(HOUR) == []
 
 
-def test_a_replica_without_a_valid_view_change_gets_nothing(primary: Replica0) -> None:
+def test_a_straggler_without_a_valid_view_change_message_is_ignored(primary: Replica0) -> None:
     assert primary.hear(HOUR, view=1, active=False) == []
 
 
-def test_a_replica_in_normal_operation_gets_nothing(primary: Replica0) -> None:
+def test_a_replica_in_normal_operation_is_not_treated_as_a_straggler(primary: Replica0) -> None:
     primary.vote(3, 1)
     assert primary.hear(HOUR, view=1, active=True) == []
 
 
-def test_a_replica_that_is_rarely_heard_gets_nothing(primary: Replica0) -> None:
+def test_a_straggler_that_rarely_sends_its_status_is_ignored(primary: Replica0) -> None:
     """Such a peer would not receive the NEW-VIEW either."""
     assert primary.ask(HOUR, every=10) == []
 
 
-def test_a_view_in_which_no_correct_replica_can_be_brings_nothing(primary: Replica0) -> None:
+def test_a_straggler_in_an_impossibly_high_view_is_ignored(primary: Replica0) -> None:
     primary.vote(3, 4)
     assert primary.hear(HOUR, view=4, active=False) == []
 
 
-def test_a_replica_that_is_proven_faulty_gets_nothing(primary: Replica0) -> None:
+def test_a_straggler_that_is_proven_faulty_is_ignored(primary: Replica0) -> None:
     sign = SymbolicSigner(primary.registry, 3).sign
     headers = [sign(PrePrepare(3, 1, Batch(time_ns, ()).digest, 3)) for time_ns in (1, 2)]
     primary.context.guilty.add(Evidence(*headers))
     assert primary.ask(HOUR) == []
 
 
-def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_the_reason(primary: Replica0) -> None:
+def test_a_forwarded_view_change_that_arrives_late_still_increases_the_backoff(primary: Replica0) -> None:
     """The primary's own VIEW-CHANGE may overtake the one that it forwards."""
     primary.current.view = 1
     primary.ask(29)
@@ -167,7 +169,7 @@ def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_th
     assert len(primary.ask(10)) == 1
 
 
-def test_a_deposed_primary_lengthens_no_wait(primary: Replica0) -> None:
+def test_a_deposed_primary_cannot_increase_the_straggler_backoff(primary: Replica0) -> None:
     """If a timeout ended the view, a VIEW-CHANGE forwarded by the old primary was not the cause."""
     for view in range(1, 30, 4):
         primary.current.view, primary.current.active = view + 1, False

@@ -43,7 +43,7 @@ def test_no_fetched_batch_above_the_high_watermark_is_written_or_executed(fed: S
     assert (max(written), fed.replica.last_executed) == (HIGH, HIGH)
 
 
-def test_a_certificate_lets_the_replica_go_on(fed: Stage) -> None:
+def test_a_stable_checkpoint_lets_the_replica_resume_fetching_batches(fed: Stage) -> None:
     own = sent(fed.effects, Checkpoint)[0]
     votes = tuple(fed.checkpoint(peer, seq=own.seq, root=own.root) for peer in (0, 1, 2))
     fed.receive(2, StableCheckpoint(CheckpointCertificate(votes)))

@@ -30,7 +30,7 @@ def filled(primary: Stage, seconds: int) -> list[int]:
     return ordered
 
 
-def test_an_idle_primary_orders_empty_batches_up_to_the_checkpoint_after_a_minute_and_then_rests():
+def test_an_idle_primary_pads_to_the_next_checkpoint_after_a_minute():
     primary = of_version(1, me=0)
     primary.commit_batch(1)
     assert filled(primary, 58) == []
@@ -38,7 +38,7 @@ def test_an_idle_primary_orders_empty_batches_up_to_the_checkpoint_after_a_minut
     assert filled(primary, 200) == []
 
 
-def test_under_version_2_only_a_write_and_no_new_session_makes_the_primary_do_that():
+def test_in_version_2_writes_trigger_a_journal_checkpoint_but_registrations_do_not():
     primary = of_version(2, me=0)
     primary.commit_batch(1)
     assert filled(primary, 70) == []
@@ -46,7 +46,7 @@ def test_under_version_2_only_a_write_and_no_new_session_makes_the_primary_do_th
     assert filled(primary, 5) == [3, 4]
 
 
-def test_the_next_write_waits_for_a_minute_since_that_checkpoint():
+def test_an_idle_primary_waits_a_minute_between_journal_checkpoints():
     primary = of_version(1, me=0)
     primary.commit_batch(1)
     filled(primary, 63)
@@ -56,7 +56,7 @@ def test_the_next_write_waits_for_a_minute_since_that_checkpoint():
 
 
 @pytest.mark.parametrize(("seconds", "seq", "is_wanted"), [(61, 4, True), (30, 4, False), (61, 5, False)])
-def test_a_backup_wants_only_the_empty_batches_that_are_due(monkeypatch, seconds, seq, is_wanted):
+def test_a_backup_accepts_empty_batches_only_when_a_journal_checkpoint_is_due(monkeypatch, seconds, seq, is_wanted):
     monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)
     backup = of_version(1, me=1)
     backup.commit_batch(1)

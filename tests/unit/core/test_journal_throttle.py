@@ -32,18 +32,18 @@ def primary() -> Stage:
     return stage
 
 
-def test_large_results_get_their_tenant_refused_and_no_other(primary: Stage):
+def test_large_results_throttle_only_the_tenant_that_requested_them(primary: Stage):
     assert refusals(ask(primary, request_of(1, 8))) == [Rejection.OVERLOADED]
     assert proposed(ask(primary, request_of(2, 1))) == [request_of(2, 1)]
 
 
 @pytest.mark.parametrize("is_administrator", [True, False])
-def test_only_an_administrator_of_that_tenant_still_opens_a_session(primary: Stage, is_administrator: bool):
+def test_only_the_administrator_of_a_throttled_tenant_can_still_open_a_session(primary: Stage, is_administrator: bool):
     event = ClientRequest(register(client=key_of(99)), symbolic_name(key_of(1)), is_administrator)
     assert bool(refusals(primary.replica.absorb(event, primary.now))) != is_administrator
 
 
-def test_a_faulty_primary_gets_no_tenant_throttled_by_having_its_request_left_out_again_and_again():
+def test_a_faulty_primary_cannot_throttle_a_tenant_by_repeatedly_postponing_its_request():
     backup = with_tenants(1, **SMALL_JOURNAL, batch_cost_max=2 << 20)
     ask(backup, victim := request_of(1, 1, size=800_000))
     for seq in range(2, 12):
@@ -119,7 +119,7 @@ def test_requests_that_were_queued_when_the_throttling_began_keep_their_place():
     assert list(serve(primary, PAID_OFF_NS)) == list(range(6, 15))
 
 
-def test_a_backup_times_a_deferred_request_only_once_the_debt_is_paid():
+def test_a_backup_starts_timing_a_deferred_request_only_when_throttling_ends():
     backup = throttling(1)
     ask(backup, request_of(1, 5))
     assert not sent(backup.wait(PAID_OFF_NS - SECOND), Request)
@@ -135,14 +135,14 @@ def test_a_backup_forgets_a_deferred_request_that_the_primary_has_ordered():
     assert backup.replica.sizes["pending_bytes"] == 0
 
 
-def test_a_departed_clients_deferred_requests_are_dropped():
+def test_deferred_requests_are_dropped_when_their_client_disconnects():
     primary = throttling(0)
     ask(primary, request_of(1, 5))
     primary.step(ClientGone(key_of(1), symbolic_name(key_of(1))))
     assert not serve(primary, PAID_OFF_NS)
 
 
-def test_on_a_low_disk_only_deferred_requests_with_a_dry_run_are_admitted():
+def test_low_disk_space_admits_only_deferred_requests_that_had_a_dry_run():
     backup = throttling(1)
     ask(backup, request_of(1, 5))
     backup.step(LOW_DISK)
@@ -151,7 +151,7 @@ def test_on_a_low_disk_only_deferred_requests_with_a_dry_run_are_admitted():
     assert {request.number for request in relayed} == {6}
 
 
-def test_on_a_low_disk_other_tenants_batches_do_not_recheck_deferred_requests(monkeypatch):
+def test_batches_from_other_tenants_trigger_no_disk_check_of_deferred_requests(monkeypatch):
     backup = throttling(1)
     backup.step(LOW_DISK)
     ask(backup, request_of(1, 5))
@@ -162,13 +162,13 @@ def test_on_a_low_disk_other_tenants_batches_do_not_recheck_deferred_requests(mo
     assert not checked
 
 
-def test_a_throttled_tenant_cannot_delay_anothers_request_by_sending_it_first():
+def test_a_throttled_tenant_cannot_delay_other_tenants_by_copying_their_requests():
     primary = throttling(0)
     primary.step(ClientRequest(request_of(2, 1), symbolic_name(key_of(1))))
     assert proposed(ask(primary, request_of(2, 1))) == [request_of(2, 1)]
 
 
-def test_deferred_requests_give_up_their_memory_to_the_tenants_administrator():
+def test_deferred_requests_are_evicted_to_make_room_for_an_administrator():
     limit = 64 << 10
     primary = throttling(0, pending_bytes_max=limit, pending_bytes_per_tenant_max=limit)
     ask(primary, *[request_of(1, number) for number in range(5, 25)])
@@ -196,21 +196,21 @@ def rationing(me: int) -> Stage:
 
 
 @pytest.mark.parametrize("me", [0, 1])
-def test_a_client_without_rights_is_throttled_but_its_members_other_clients_are_not(me: int):
+def test_throttling_a_client_without_rights_spares_other_clients_of_the_same_member(me: int):
     stage = rationing(me)
     assert refusals(send(stage, LARGE)) == [Rejection.OVERLOADED]
     for number in range(1, 6):
         assert not refusals(send(stage, request_of(2, number, size=200_000), "north/ada"))
 
 
-def test_a_short_revocation_list_is_charged_for_the_long_one_in_its_result():
+def test_even_a_short_revocation_list_is_charged_as_a_large_request():
     stage = rationing(1)
     requests = [operation(number, b"old list", kind=RequestKind.REVOKE) for number in range(1, 4)]
     refused = [bool(refusals(send(stage, request, "north/eve"))) for request in requests]
     assert refused == [False, True, True]
 
 
-def test_an_id_deferred_for_another_account_does_not_bypass_the_ration():
+def test_reusing_the_id_of_a_deferred_request_does_not_bypass_the_rate_limit():
     stage = throttling(1)
     ask(stage, request_of(1, 6))
     stage.executor.state.in_force.set_policy(Policy([("access-control",)]))
@@ -218,18 +218,18 @@ def test_an_id_deferred_for_another_account_does_not_bypass_the_ration():
     assert refusals(send(stage, request_of(1, 6, size=200_000))) == [Rejection.OVERLOADED]
 
 
-def test_a_retransmission_needs_no_ration():
+def test_a_retransmission_does_not_count_against_the_rate_limit():
     assert not refusals(send(rationing(1), request_of(1, 1, size=200_000)))
 
 
 @pytest.mark.parametrize("admin", [False, True])
-def test_registrations_are_rationed_unless_they_come_from_an_administrator(admin: bool):
+def test_registrations_are_rate_limited_except_for_administrators(admin: bool):
     stage = rationing(1)
     refused = [refusals(send(stage, register(number), admin=admin)) for number in range(1, 300)]
     assert any(refused) != admin
 
 
-def test_the_primary_orders_a_relay_that_it_refused_on_the_clients_connection():
+def test_the_primary_orders_a_rate_limited_request_if_a_backup_relays_it():
     primary = rationing(0)
     assert refusals(send(primary, LARGE))
     primary.step(Received(1, LARGE))
@@ -237,7 +237,7 @@ def test_the_primary_orders_a_relay_that_it_refused_on_the_clients_connection():
     assert LARGE in proposed(primary.effects)
 
 
-def test_a_backup_executes_a_request_that_it_refused_on_the_clients_connection():
+def test_a_backup_executes_a_rate_limited_request_once_it_is_ordered():
     backup = rationing(1)
     assert refusals(send(backup, LARGE))
     backup.order(2, LARGE)

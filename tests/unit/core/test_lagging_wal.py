@@ -50,20 +50,20 @@ def caught_up_after_truncation() -> Stage:
     return stage
 
 
-def test_a_replica_that_never_gets_the_stable_state_truncates_once_per_window():
+def test_a_permanently_lagging_replica_truncates_its_wal_once_per_window():
     stage = Stage(n=4, me=1)
     for seq in range(K, 3 * L + 1, K):
         make_stable(stage, seq)
     assert truncations(stage) == [L, 2 * L, 3 * L]
 
 
-def test_a_replica_that_voted_for_the_stable_checkpoint_keeps_its_wal_until_that_state_is_saved():
+def test_a_replica_keeps_its_wal_until_the_state_it_voted_for_is_saved():
     stage = Stage(n=4, me=1)
     advance(stage, 2 * L)
     assert truncations(stage) == []
 
 
-def test_a_vote_still_protects_the_wal_after_the_state_turned_out_to_be_damaged():
+def test_a_checkpoint_vote_prevents_wal_truncation_even_if_the_state_is_damaged():
     stage = Stage(n=4, me=1)
     advance(stage, L)
     stage.step(StateDamaged())
@@ -71,12 +71,12 @@ def test_a_vote_still_protects_the_wal_after_the_state_turned_out_to_be_damaged(
     assert truncations(stage) == []
 
 
-def test_fetched_batches_below_the_truncation_are_not_written():
+def test_fetched_batches_below_the_truncation_point_are_not_written_to_the_wal():
     stage = caught_up_after_truncation()
     assert [record.certified.seq for record in records_of(stage, fx.Fetched)] == list(range(L + 1, L + K + 1))
 
 
-def test_after_such_a_truncation_the_next_checkpoint_vote_waits_for_a_saved_state():
+def test_a_replica_that_truncated_while_lagging_saves_a_state_before_voting_on_checkpoints():
     stage = caught_up_after_truncation()
     assert sent(stage.effects, Checkpoint) == []
     assert [vote.seq for vote in sent(stage.step(SnapshotSaved(L)), Checkpoint)] == [L + K]

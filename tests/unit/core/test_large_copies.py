@@ -24,22 +24,22 @@ def times_ms(size: int, seconds: int) -> list[int]:
     return times
 
 
-def test_a_small_message_may_go_with_every_status():
+def test_a_small_message_is_resent_without_backoff():
     assert len(times_ms(1000, 1)) == 10
 
 
-def test_a_large_message_waits_as_long_as_a_slow_network_needs_and_then_ever_longer():
+def test_a_large_message_is_resent_with_exponential_backoff():
     assert times_ms(1_000_000, 20) == [1000, 3000, 7000, 15000]
 
 
-def test_messages_and_peers_wait_apart():
+def test_each_large_message_to_each_peer_starts_with_a_resend_delay():
     copies = LargeMessageBackoff(new_context())
     for peer, digest in ((1, b"a"), (2, b"a"), (1, b"b")):
         assert not copies.may_resend(peer, digest, 1_000_000)
 
 
 @pytest.mark.parametrize(("size", "is_repeated"), [(1000, True), (900_000, False)])
-def test_a_primary_does_not_repeat_a_large_proposal_at_once(size, is_repeated):
+def test_a_primary_does_not_resend_a_large_proposal_immediately(size, is_repeated):
     stage = Stage(n=4, me=0, request_timeout_ns=2 * SECOND)
     stage.commit_batch(1)
     stage.step(ClientRequest(operation(1, bytes(size)), TENANT))

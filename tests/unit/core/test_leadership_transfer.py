@@ -4,15 +4,15 @@ import pytest
 
 from bft.core.events import TransferLeadership
 from bft.protocol.parameters import SECOND
-from tests.unit.core.cluster import Cluster
+from tests.unit.core.cluster import CoreCluster
 
 
-def views(cluster: Cluster) -> set[int]:
+def views(cluster: CoreCluster) -> set[int]:
     return {stage.replica.view for stage in cluster.alive.values()}
 
 
-def test_a_primary_whose_batches_do_not_commit_transfers_leadership_all_the_same():
-    cluster = Cluster(4, dead=(1, 2, 3))
+def test_a_primary_transfers_leadership_even_if_its_batches_never_commit():
+    cluster = CoreCluster(4, dead=(1, 2, 3))
     cluster.order(1)
     cluster.tell(0, TransferLeadership())
     cluster.pass_time(5 * SECOND)
@@ -21,8 +21,8 @@ def test_a_primary_whose_batches_do_not_commit_transfers_leadership_all_the_same
     assert views(cluster) == {1}
 
 
-def test_the_others_go_on_without_a_timeout_when_the_primary_transfers_leadership():
-    cluster = Cluster(4)
+def test_ordering_continues_without_a_timeout_after_a_leadership_transfer():
+    cluster = CoreCluster(4)
     cluster.order(1)
     cluster.tell(0, TransferLeadership())
     cluster.dead.add(0)
@@ -31,8 +31,8 @@ def test_the_others_go_on_without_a_timeout_when_the_primary_transfers_leadershi
     assert cluster.executed[1:] == [2, 2, 2]
 
 
-def test_endless_leadership_transfers_by_liars_move_a_cluster_only_to_the_next_correct_primary():
-    cluster = Cluster(7)
+def test_a_chain_of_leadership_transfers_stops_at_the_first_correct_primary():
+    cluster = CoreCluster(7)
     cluster.tell(1, TransferLeadership())
     cluster.tell(0, TransferLeadership())
     assert views(cluster) == {2}
@@ -44,9 +44,9 @@ def test_endless_leadership_transfers_by_liars_move_a_cluster_only_to_the_next_c
 
 
 @pytest.mark.parametrize("n", [1, 2])
-def test_a_replica_without_which_the_others_can_do_nothing_stays_where_it_is(n):
+def test_a_cluster_of_one_or_two_replicas_does_not_transfer_leadership(n):
     """A lone replica is the primary of every view, so it would change views endlessly."""
-    cluster = Cluster(n)
+    cluster = CoreCluster(n)
     cluster.tell(0, TransferLeadership())
     cluster.order(1)
     assert views(cluster) == {0}

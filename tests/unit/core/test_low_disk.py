@@ -12,7 +12,7 @@ from bft.protocol.rejections import Rejection
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.signatures.symbolic import symbolic_name
 from tests.paper.stage import CLIENT, Stage, left, sent
-from tests.unit.core.cluster import Cluster
+from tests.unit.core.cluster import CoreCluster
 from tests.unit.core.refusals import refusals
 from tests.unit.core.requests import operation, outcomes, register
 from tests.unit.core.tenants import ask, commit, proposed
@@ -26,8 +26,8 @@ INTERVAL = 16
 # --- four replicas
 
 
-def cluster_with(low: tuple[int, ...]) -> Cluster:
-    cluster = Cluster(4)
+def cluster_with(low: tuple[int, ...]) -> CoreCluster:
+    cluster = CoreCluster(4)
     cluster.order(1)
     send(cluster, operation(1, FILL))
     cluster.pass_time(SECOND)
@@ -36,17 +36,17 @@ def cluster_with(low: tuple[int, ...]) -> Cluster:
     return cluster
 
 
-def send(cluster: Cluster, request: Authenticated[Request], to: tuple[int, ...] = (0, 1, 2, 3)) -> None:
+def send(cluster: CoreCluster, request: Authenticated[Request], to: tuple[int, ...] = (0, 1, 2, 3)) -> None:
     for replica in to:
         cluster.tell(replica, ClientRequest(request, symbolic_name(CLIENT)))
 
 
-def has_executed(cluster: Cluster, request: Authenticated[Request]) -> bool:
+def has_executed(cluster: CoreCluster, request: Authenticated[Request]) -> bool:
     return request.digest in [outcome.request_digest for outcome in outcomes(cluster.stages[1].effects)]
 
 
 @pytest.mark.parametrize("low", [(0, 1, 2, 3), (1, 2, 3), (2, 3), (0, 1), (0,), (3,)])
-def test_all_refuse_a_large_write_once_no_quorum_has_space_and_the_view_stays(low):
+def test_a_large_write_is_rejected_only_when_no_quorum_has_disk_space(low):
     cluster = cluster_with(low)
     send(cluster, write := operation(2, KEEP))
     send(cluster, delete := operation(3, kv.encode_delete(b"flag")))
@@ -56,13 +56,13 @@ def test_all_refuse_a_large_write_once_no_quorum_has_space_and_the_view_stays(lo
     assert [stage.replica.view for stage in cluster.stages] == [0] * 4
 
 
-def test_a_client_gets_the_result_of_a_large_write_again():
+def test_a_retransmitted_write_returns_its_cached_result_despite_low_disk_space():
     cluster = cluster_with((0, 1, 2, 3))
     assert len(outcomes(ask(cluster.stages[2], operation(1, FILL)))) == 1
 
 
 @pytest.mark.parametrize(("low", "stable"), [((), 0), ((3,), 4), ((0, 1, 2, 3), 4)])
-def test_an_idle_cluster_takes_a_checkpoint_that_frees_space_if_any_disk_is_low(low, stable):
+def test_an_idle_cluster_creates_a_checkpoint_when_any_disk_is_nearly_full(low, stable):
     cluster = cluster_with(())
     send(cluster, operation(2, kv.encode_put(b"more", bytes(900_000))))
     for replica in low:
@@ -94,7 +94,7 @@ def finish(primary: Stage, happened: list[Any]) -> list[Authenticated[Request]]:
     return requests
 
 
-def test_the_primary_takes_a_relay_that_it_would_refuse_from_the_client():
+def test_the_primary_accepts_a_relayed_request_despite_low_disk_space():
     primary = replica(0)
     primary.step(DiskMeasured(LOW))
     request = operation(2, KEEP)
@@ -103,7 +103,7 @@ def test_the_primary_takes_a_relay_that_it_would_refuse_from_the_client():
 
 
 @pytest.mark.parametrize("told_by", ["disk", "peer"])
-def test_requests_that_were_queued_before_the_disk_became_low_are_not_proposed(told_by):
+def test_requests_queued_before_disk_space_ran_low_are_not_proposed(told_by):
     primary = replica(0, batch_requests_max=1, pipeline_depth=1)
     in_flight = ask(primary, *[operation(number, KEEP) for number in range(2, 50)])
     if told_by == "disk":
@@ -113,14 +113,14 @@ def test_requests_that_were_queued_before_the_disk_became_low_are_not_proposed(t
     assert len(finish(primary, in_flight)) == 1
 
 
-def test_small_writes_that_were_admitted_together_end_with_the_allowance():
+def test_queued_small_writes_stop_when_the_disk_allowance_is_used_up():
     primary = replica(0, batch_requests_max=10)
     primary.step(DiskMeasured(LOW))
     writes = [operation(number, kv.encode_put(b"%d" % number, bytes(6000))) for number in range(2, 120)]
     assert 20 < len(finish(primary, ask(primary, *writes))) < 60
 
 
-def test_requests_that_fool_the_dry_run_get_one_batch():
+def test_requests_that_fool_the_dry_run_are_stopped_after_one_batch():
     primary = replica(0, batch_requests_max=2)
     primary.step(DiskMeasured(LOW))
     sly = kv.encode_txn([kv.Compare.absent(b"flag")], [kv.Put(b"large", b"", keep_value=True)])
@@ -128,7 +128,7 @@ def test_requests_that_fool_the_dry_run_get_one_batch():
     assert len(finish(primary, ask(primary, *requests))) == 2
 
 
-def test_a_request_for_a_session_that_is_about_to_open_is_not_admitted_without_a_dry_run():
+def test_a_request_cannot_skip_the_dry_run_by_using_a_future_session():
     primary = replica(0)
     primary.step(DiskMeasured(LOW))
     happened = ask(primary, opening := register(2), operation(1, KEEP, session=3 << 16))
@@ -136,7 +136,7 @@ def test_a_request_for_a_session_that_is_about_to_open_is_not_admitted_without_a
 
 
 @pytest.mark.parametrize("session", [1 << 16, 9 << 16], ids=["open", "evicted"])
-def test_the_no_op_for_a_refused_request_passes_when_the_allowance_is_used_up(session):
+def test_a_no_op_is_admitted_after_the_disk_allowance_is_used_up(session):
     primary = replica(0)
     primary.step(DiskMeasured(LOW))
     finish(primary, ask(primary, operation(3, kv.encode_range(b"flag", b"large"), *[kv.encode_get(b"flag")] * 60)))
@@ -145,7 +145,7 @@ def test_the_no_op_for_a_refused_request_passes_when_the_allowance_is_used_up(se
     assert finish(primary, ask(primary, nothing)) == [nothing]
 
 
-def test_a_peer_that_reports_a_low_disk_stops_no_timer():
+def test_a_low_disk_report_from_the_primary_does_not_stop_request_timers():
     backup = replica(1)
     ask(backup, operation(2, KEEP))
     backup.receive(0, Status(0, True, 2, 0, 1, disk=DiskRoom.LOW))
@@ -153,7 +153,7 @@ def test_a_peer_that_reports_a_low_disk_stops_no_timer():
     assert left(backup.wait(3 * SECOND)) == [1]
 
 
-def test_with_little_space_for_the_wal_large_writes_go_on_one_for_each_checkpoint():
+def test_low_wal_space_limits_large_writes_to_one_per_checkpoint():
     primary = replica(0)
     primary.step(DiskMeasured(TIGHT))
     writes = [operation(number, kv.encode_put(b"k", bytes(1_200_000))) for number in (2, 3)]

@@ -91,7 +91,7 @@ def executed(happened: list[Any]) -> list[Batch]:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_three_views_of_the_largest_batches_stay_within_the_budget_and_each_batch_is_served(crash: bool) -> None:
+def test_three_views_of_maximum_size_batches_are_served_within_the_memory_budget(crash: bool) -> None:
     stage = replica_1()
     views = [fill(stage, 0, prepared=True), fill(stage, 2), fill(stage, 3)]
     if crash:
@@ -103,7 +103,7 @@ def test_three_views_of_the_largest_batches_stay_within_the_budget_and_each_batc
     assert is_within_budget(stage)
 
 
-def test_many_tiny_operations_count_by_their_memory() -> None:
+def test_tiny_operations_count_towards_the_budget_by_their_size_in_memory() -> None:
     stage = replica_1(batch_memory_bytes_max=1 << 20)
     batches = [batch_of(stage, seq, (b"ab",) * 1024, requests=4) for seq in range(2, 20)]
     for seq, batch in enumerate(batches, start=2):
@@ -112,14 +112,14 @@ def test_many_tiny_operations_count_by_their_memory() -> None:
     assert stage.replica.sizes["batch_bytes"] <= (1 << 20) + footprint.of_batch(batches[0])
 
 
-def test_a_batch_stays_in_memory_until_the_shell_has_taken_its_record() -> None:
+def test_a_batch_stays_in_memory_until_its_wal_record_is_handed_over() -> None:
     stage = replica_1(batch_memory_bytes_max=0)
     batch = stage.batch()
     stage.replica.absorb(Received(0, stage.proposal(seq=1, batch=batch)), stage.now)  # bypasses the stage's WAL
     assert served(stage, batch)
 
 
-def test_a_new_view_writes_no_batch_again() -> None:
+def test_a_new_view_does_not_rewrite_batches_to_the_wal() -> None:
     """Otherwise that single step would have to read a whole window of batches back from the WAL."""
     stage = replica_1()
     batches = fill(stage, 0, prepared=True)
@@ -132,7 +132,7 @@ def test_a_new_view_writes_no_batch_again() -> None:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_the_batches_that_a_new_primary_fetches_stay_within_the_budget(crash: bool) -> None:
+def test_batches_fetched_by_a_new_primary_stay_within_the_memory_budget(crash: bool) -> None:
     stage = replica_1()
     batches = [batch_of(stage, seq) for seq in range(1, WINDOW + 1)]
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=batch.digest) for seq, batch in enumerate(batches, start=1))
@@ -147,7 +147,7 @@ def test_the_batches_that_a_new_primary_fetches_stay_within_the_budget(crash: bo
     assert all(served(stage, batch) for batch in batches)
 
 
-def test_one_fetched_batch_is_written_once_though_a_whole_window_lacks_it() -> None:
+def test_a_fetched_batch_needed_by_many_slots_fills_one_slot_per_reply() -> None:
     stage = replica_1()
     batch = batch_of(stage, 1)
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=batch.digest) for seq in range(1, WINDOW + 1))
@@ -185,7 +185,7 @@ def test_a_backup_knows_which_requests_are_proposed_without_reading_the_wal() ->
 # --- the work done in a single step
 
 
-def test_when_a_gap_closes_the_window_is_executed_in_steps_without_any_further_message() -> None:
+def test_a_backlog_of_committed_batches_is_executed_in_small_steps() -> None:
     stage = replica_1()
     batches = fill(stage, 0, committed=True)
     steps = [executed(decide(stage, 1, first := stage.batch()))]
@@ -195,7 +195,7 @@ def test_when_a_gap_closes_the_window_is_executed_in_steps_without_any_further_m
     assert max(map(len, steps)) <= 3
 
 
-def test_fetched_batches_with_large_results_are_executed_in_steps_and_only_then_are_more_fetched() -> None:
+def test_fetched_batches_are_executed_in_small_steps_before_more_are_fetched() -> None:
     stage = replica_1()
     stage.commit_batch(1)
     session = 1 << 16
@@ -215,7 +215,7 @@ def test_fetched_batches_with_large_results_are_executed_in_steps_and_only_then_
     assert [question.after for step in steps for question in sent(step, FetchBatches)] == [certified[-1].seq]
 
 
-def test_fetched_batches_that_wait_for_their_step_are_not_executed_during_a_state_transfer() -> None:
+def test_queued_fetched_batches_are_not_executed_during_a_state_transfer() -> None:
     """Otherwise the state would move backwards when the transfer completes."""
     stage = replica_1()
     certified = []
@@ -232,7 +232,7 @@ def test_fetched_batches_that_wait_for_their_step_are_not_executed_during_a_stat
     assert not executed(stage.step(Tick()))
 
 
-def test_a_primary_repeats_few_large_proposals_in_one_step() -> None:
+def test_a_primary_resends_at_most_two_large_proposals_per_step() -> None:
     stage = replica_1()
     batches = fill(stage, 0, prepared=True)
     for peer in (2, 3):
@@ -246,7 +246,7 @@ def test_a_primary_repeats_few_large_proposals_in_one_step() -> None:
 # --- early proposals and relays
 
 
-def test_a_peer_that_sends_proposals_for_a_later_view_fills_only_its_own_share() -> None:
+def test_memory_for_proposals_from_future_views_is_limited_per_peer() -> None:
     stage = replica_1()
     stage.executor.time_ns = stage.now.wall_ns  # start the agreed clock, so that a full pipeline receives votes
     pipeline = [batch_of(stage, seq) for seq in range(1, stage.parameters.pipeline_depth + 1)]
@@ -259,7 +259,7 @@ def test_a_peer_that_sends_proposals_for_a_later_view_fills_only_its_own_share()
     assert [prepare.digest for prepare in sent(happened, Prepare)] == [batch.digest for batch in pipeline]
 
 
-def test_a_primary_that_executes_nothing_keeps_a_bounded_amount_of_relays_and_still_takes_another_backups() -> None:
+def test_the_primary_limits_the_memory_for_relayed_requests_per_backup() -> None:
     stage = Stage(n=4, me=0)
     batcher, now_ns = stage.replica._pending.batcher, 0
     for number in range(1, 30):

@@ -59,19 +59,19 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
     return count
 
 
-def test_bodies_cost_no_verification(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetched_batch_bodies_need_no_signature_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     """The prepared digest already authenticates a body. Verifying a frame's 54,000 client signatures would take 5 s."""
     assert verifications(Bodies((Batch(1, requests(50)),)), monkeypatch) == 0
 
 
-def test_certified_batches_cost_their_commits_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_commit_signatures_of_a_certified_batch_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:
     """The quorum of COMMITs authenticates the batch, including its requests."""
     batch = Batch(1, requests(50))
     commits = tuple(KeySigner(REPLICAS[i], DOMAIN).sign(Commit(0, 1, batch.digest, i)) for i in range(3))
     assert verifications(Batches((CertifiedBatch(batch, commits),)), monkeypatch) == 3
 
 
-def test_prepares_of_a_new_view_are_verified_until_it_commits_though_the_batch_committed_before():
+def test_prepares_for_a_committed_batch_are_needed_again_in_a_new_view():
     """Peers that did not see the batch commit need this replica's COMMIT, which requires the new PREPAREs."""
     stage = Stage(n=4, me=2)
     digest = stage.commit_batch(1).digest
@@ -87,7 +87,7 @@ def test_prepares_of_a_new_view_are_verified_until_it_commits_though_the_batch_c
     assert stage.replica.is_redundant(stage.commit(0, view=1, seq=1, digest=digest).message)
 
 
-def test_a_result_that_a_client_asks_for_again_is_not_hashed_again():
+def test_the_hash_of_an_outcome_is_cached():
     outcome = Outcome(
         client=bytes(32),
         session=1,
@@ -124,7 +124,7 @@ def counted(stage: Stage, sender: int, *messages: PeerMessage) -> list[bool]:
     return [USEFUL in stage.replica.absorb(Received(sender, message), stage.now) for message in messages]
 
 
-def test_a_vote_counts_once_and_not_while_it_is_early():
+def test_duplicate_and_premature_votes_do_not_count_as_useful():
     """Useless messages are charged to their sender, because duplicate and far-future votes only waste time."""
     stage = Stage(n=4, me=2)
     digest = stage.commit_batch(1).digest
@@ -135,7 +135,7 @@ def test_a_vote_counts_once_and_not_while_it_is_early():
     assert counted(stage, 3, vote, again, far, early) == [True, False, False, False]
 
 
-def test_a_proposal_counts_once():
+def test_a_duplicate_proposal_does_not_count_as_useful():
     stage = Stage(n=4, me=2)
     batch = stage.batch()
     proposals = [stage.proposal(seq=1, batch=copy(batch)) for _ in range(2)]

@@ -37,13 +37,13 @@ def patience_ms(stage: Stage) -> int:
 
 
 @pytest.mark.parametrize("timeout_ms", [500, 8000])
-def test_a_backup_waits_as_long_as_the_members_have_agreed(timeout_ms: int) -> None:
+def test_a_backup_uses_the_request_timeout_that_the_members_agreed_on(timeout_ms: int) -> None:
     stage = backup(b"request_timeout_ms=%d" % timeout_ms)
     stage.step(ClientRequest(operation(2), TENANT))
     assert patience_ms(stage) == timeout_ms
 
 
-def test_a_backup_has_the_agreed_timeout_after_a_restart() -> None:
+def test_the_agreed_timeout_survives_a_restart() -> None:
     stage = backup(b"request_timeout_ms=8000")
     stage.stop()
     stage.restart()
@@ -52,7 +52,7 @@ def test_a_backup_has_the_agreed_timeout_after_a_restart() -> None:
     assert patience_ms(stage) == 8000
 
 
-def test_a_timer_that_runs_keeps_its_deadline() -> None:
+def test_changing_the_timeout_does_not_affect_a_running_timer() -> None:
     stage = backup()
     stage.step(ClientRequest(operation(2), TENANT))
     stage.order(2, change(b"request_timeout_ms=500"))
@@ -60,7 +60,7 @@ def test_a_timer_that_runs_keeps_its_deadline() -> None:
 
 
 @pytest.mark.parametrize(("command", "least_ns"), [(b"view_change_timeout_ms=3000", 0), (b"", 3 * SECOND)])
-def test_the_wait_for_a_new_view_follows_the_agreed_and_the_local_timeout(command: bytes, least_ns: int) -> None:
+def test_the_view_change_timeout_follows_the_agreed_or_the_local_setting(command: bytes, least_ns: int) -> None:
     stage = backup(command, timeout_min_ns=least_ns)
     for peer in (0, 2):
         stage.receive(peer, stage.view_change(peer, view=1))
@@ -74,7 +74,7 @@ def test_the_local_setting_only_raises_the_timeout(least_ms: int, expected_ms: i
     assert patience_ms(stage) == expected_ms
 
 
-def test_a_backup_relays_at_the_pace_of_the_agreed_timeout_whatever_its_local_setting() -> None:
+def test_the_relay_rate_depends_on_the_agreed_timeout_but_not_the_local_one() -> None:
     def relayed(stage: Stage) -> int:
         happened = ask(stage, *[operation(number, bytes(20_000)) for number in range(2, 60)])
         return len({each.number for each in sent(happened + stage.wait(400 * MS), Request)})
@@ -84,7 +84,7 @@ def test_a_backup_relays_at_the_pace_of_the_agreed_timeout_whatever_its_local_se
     assert relayed(backup(b"request_timeout_ms=500")) == relayed(backup(request_timeout_ns=500 * MS)) > first
 
 
-def test_a_primary_takes_relays_at_the_pace_of_a_lowered_timeout() -> None:
+def test_a_primary_accepts_relays_faster_after_the_timeout_is_lowered() -> None:
     """Otherwise it would reject relays from correct backups, and they would depose it."""
     primary = Stage(n=4, me=0, checkpoint_interval=64, request_timeout_ns=60 * SECOND)
     commit(primary, ask(primary, register()))

@@ -12,7 +12,7 @@ from tests.paper.stage import Stage
 
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7])
-def test_a_batch_that_a_quorum_prepared_is_reproposed_by_every_quorum_of_view_changes(n: int) -> None:
+def test_every_quorum_of_view_changes_reproposes_a_batch_that_a_quorum_prepared(n: int) -> None:
     """A batch that committed was prepared by a quorum; every quorum that changes the view must keep the batch."""
     stage = Stage(n=n, me=n - 1)
     digest = stage.batch().digest
@@ -28,7 +28,7 @@ def test_a_batch_that_a_quorum_prepared_is_reproposed_by_every_quorum_of_view_ch
             assert reproposals([v.message for v in votes]) == [(1, NULL_DIGEST), (2, NULL_DIGEST), (3, digest)]
 
 
-def test_nothing_prepared_reproposes_nothing() -> None:
+def test_nothing_is_reproposed_when_no_batch_was_prepared() -> None:
     stage = Stage(n=4, me=3)
     assert reproposals([stage.view_change(r, view=1).message for r in range(3)]) == []
 

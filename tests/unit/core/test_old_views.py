@@ -26,7 +26,7 @@ def begin_view_1_with_another_batch(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("committed_in", [2, 1], ids=["later view", "other NEW-VIEW of the same view"])
-def test_a_new_view_that_its_faulty_primary_held_back_does_not_stop_a_backup(committed_in: View) -> None:
+def test_a_delayed_new_view_with_an_outdated_batch_does_not_crash_a_backup(committed_in: View) -> None:
     stage = Stage(n=4, me=3)
     fetch(stage, committed_in=committed_in)
     root = stage.replica.state_root
@@ -35,7 +35,7 @@ def test_a_new_view_that_its_faulty_primary_held_back_does_not_stop_a_backup(com
     assert (stage.replica.view, stage.replica.last_executed, stage.replica.state_root) == (1, 1, root)
 
 
-def test_late_view_changes_do_not_stop_the_primary_of_a_view_that_is_over() -> None:
+def test_late_view_changes_do_not_crash_the_primary_of_an_outdated_view() -> None:
     stage = Stage(n=7, me=1)
     forgotten = stage.batch(1)
     stage.receive(0, stage.proposal(seq=1, batch=forgotten))
@@ -46,7 +46,7 @@ def test_late_view_changes_do_not_stop_the_primary_of_a_view_that_is_over() -> N
     assert (stage.replica.view, stage.replica.active, stage.replica.last_executed) == (1, True, 1)
 
 
-def test_a_new_view_that_contradicts_a_commit_of_an_earlier_view_stops_the_replica() -> None:
+def test_a_new_view_that_contradicts_an_earlier_commit_stops_the_replica() -> None:
     """This can happen only with more than f faulty replicas."""
     stage = Stage(n=4, me=3)
     fetch(stage, committed_in=0)

@@ -30,7 +30,7 @@ STRANGER = 200  # a tenant without a session
 # --- replies
 
 
-def test_a_backup_tells_of_an_unknown_session_though_the_client_asked_only_other_replicas() -> None:
+def test_a_backup_reports_an_unknown_session_even_if_not_contacted_by_the_client() -> None:
     """Otherwise a client that is less than a commit's delay from some replicas would never get two matching replies."""
     assert len(outcomes(with_tenants(1).order(2, request_of(STRANGER, 1)))) == 1
 
@@ -63,7 +63,7 @@ def test_a_request_without_a_session_has_to_be_small(me: int, tenant: int, size:
     assert rejections(ask(with_tenants(me), request_of(tenant, 1, size=size))) == refused
 
 
-def test_of_two_requests_with_one_id_the_first_stays_and_either_settles_both() -> None:
+def test_executing_either_of_two_requests_with_the_same_id_clears_both() -> None:
     backup = with_tenants(1)
     first, second = request_of(0, 1), request_of(0, 1, size=5)
     assert rejections(ask(backup, first, first, second)) == [Rejection.CONFLICTING]
@@ -78,7 +78,7 @@ def test_all_keys_of_a_tenant_share_one_quota() -> None:
     assert list(map(rejections, happened)) == [[], [], [Rejection.OVERLOADED]]
 
 
-def test_a_client_that_is_gone_leaves_only_its_timed_requests_behind() -> None:
+def test_a_disconnect_drops_pending_requests_unless_their_timers_are_running() -> None:
     """Otherwise ten tenants could leave 64 MB of requests behind, which would occupy memory for minutes."""
     backup = with_tenants(1)
     for key in (0, 1):
@@ -96,7 +96,7 @@ def test_executed_requests_leave_nothing_behind_at_the_primary() -> None:
     assert (primary.replica.sizes["pending"], primary.replica.sizes["proposable"]) == (0, 0)
 
 
-def test_a_new_primary_proposes_the_requests_that_it_timed_as_a_backup() -> None:
+def test_a_new_primary_proposes_the_requests_it_received_as_a_backup() -> None:
     stage = Stage(n=4, me=1)
     stage.step(ClientRequest(register(), TENANT))
     happened = [e for peer in (2, 3) for e in stage.receive(peer, stage.view_change(peer, view=1))]
@@ -114,14 +114,14 @@ def test_a_primary_serves_a_throttled_tenant_when_the_throttling_ends() -> None:
 
 
 @pytest.mark.parametrize("sender", [0, 2], ids=["from the primary", "from a backup"])
-def test_a_backup_takes_no_relay(sender: int) -> None:
+def test_a_backup_rejects_relayed_requests(sender: int) -> None:
     backup = with_tenants(1)
     assert rejections(backup.receive(sender, request_of(0, 1))) == [Rejection.NOT_WANTED]
     assert (backup.replica.sizes["pending"], backup.replica.sizes["proposable"]) == (0, 0)
     assert left(backup.wait(2 * TIMEOUT_NS)) == []
 
 
-def test_a_faulty_backup_gets_no_large_request_without_a_session_into_the_primary() -> None:
+def test_the_primary_rejects_a_large_relayed_request_without_a_session() -> None:
     """Such relays used to cut a client's throughput to a twentieth, and add 300 MiB to each replica's memory."""
     primary = with_tenants(0)
     happened = [e for key in range(20) for e in primary.receive(3, request_of(STRANGER + key, 1, size=100_000))]
@@ -129,7 +129,7 @@ def test_a_faulty_backup_gets_no_large_request_without_a_session_into_the_primar
     assert (proposed(happened), primary.replica.sizes["proposable"]) == ([], 0)
 
 
-def test_a_faulty_backup_uses_up_its_own_relay_budget_and_no_other() -> None:
+def test_a_faulty_backup_exhausts_only_its_own_relay_budget() -> None:
     primary = with_tenants(0)
     for number in range(200):
         primary.receive(3, request_of(STRANGER, number))
@@ -138,7 +138,7 @@ def test_a_faulty_backup_uses_up_its_own_relay_budget_and_no_other() -> None:
     assert rejections(primary.receive(1, request_of(0, 1)) + ask(primary, request_of(1, 1))) == []
 
 
-def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
+def test_relays_with_made_up_keys_are_not_charged_to_any_tenant() -> None:
     """Each key used to count as another light tenant, which throttled two real, alternating tenants down to 2%."""
     primary = Stage(n=4, me=0)
     primary.wait(SECOND)
@@ -147,7 +147,7 @@ def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
     assert not [effect for effect in happened if isinstance(effect, Proposed)]
 
 
-def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:
+def test_the_primary_accepts_a_relay_even_if_the_tenant_quota_is_full() -> None:
     """A client without any rights could once depose a correct primary by filling its quota on the primary only."""
     primary = with_tenants(0, pending_bytes_per_tenant_max=200_000, pending_bytes_max=200_000)
     *filling, timed = [request_of(0, number, size=40_000) for number in (1, 2, 3)]
@@ -169,7 +169,7 @@ def not_permitted(request: Request) -> Upgrade | None:
     return Upgrade.NOT_PERMITTED if request.kind is RequestKind.PROPOSAL else None
 
 
-def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_order(
+def test_a_backup_votes_for_a_proposed_upgrade_without_checking_permissions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An administrator could once depose a correct primary, which had checked an older state than the backups."""
@@ -181,7 +181,7 @@ def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_orde
     assert sent(backup.receive(0, proposal), Prepare)
 
 
-def test_a_backup_stops_waiting_for_an_upgrade_that_was_not_permitted_for_a_single_batch(
+def test_a_backup_stops_timing_an_upgrade_whose_permission_was_briefly_revoked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An administrator could drop and regain the permission repeatedly, so that the primary rejects every relay."""
@@ -203,14 +203,14 @@ def test_a_backup_stops_waiting_for_an_upgrade_that_was_not_permitted_for_a_sing
     [upgrade(1, session=99), request_of(STRANGER, 1, size=100_000), operation(1000)],
     ids=["an upgrade without a session", "large without a session", "outside the window"],
 )
-def test_a_backup_votes_for_a_request_that_it_would_not_take_from_a_client(refused: Authenticated[Request]) -> None:
+def test_a_backup_votes_for_requests_that_it_would_reject_from_a_client(refused: Authenticated[Request]) -> None:
     backup = Stage(n=4, me=1)
     backup.order(1, register())
     assert rejections(backup.step(ClientRequest(refused, TENANT)))
     assert sent(backup.receive(0, backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, (refused,)))), Prepare)
 
 
-def test_a_new_view_drops_an_upgrade_and_takes_it_again_from_the_administrator() -> None:
+def test_a_new_view_drops_a_pending_upgrade_until_it_is_resent() -> None:
     """If too few replicas support the version, no primary can commit the upgrade, and views would change endlessly."""
     backup, command = Stage(n=4, me=3), upgrade(1)
     backup.order(1, register())
@@ -222,7 +222,7 @@ def test_a_new_view_drops_an_upgrade_and_takes_it_again_from_the_administrator()
         assert (backup.replica.view, backup.replica.sizes["pending"]) == (view, 0)
 
 
-def test_a_small_request_is_executed_behind_requests_that_used_up_the_batchs_cost() -> None:
+def test_a_small_request_is_executed_even_after_the_batch_budget_is_exhausted() -> None:
     backup = with_tenants(1)
     expensive = [request_of(1, number, result=1_000_000) for number in range(1, 9)]
     answered = [(each.client, each.number) for each in outcomes(backup.order(2, *expensive, request_of(0, 1)))]
@@ -289,7 +289,7 @@ class Pair:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_correct_primary_takes_every_relay_of_a_correct_backup_and_keeps_its_view(seed: int) -> None:
+def test_hostile_tenants_cannot_make_a_correct_backup_depose_a_correct_primary(seed: int) -> None:
     """Ten hostile tenants and a correct one send their requests only to the backup.
 
     The primary may reject a relay only if its tenant has just turned out to be expensive.
@@ -319,7 +319,7 @@ def test_a_correct_primary_takes_every_relay_of_a_correct_backup_and_keeps_its_v
     )
 
 
-def test_a_correct_primary_takes_large_relays_that_follow_one_that_was_sent_late() -> None:
+def test_the_primary_accepts_large_relays_that_closely_follow_a_delayed_one() -> None:
     """The backup waits longer before relaying a larger request, so the next relays may follow right behind it."""
     pair = Pair(random.Random(0), delay_max_ns=MS)
     for tenant, size in enumerate([1_500_000, 66_000, 66_000, 66_000, 66_000]):
@@ -331,7 +331,7 @@ def test_a_correct_primary_takes_large_relays_that_follow_one_that_was_sent_late
 # --- latency
 
 
-def test_a_batchs_latency_begins_with_its_oldest_request_or_else_with_its_pre_prepare() -> None:
+def test_batch_latency_is_measured_from_the_oldest_request_or_the_pre_prepare() -> None:
     stage = Stage(n=4, me=1)
     stage.order(1, register())
     began_ns = stage.now.monotonic_ns

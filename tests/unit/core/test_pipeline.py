@@ -31,7 +31,7 @@ def commit_at_peers(backup: Stage, seq: int) -> list[Any]:
     return [e for peer in (0, 1, 2) for e in backup.receive(peer, backup.commit(peer, seq=seq, digest=digest))]
 
 
-def test_a_backup_votes_for_no_more_than_a_pipeline_of_unexecuted_batches(backup: Stage) -> None:
+def test_a_backup_votes_for_unexecuted_batches_only_up_to_the_pipeline_depth(backup: Stage) -> None:
     """Otherwise a faulty primary could leave a whole window of expensive batches for the next view to execute."""
     backup.wait(SECOND)
     assert set(votes(backup.effects)) == {1, 2, 3, 4}
@@ -41,12 +41,12 @@ def test_each_executed_batch_releases_one_withheld_prepare(backup: Stage) -> Non
     assert [votes(commit_at_peers(backup, seq)) for seq in (1, 2, 3)] == [[5], [6], []]
 
 
-def test_a_batch_that_committed_without_the_backups_prepare_is_executed_in_its_turn(backup: Stage) -> None:
+def test_a_backup_executes_committed_batches_in_order_even_without_voting_for_them(backup: Stage) -> None:
     happened = [effect for seq in range(6, 0, -1) for effect in commit_at_peers(backup, seq)]
     assert (executed(happened), votes(happened)) == ([1, 2, 3, 4, 5, 6], [])
 
 
-def test_a_batch_that_commits_by_the_released_prepare_is_executed_at_once(backup: Stage) -> None:
+def test_a_batch_is_executed_immediately_when_a_withheld_prepare_completes_its_quorum(backup: Stage) -> None:
     digest = backup.batch(5).digest
     backup.receive(2, backup.prepare(2, seq=5, digest=digest))
     for peer in (0, 2):
@@ -56,14 +56,14 @@ def test_a_batch_that_commits_by_the_released_prepare_is_executed_at_once(backup
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_proposal_without_a_prepare_binds_the_backup_all_the_same(backup: Stage, restarts: bool) -> None:
+def test_a_proposal_is_binding_even_while_its_prepare_is_withheld(backup: Stage, restarts: bool) -> None:
     if restarts:
         backup.restart()
     backup.receive(0, backup.proposal(seq=5, batch=backup.batch(50)))
     assert [evidence.accused for evidence in backup.replica.evidence] == [0]
 
 
-def test_a_backup_votes_for_all_batches_that_a_new_view_proposes_again(backup: Stage) -> None:
+def test_reproposed_batches_are_exempt_from_the_pipeline_limit(backup: Stage) -> None:
     """A correct replica has prepared these batches, and the new view cannot make progress without them."""
     prepared = tuple(backup.prepared(view=0, seq=seq, digest=backup.batch(seq).digest) for seq in range(1, 7))
     changes = [backup.view_change(replica, view=1, prepared=prepared) for replica in (0, 1, 2)]
@@ -79,7 +79,7 @@ def fetching(n: int) -> Stage:
 
 
 @pytest.mark.parametrize(("n", "backups"), [(4, [2]), (7, [2, 3])])
-def test_a_backup_that_fetches_a_state_votes_once_f_plus_1_others_have(n: int, backups: list[int]) -> None:
+def test_during_state_transfer_a_backup_votes_only_after_f_plus_1_others(n: int, backups: list[int]) -> None:
     """The backup can check neither the pipeline limit nor the time, but the cluster may need its vote."""
     laggard = fetching(n)
     batch = laggard.batch()
@@ -92,7 +92,7 @@ def test_a_backup_that_fetches_a_state_votes_once_f_plus_1_others_have(n: int, b
     assert votes(laggard.effects) == [9]
 
 
-def test_a_backup_that_fetches_a_state_refuses_no_reading_that_others_vouch_for() -> None:
+def test_during_state_transfer_a_backup_trusts_clock_readings_that_others_voted_for() -> None:
     """After a long outage the agreed clock is far behind the wall clock."""
     laggard = fetching(4)
     batch = Batch(laggard.now.wall_ns, (laggard.request(1),), (), laggard.now.wall_ns - 3600 * SECOND)
@@ -100,7 +100,7 @@ def test_a_backup_that_fetches_a_state_refuses_no_reading_that_others_vouch_for(
     assert votes(laggard.receive(0, laggard.proposal(seq=9, batch=batch))) == [9]
 
 
-def test_a_primary_that_lacks_the_state_proposes_nothing() -> None:
+def test_a_primary_behind_the_stable_checkpoint_proposes_nothing() -> None:
     """Backups in a state transfer would count its PRE-PREPARE as a vote for the clock reading."""
     primary = Stage(n=4, me=0, checkpoint_interval=2, pipeline_depth=4, is_first_batch_alone=False)
     for peer in (1, 2, 3):
@@ -111,7 +111,7 @@ def test_a_primary_that_lacks_the_state_proposes_nothing() -> None:
 # --- the primary's bytes in flight
 
 
-def test_an_idle_primary_has_a_single_large_request_in_flight() -> None:
+def test_an_idle_primary_proposes_large_requests_one_at_a_time() -> None:
     """On a slow link, a small request then waits behind one large request instead of a whole pipeline."""
     primary = with_tenants(0)
     first, second = request_of(0, 1, size=400_000), request_of(1, 1, size=400_000)
@@ -122,7 +122,7 @@ def test_an_idle_primary_has_a_single_large_request_in_flight() -> None:
 
 
 @pytest.mark.parametrize(("size", "has_room"), [(4, True), (400_000, False)], ids=["small", "large"])
-def test_a_second_batch_is_proposed_only_if_the_first_has_left_room_in_flight(size: int, has_room: bool) -> None:
+def test_a_large_batch_in_flight_delays_the_next_proposal(size: int, has_room: bool) -> None:
     primary = with_tenants(0)
     ask(primary, request_of(0, 1, size=size))
     others = [request_of(tenant, 1) for tenant in range(1, TENANT_COUNT)]
@@ -130,7 +130,7 @@ def test_a_second_batch_is_proposed_only_if_the_first_has_left_room_in_flight(si
 
 
 @pytest.mark.parametrize(("idle_ns", "in_flight"), [(0, 2), (SECOND, 1)], ids=["just now", "a while ago"])
-def test_links_that_carried_much_just_now_may_have_more_in_flight(idle_ns: int, in_flight: int) -> None:
+def test_recent_high_throughput_allows_more_bytes_in_flight(idle_ns: int, in_flight: int) -> None:
     primary = with_tenants(0)
     primary.wait(SECOND)  # the tenant is now the only active one, so it is not throttled
     for number in range(1, 9):

@@ -8,7 +8,7 @@ from bft.protocol.messages import GENESIS, CertifiedBatch, CheckpointCertificate
 from tests.paper.stage import Stage
 
 
-def test_a_replica_that_recovered_all_that_it_had_executed_may_be_read_from():
+def test_a_fully_recovered_replica_serves_reads():
     stage = Stage(n=4, me=1)
     stage.commit_batch(1)
     assert stage.replica.readable
@@ -17,7 +17,7 @@ def test_a_replica_that_recovered_all_that_it_had_executed_may_be_read_from():
     assert stage.replica.readable
 
 
-def test_a_replica_that_is_not_as_far_as_before_its_crash_may_not_be_read_from():
+def test_a_replica_that_lost_progress_in_a_crash_serves_no_reads():
     """The body of an executed batch is missing from the WAL, as happens after following the cluster without voting."""
     stage = Stage(n=4, me=1)
     stage.commit_batch(1)
@@ -29,7 +29,7 @@ def test_a_replica_that_is_not_as_far_as_before_its_crash_may_not_be_read_from()
     assert not stage.replica.readable
 
 
-def test_a_replica_that_was_fetching_a_state_may_not_be_read_from_before_it_has_it():
+def test_a_replica_restarted_during_a_state_transfer_serves_no_reads():
     stage = Stage(n=4, me=1)
     stable = CheckpointCertificate(tuple(stage.checkpoint(r, seq=8, root=bytes(32)) for r in (0, 2, 3)))
     stage.receive(0, StableCheckpoint(stable))
@@ -38,14 +38,14 @@ def test_a_replica_that_was_fetching_a_state_may_not_be_read_from_before_it_has_
     assert not stage.replica.readable
 
 
-def test_a_recovering_replica_is_not_read_from():
+def test_a_recovering_replica_serves_no_reads():
     stage = Stage(n=4, me=1)
     stage.replica = stage._new_replica()
     stage.step(Start(nonce=7, amnesiac=True))
     assert not stage.replica.readable
 
 
-def test_a_replica_under_repair_is_not_read_from():
+def test_a_replica_serves_no_reads_while_repairing_its_state():
     stage = Stage(n=4, me=1)
     for seq in range(1, 5):
         stage.commit_batch(seq)
@@ -57,7 +57,7 @@ def test_a_replica_under_repair_is_not_read_from():
     assert not stage.replica.readable
 
 
-def test_a_replica_behind_the_stable_checkpoint_has_to_execute_up_to_there_before_it_answers():
+def test_reads_wait_until_a_lagging_replica_reaches_the_stable_checkpoint():
     """The replica has forgotten what it prepared below the checkpoint, so a read could miss a completed write."""
     stage = Stage(n=4, me=1)
     batch = stage.batch(1)
@@ -88,7 +88,7 @@ def test_a_batch_that_was_prepared_in_an_earlier_view_still_delays_a_read():
 
 
 @pytest.mark.parametrize("record", ["fetched batch", "own checkpoint"])
-def test_a_restarted_replica_is_not_read_from_before_it_is_as_far_as_any_record_shows(record):
+def test_a_restarted_replica_serves_no_reads_while_behind_its_own_wal_records(record):
     stage = Stage(n=4, me=1)
     batch = stage.batch(4)
     commits = tuple(stage.commit(replica, seq=4, digest=batch.digest) for replica in (0, 2, 3))
@@ -101,7 +101,7 @@ def test_a_restarted_replica_is_not_read_from_before_it_is_as_far_as_any_record_
     assert not stage.replica.readable
 
 
-def test_a_replica_that_restarts_with_its_disk_knows_who_is_admitted_without_any_peer():
+def test_a_replica_restarted_with_its_disk_can_admit_clients_without_any_peer():
     """Otherwise it would be impossible to take a backup from the last surviving replica."""
     stage = Stage(n=4, me=1)
     stage.replica = stage._new_replica()
@@ -110,7 +110,7 @@ def test_a_replica_that_restarts_with_its_disk_knows_who_is_admitted_without_any
     assert stage.replica.knows_admitted
 
 
-def test_a_replica_that_lost_its_disk_does_not_know_who_is_admitted_while_it_is_behind_its_earlier_position():
+def test_an_amnesiac_cannot_admit_clients_until_it_has_caught_up():
     stage = Stage(n=4, me=1)
     stage.replica = stage._new_replica()
     stage.step(Start(nonce=7, amnesiac=True))

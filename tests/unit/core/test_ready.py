@@ -32,14 +32,14 @@ def obstacle(stage: Restarted, *leads_s: int) -> Obstacle | None:
     return stage.replica.obstacle(stage.now.monotonic_ns, leads, disk_hangs=False)
 
 
-def test_peers_that_have_fallen_silent_no_longer_count(stage):
+def test_silent_peers_no_longer_count_as_voting(stage):
     hear(stage, 0, 2, 3)
     assert voting_peers(stage) == {0: 0, 2: 0, 3: 0}
     assert voting_peers(stage, 4 * SECOND) == {}
 
 
 @pytest.mark.parametrize("change", [{"clock_ns": 0}, {"active": False}, {"view": 1}], ids=str)
-def test_a_peer_that_does_not_vote_in_this_view_does_not_count(stage, change):
+def test_only_peers_active_in_the_current_view_count_as_voting(stage, change):
     hear(stage, 2, **change)
     assert voting_peers(stage).get(2) != 0
 
@@ -54,7 +54,7 @@ def test_a_replica_that_lags_behind_a_correct_peer_is_not_ready(stage):
     assert obstacle(stage) is Obstacle.BEHIND
 
 
-def test_a_backup_that_gets_no_proposals_has_some_seconds_to_fetch_them(stage):
+def test_a_lagging_backup_stays_ready_for_a_short_grace_period(stage):
     hear(stage, 0, 2, 3)
     seen = []
     for _ in range(3):
@@ -69,7 +69,7 @@ def test_a_replica_whose_clock_is_far_from_two_peers_does_not_vote(stage, leads_
     assert obstacle(stage, *leads_s) is Obstacle.CLOCK
 
 
-def test_a_proposal_with_a_wrong_time_makes_no_backup_unready(stage):
+def test_a_proposal_with_a_wrong_time_does_not_affect_readiness(stage):
     proposal = stage.proposal(seq=1, batch=stage.batch())
     stage.now = Instant(stage.now.monotonic_ns, stage.now.wall_ns + 60 * SECOND)
     stage.receive(0, proposal)
@@ -82,7 +82,7 @@ def test_one_liar_cannot_make_a_replica_unready(stage):
     assert obstacle(stage, 29, -29, 3600) is None
 
 
-def test_a_replica_without_the_first_state_executes_nothing_not_even_from_its_wal(stage):
+def test_a_replica_without_its_initial_state_does_not_replay_its_wal(stage):
     stage.commit_batch(1)
     assert stage.replica.last_executed == 1
     records, stage.replica = stage.records, stage._new_replica()

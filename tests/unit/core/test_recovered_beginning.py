@@ -9,7 +9,7 @@ from bft.protocol.parameters import Beginning, Parameters
 from bft.sim.signatures.symbolic import Registry, SymbolicMemberKeys, SymbolicSigner
 
 
-def test_the_saved_beginning_of_an_epoch_is_the_certificate_that_peers_decode_from_a_view_change():
+def test_recovery_restores_the_complete_starting_checkpoint_of_an_epoch():
     """A snapshot stores only the sequence number and the root.
 
     A replica once mistook a copy of its own VIEW-CHANGE for a different message because the other fields were missing.

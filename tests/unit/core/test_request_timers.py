@@ -46,7 +46,7 @@ _ORDERS: dict[str, Callable[[int], tuple[Requests, Requests]]] = {
 
 
 @pytest.mark.parametrize("orders", _ORDERS)
-def test_the_deadline_of_a_small_request_does_not_move_whatever_the_primary_orders(backup: Stage, orders: str) -> None:
+def test_the_primary_cannot_extend_the_deadline_of_a_small_request(backup: Stage, orders: str) -> None:
     ask(backup, request_of(0, 1))
     for step in range(1, 5):
         backup.wait(TIMEOUT_NS // 4 - 1)
@@ -59,7 +59,7 @@ def test_the_deadline_of_a_small_request_does_not_move_whatever_the_primary_orde
     assert left(backup.wait(4)) == [1]
 
 
-def test_a_primary_that_hands_out_made_up_requests_and_pads_its_batches_loses_its_view_after_one_timeout(
+def test_a_primary_cannot_postpone_a_timeout_with_made_up_requests(
     backup: Stage,
 ) -> None:
     """This attack once made every put take 92 s: each fake request in turn became the oldest, with a long timeout."""
@@ -81,13 +81,13 @@ def test_a_proposal_does_not_stop_the_timer(backup: Stage) -> None:
     assert sent(happened, Request) == []
 
 
-def test_a_request_that_is_known_only_from_a_batch_too_large_for_early_replies_has_no_timer(backup: Stage) -> None:
+def test_a_request_seen_only_in_a_large_batch_has_no_timer(backup: Stage) -> None:
     requests = tuple(request_of(0, number) for number in range(1, EARLY_OPERATIONS_MAX + 2))
     backup.receive(0, backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, requests)))
     assert left(backup.wait(3 * TIMEOUT_NS)) == []
 
 
-def test_a_replay_of_an_old_expensive_request_does_not_make_the_tenants_requests_large(backup: Stage) -> None:
+def test_replaying_an_old_expensive_request_does_not_extend_later_deadlines(backup: Stage) -> None:
     """Otherwise a faulty primary could keep replaying the old request to gain time for the tenant's new ones."""
     old = request_of(0, 1, result=EXPENSIVE)
     order(backup, old)
@@ -97,21 +97,21 @@ def test_a_replay_of_an_old_expensive_request_does_not_make_the_tenants_requests
     assert left(backup.wait(TIMEOUT_NS)) == [1]
 
 
-def test_a_throttled_tenant_earns_the_primary_no_more_time(backup: Stage) -> None:
+def test_throttling_a_tenant_does_not_extend_its_request_deadline(backup: Stage) -> None:
     backup.step(Throttled(frozenset({"client-00000000"})))
     ask(backup, request_of(0, 1))
     assert left(backup.wait(TIMEOUT_NS)) == [1]
 
 
 @pytest.mark.parametrize("large", ["long", "expensive"])
-def test_a_large_request_has_more_time_but_not_for_ever(backup: Stage, large: str) -> None:
+def test_a_large_request_has_a_longer_but_finite_deadline(backup: Stage, large: str) -> None:
     order(backup, request_of(0, 1, result=EXPENSIVE if large == "expensive" else 0))
     ask(backup, request_of(0, 2, size=900_000 if large == "long" else 4))
     assert left(backup.wait(TIMEOUT_NS * 5 // 4)) == []
     assert left(backup.wait(2 * TIMEOUT_NS)) == [1]
 
 
-def test_the_timers_of_a_tenant_that_proves_expensive_begin_anew_one_at_a_time(backup: Stage) -> None:
+def test_requests_are_timed_one_by_one_once_their_tenant_proves_expensive(backup: Stage) -> None:
     """The requests looked small, but no primary could execute them all within one timeout."""
     requests = [request_of(0, number, result=EXPENSIVE) for number in range(1, 9)]
     assert len(sent(ask(backup, *requests) + backup.wait(TIMEOUT_NS // 8), Request)) == 8
@@ -123,18 +123,18 @@ def test_the_timers_of_a_tenant_that_proves_expensive_begin_anew_one_at_a_time(b
 # --- relays
 
 
-def test_a_small_request_goes_to_the_primary_at_once(backup: Stage) -> None:
+def test_a_small_request_is_relayed_to_the_primary_immediately(backup: Stage) -> None:
     assert [(e.to, e.message) for e in ask(backup, request_of(0, 1)) if isinstance(e, Send)] == [(0, request_of(0, 1))]
 
 
 @pytest.mark.parametrize("size", [4, 60_000, 900_000])
-def test_a_small_request_is_relayed_within_a_quarter_timeout_beside_floods(backup: Stage, size: int) -> None:
+def test_a_small_request_is_relayed_within_a_quarter_timeout_despite_floods(backup: Stage, size: int) -> None:
     ask(backup, *[request_of(tenant, number, size=size) for tenant in range(1, 11) for number in range(1, 5)])
     backup.wait(100 * MS)
     assert relays(ask(backup, request_of(0, 1)) + backup.wait(TIMEOUT_NS // 4), request_of(0, 1))
 
 
-def test_a_tenants_requests_are_relayed_in_order_and_not_all_at_once(backup: Stage) -> None:
+def test_requests_from_one_tenant_are_relayed_in_order_at_a_limited_rate(backup: Stage) -> None:
     """Otherwise a flooded primary on a slow network would receive almost nothing but relays."""
     happened = ask(backup, *[request_of(0, number) for number in range(1, 101)]) + backup.wait(400 * MS)
     numbers = [each.number for each in sent(happened, Request)]
@@ -156,7 +156,7 @@ def test_a_relay_that_may_have_been_lost_is_repeated_under_load(backup: Stage) -
     assert relays(happened, request_of(0, 1))
 
 
-def test_a_request_that_came_during_a_view_change_reaches_the_new_primary(backup: Stage) -> None:
+def test_a_request_received_during_a_view_change_reaches_the_new_primary(backup: Stage) -> None:
     """Otherwise a client could make the backups suspect every new primary by sending only to them."""
     first = Batch(backup.now.wall_ns, tuple(register(client=key_of(tenant)) for tenant in range(TENANT_COUNT)))
     prepared = (backup.prepared(view=0, seq=1, digest=first.digest),)
@@ -177,7 +177,7 @@ def test_a_long_request_is_relayed_only_if_it_is_not_proposed_soon(backup: Stage
     assert relays(backup.wait(TIMEOUT_NS // 2), request) == 1
 
 
-def test_large_requests_are_timed_one_at_a_time_the_oldest_first(backup: Stage) -> None:
+def test_large_requests_are_timed_one_at_a_time_in_arrival_order(backup: Stage) -> None:
     """No number of clients can depose the primary by sending large requests only to the backups."""
     requests = [request_of(tenant, number, size=900_000) for number in (1, 2) for tenant in (0, 1)]
     for index, request in enumerate(requests):

@@ -19,7 +19,7 @@ from tests.checkpoints import blocks_at
 from tests.paper.stage import TENANT, Stage, sent
 
 
-def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> None:
+def test_reproposals_beyond_the_old_window_are_still_binding_after_a_crash() -> None:
     """The NEW-VIEW's checkpoint moved the window. The bodies are missing, so only the NEW-VIEW records the headers."""
     backup = Stage(n=4, me=1)
     stable = CheckpointCertificate(tuple(backup.checkpoint(r, seq=4, root=bytes(32)) for r in (0, 2, 3)))
@@ -32,7 +32,7 @@ def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> Non
     assert not sent(happened, Prepare)
 
 
-def test_the_digest_of_execution_shows_a_replay_that_would_break_an_early_reply() -> None:
+def test_the_execution_trace_reveals_a_replay_that_contradicts_an_early_reply() -> None:
     """The batch is prepared but not executed, so comparing states would not reveal the difference."""
 
     class Answers(StateMachine):
@@ -54,7 +54,7 @@ def test_the_digest_of_execution_shows_a_replay_that_would_break_an_early_reply(
     assert [first_difference(traces[0], trace) is None for trace in traces] == [True, True, False]
 
 
-def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
+def test_a_restarted_replica_votes_for_a_checkpoint_reached_during_replay() -> None:
     """A WAL with a torn tail may contain the COMMITs for the checkpoint's batch but not the replica's CHECKPOINT."""
     backup = Stage(n=4, me=1)
     for seq in range(1, 5):
@@ -68,7 +68,7 @@ def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
     assert [c.seq for c in sent(backup.effects, Checkpoint)][:1] == [4]
 
 
-def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> None:
+def test_a_primary_restored_from_a_snapshot_continues_at_the_next_sequence_number() -> None:
     """The WAL was truncated up to the snapshot, so no record shows which sequence numbers the primary has used."""
     primary = Stage(n=4, me=0)
     for seq in range(1, 5):

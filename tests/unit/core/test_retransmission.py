@@ -47,19 +47,19 @@ def at(view: int, *, active: bool = True) -> Status:
     return Status(view, active, 0, 0, 1, ())
 
 
-def test_an_unchanged_message_is_repeated_ever_more_rarely(replica: Replica0) -> None:
+def test_an_unchanged_message_is_resent_with_exponential_backoff(replica: Replica0) -> None:
     """Otherwise a replica that is alone in a view change would send 42 KB to each peer five times a second."""
     times = replica.sent_ms("view-change", 60, status=at(3))
     assert times[:6] == [0, 200, 600, 1400, 3000, 6200]
     assert all(later - earlier == 3200 for earlier, later in pairwise(times[5:]))
 
 
-def test_a_new_message_is_sent_at_once(replica: Replica0) -> None:
+def test_a_new_message_is_sent_immediately(replica: Replica0) -> None:
     replica.sent_ms("view-change", 60)
     assert replica.sends("another", now_ns=60 * SECOND)
 
 
-def test_a_peer_that_restarted_gets_the_message_at_once(replica: Replica0) -> None:
+def test_the_resend_backoff_resets_when_a_peer_restarts(replica: Replica0) -> None:
     replica.sent_ms("view-change", 10, status=at(3))
     assert not replica.sends("view-change", now_ns=10 * SECOND)
     replica.reminders.begin_again(PEER)
@@ -71,7 +71,7 @@ def test_a_peer_that_restarted_gets_the_message_at_once(replica: Replica0) -> No
     [(at(3), 100, False), (at(3), 2500, True), (at(3, active=False), 100, True), (at(4), 100, True)],
     ids=["nothing new", "heard again after a silence", "left its view", "in another view"],
 )
-def test_a_peer_that_moved_or_was_silent_gets_the_message_at_once(
+def test_the_resend_backoff_resets_when_a_peer_changes_views_or_reappears(
     replica: Replica0, status: Status, after_ms: int, is_due: bool
 ) -> None:
     replica.sent_ms("view-change", 10, status=at(3))

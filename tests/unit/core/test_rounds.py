@@ -12,7 +12,7 @@ def proposals(happened: list[Effect]) -> list[Batch]:
     return [message.batch for message in messages if isinstance(message, Proposal)]
 
 
-def test_requests_of_one_round_become_one_batch() -> None:
+def test_requests_received_in_the_same_round_form_one_batch() -> None:
     primary = Stage(n=4, me=0)
     for number in (1, 2, 3):
         assert proposals(primary.replica.absorb(ClientRequest(operation(number), TENANT), primary.now)) == []
@@ -20,7 +20,7 @@ def test_requests_of_one_round_become_one_batch() -> None:
     assert [request.message.number for request in batch.requests] == [1, 2, 3]
 
 
-def test_a_round_executes_before_a_checkpoint_in_it_moves_the_window() -> None:
+def test_committed_batches_execute_before_a_checkpoint_in_the_same_round_moves_the_window() -> None:
     """Otherwise the batch would be dropped below the checkpoint, and have to be fetched from a peer."""
     backup = Stage(n=4, me=1, checkpoint_interval=4)
     twin = Stage(n=4, me=1, checkpoint_interval=4)

@@ -77,7 +77,7 @@ def backup() -> Backup:
     return backup
 
 
-def test_a_primary_that_delays_just_under_the_timeout_is_slow(backup: Backup) -> None:
+def test_a_primary_that_delays_just_under_the_timeout_is_detected_as_slow(backup: Backup) -> None:
     backup.rounds(8, gap_ms=900, commit_ms=4)
     assert backup.detector.is_slow
 
@@ -88,7 +88,7 @@ def test_a_primary_that_was_late_a_few_times_is_not_slow(backup: Backup) -> None
 
 
 @pytest.mark.parametrize(("waiting", "is_slow"), [(2, True), (3, False)])
-def test_a_primary_is_not_judged_while_more_relays_wait_than_a_batch_holds(waiting: int, is_slow: bool) -> None:
+def test_a_primary_is_not_blamed_while_pending_relays_exceed_one_batch(waiting: int, is_slow: bool) -> None:
     backup = Backup(batch_requests_max=2)
     backup.rounds(16, gap_ms=2, commit_ms=4)
     for _ in range(8):
@@ -98,32 +98,32 @@ def test_a_primary_is_not_judged_while_more_relays_wait_than_a_batch_holds(waiti
     assert backup.detector.is_slow == is_slow
 
 
-def test_a_slow_network_is_no_fault_of_the_primary() -> None:
+def test_a_slow_network_is_not_blamed_on_the_primary() -> None:
     backup = Backup()
     backup.rounds(64, gap_ms=600, commit_ms=620)
     assert not backup.detector.is_slow
 
 
-def test_one_late_proposal_in_three_is_loss_and_not_delay(backup: Backup) -> None:
+def test_one_late_proposal_in_three_is_tolerated(backup: Backup) -> None:
     for _ in range(100):
         backup.rounds(1, gap_ms=900, commit_ms=4)
         backup.rounds(2, gap_ms=2, commit_ms=4)
     assert not backup.detector.is_slow
 
 
-def test_a_delay_below_a_fraction_of_the_timeout_never_counts(backup: Backup) -> None:
+def test_a_delay_below_a_quarter_of_the_timeout_is_tolerated(backup: Backup) -> None:
     backup.rounds(100, gap_ms=240, commit_ms=1)
     assert not backup.detector.is_slow
 
 
-def test_a_request_that_was_not_relayed_says_nothing_about_the_primary(backup: Backup) -> None:
+def test_the_primary_is_not_blamed_for_requests_that_were_never_relayed(backup: Backup) -> None:
     """During a flood most requests stay queued at the backup. Counting them would let a client depose the primary."""
     for _ in range(100):
         backup.round(gap_ms=900, commit_ms=4, shown=False)
     assert not backup.detector.is_slow
 
 
-def test_a_primary_that_serves_its_friends_at_once_and_others_late_is_slow(backup: Backup) -> None:
+def test_a_primary_that_delays_only_some_clients_is_detected_as_slow(backup: Backup) -> None:
     """A batch that omits an overdue request does not count as prompt, however recent its own requests are."""
     victims = [backup.relay()]
     for _ in range(300):
@@ -136,7 +136,7 @@ def test_a_primary_that_serves_its_friends_at_once_and_others_late_is_slow(backu
     assert backup.detector.is_slow
 
 
-def test_one_request_that_waits_long_counts_once(backup: Backup) -> None:
+def test_a_single_delayed_request_does_not_mark_the_primary_as_slow(backup: Backup) -> None:
     """The request may have been lost in transit, or the primary may have a valid reason to reject it."""
     backup.relay()
     for _ in range(100):
@@ -155,14 +155,14 @@ def test_full_batches_do_not_excuse_a_primary_that_lets_relayed_requests_wait() 
     assert backup.detector.is_slow
 
 
-def test_a_large_request_says_nothing_about_the_primary(backup: Backup) -> None:
+def test_the_primary_is_not_blamed_for_delaying_large_requests(backup: Backup) -> None:
     """A correct primary proposes small requests first, and a large request is relayed only after a while."""
     for _ in range(20):
         backup.round(gap_ms=900, commit_ms=4, size=100_000)
     assert not backup.detector.is_slow
 
 
-def test_a_request_that_a_missing_proposal_may_hold_does_not_count(backup: Backup) -> None:
+def test_the_primary_is_not_blamed_while_earlier_proposals_are_missing(backup: Backup) -> None:
     waiting = [backup.relay() for _ in range(20)]
     backup.wait(900)
     for seq in range(100, 120):
@@ -171,7 +171,7 @@ def test_a_request_that_a_missing_proposal_may_hold_does_not_count(backup: Backu
     assert not backup.detector.is_slow
 
 
-def test_a_batch_that_waits_for_an_earlier_one_times_no_commit(backup: Backup) -> None:
+def test_out_of_order_proposals_do_not_raise_the_tolerated_delay(backup: Backup) -> None:
     """Otherwise a primary could propose out of order to make its own delay look like the normal commit time."""
     before = backup.detector.tolerated_ns
     for seq in range(18, 100, 2):
@@ -184,7 +184,7 @@ def test_a_batch_that_waits_for_an_earlier_one_times_no_commit(backup: Backup) -
     assert backup.detector.tolerated_ns == before
 
 
-def test_after_a_lost_proposal_prompt_ones_count_again_though_the_pipeline_never_drains(backup: Backup) -> None:
+def test_a_lost_proposal_does_not_make_a_busy_primary_look_slow(backup: Backup) -> None:
     """Otherwise occasional late proposals would add up, and this one backup would turn against a correct primary."""
     in_flight = []
 
@@ -206,7 +206,7 @@ def test_after_a_lost_proposal_prompt_ones_count_again_though_the_pipeline_never
     assert not backup.detector.is_slow
 
 
-def test_proposals_that_a_state_transfer_passed_over_are_forgotten(backup: Backup) -> None:
+def test_proposals_skipped_by_a_state_transfer_are_forgotten(backup: Backup) -> None:
     """Otherwise the entries would pile up on a slow replica for as long as the view lasts."""
     for _ in range(100):
         backup.propose()
@@ -214,14 +214,14 @@ def test_proposals_that_a_state_transfer_passed_over_are_forgotten(backup: Backu
     assert len(backup.detector._accepted_ns) == 0
 
 
-def test_no_primary_is_judged_before_some_commits_were_timed() -> None:
+def test_slow_primary_detection_starts_only_after_enough_commits_are_measured() -> None:
     backup = Backup()
     backup.rounds(7, gap_ms=900, commit_ms=4)
     assert backup.detector.tolerated_ns is None
     assert not backup.detector.is_slow
 
 
-def test_each_view_left_as_slow_doubles_the_tolerated_delay_and_prompt_proposals_halve_it(backup: Backup) -> None:
+def test_the_tolerated_delay_doubles_after_slow_views_and_halves_after_prompt_proposals(backup: Backup) -> None:
     demanded = backup.detector.tolerated_ns
     assert demanded is not None
     backup.detector.leave_view(as_slow=True)
@@ -233,7 +233,7 @@ def test_each_view_left_as_slow_doubles_the_tolerated_delay_and_prompt_proposals
     assert backup.detector.tolerated_ns == demanded << 5
 
 
-def test_a_view_left_for_another_reason_changes_no_tolerance(backup: Backup) -> None:
+def test_other_view_changes_leave_the_tolerated_delay_unchanged(backup: Backup) -> None:
     demanded = backup.detector.tolerated_ns
     backup.rounds(7, gap_ms=900, commit_ms=4)
     backup.detector.leave_view(as_slow=False)

@@ -43,7 +43,7 @@ def certificate(stage: Stage) -> CheckpointCertificate:
     return CheckpointCertificate(tuple(stage.checkpoint(r, seq=own.seq, root=own.root) for r in (0, 2, 3)))
 
 
-def test_a_peer_that_sends_node_after_node_does_not_keep_a_laggard_from_asking_the_others_again(donor: Stage) -> None:
+def test_a_peer_that_trickles_blocks_does_not_prevent_retries_to_other_peers(donor: Stage) -> None:
     """The first replies from the correct peers are lost, and the liar sends one block just before each timeout."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
@@ -63,13 +63,13 @@ def test_a_peer_that_sends_node_after_node_does_not_keep_a_laggard_from_asking_t
     assert peers.count(0) > 1 or peers.count(2) > 1
 
 
-def test_all_peers_are_asked_while_a_single_node_is_missing(donor: Stage) -> None:
+def test_the_first_block_of_a_state_is_requested_from_all_peers(donor: Stage) -> None:
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     assert sorted(asked(laggard.wait(1 * SECOND))) == [0, 2, 3]
 
 
-def test_a_peer_that_would_be_idle_is_asked_for_the_nodes_that_slow_peers_owe(donor: Stage) -> None:
+def test_blocks_outstanding_at_slow_peers_are_requested_from_an_idle_peer(donor: Stage) -> None:
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
     while 0 in asked(happened):  # the other peers never answer
@@ -79,7 +79,7 @@ def test_a_peer_that_would_be_idle_is_asked_for_the_nodes_that_slow_peers_owe(do
     assert laggard.replica.last_executed == 4
 
 
-def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_old_one(
+def test_a_liar_cannot_pin_a_state_transfer_to_an_old_checkpoint(
     donor: Stage,
 ) -> None:
     """The correct peers have moved on and send empty replies, while the liar sends one block at a time."""
@@ -105,7 +105,7 @@ def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_ol
     assert 8 in targets
 
 
-def test_a_peer_that_sends_batch_after_batch_does_not_keep_a_laggard_from_the_state(donor: Stage) -> None:
+def test_a_peer_that_trickles_batches_does_not_prevent_a_state_transfer(donor: Stage) -> None:
     """Only the liar claims to have the old batches, and each one that it sends looks like progress."""
     laggard = Stage(n=4, me=1)
     newer = CheckpointCertificate(tuple(laggard.checkpoint(r, seq=400, root=bytes(32)) for r in (0, 2, 3)))
@@ -128,7 +128,7 @@ def next_batch(stage: Stage) -> Batches:
     return Batches((CertifiedBatch(batch, commits),))
 
 
-def test_correct_peers_that_answered_without_nodes_are_asked_again(donor: Stage) -> None:
+def test_peers_that_sent_an_empty_reply_are_asked_again_later(donor: Stage) -> None:
     """Found by seed 57, n = 4: the correct peers did not hold the checkpoint yet, and only the silent liar was left."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
@@ -139,7 +139,7 @@ def test_correct_peers_that_answered_without_nodes_are_asked_again(donor: Stage)
     assert set(asked(happened)) >= {0, 2}
 
 
-def test_a_late_answer_to_an_earlier_question_does_not_count_against_its_sender(donor: Stage) -> None:
+def test_a_late_reply_is_not_held_against_its_sender(donor: Stage) -> None:
     """Found by seed 57, n = 4."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
@@ -152,7 +152,7 @@ def test_a_late_answer_to_an_earlier_question_does_not_count_against_its_sender(
     assert [e.reason for e in late if isinstance(e, effects.Rejected)] == ["not asked for"]
 
 
-def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
+def test_fetched_batches_that_arrive_late_are_still_accepted() -> None:
     """With a round trip of 700 ms, each reply arrives after the next peer has already been asked."""
     laggard = Stage(n=4, me=1)
     for peer in (0, 2, 3):
@@ -168,7 +168,7 @@ def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
     assert laggard.replica.last_executed >= 3
 
 
-def test_state_that_comes_later_than_the_transfer_timeout_is_taken(donor: Stage) -> None:
+def test_state_blocks_that_arrive_after_the_timeout_are_still_accepted(donor: Stage) -> None:
     """Every reply takes 1.5 s. Other peers are asked after the timeout, but a valid block is still accepted."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
@@ -188,7 +188,7 @@ def test_state_that_comes_later_than_the_transfer_timeout_is_taken(donor: Stage)
     assert laggard.replica.last_executed == 4
 
 
-def test_a_copy_of_an_answer_does_not_count_as_the_answer_to_the_next_question(donor: Stage) -> None:
+def test_a_duplicate_reply_is_not_mistaken_for_the_next_reply(donor: Stage) -> None:
     """Found by seed 15, n = 7: a peer that had answered every query was treated as a liar."""
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
@@ -203,7 +203,7 @@ def test_a_copy_of_an_answer_does_not_count_as_the_answer_to_the_next_question(d
     assert [e for e in happened if isinstance(e, effects.Rejected)] == []
 
 
-def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
+def test_state_transfer_tries_every_peer_even_if_most_are_silent(donor: Stage) -> None:
     """Found by seed 15, n = 7: the replica alternated between two dead peers forever, and never asked two others."""
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
@@ -215,7 +215,7 @@ def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
     assert set(peers) == {0, 2, 3}
 
 
-def test_two_liars_cannot_pass_a_large_node_to_each_other_for_ever() -> None:
+def test_two_liars_cannot_stall_the_transfer_of_a_large_block() -> None:
     """Replicas 0 and 2 of seven answer only probes, so each looks idle whenever a query to the other is overdue."""
     donor, laggard = Stage(n=7, me=3), Stage(n=7, me=1)
     donor.order(1, register())
@@ -232,13 +232,13 @@ def test_two_liars_cannot_pass_a_large_node_to_each_other_for_ever() -> None:
     assert laggard.replica.last_executed == 4
 
 
-def test_a_laggard_that_asks_again_is_answered_at_once(donor: Stage) -> None:
+def test_a_repeated_request_for_batches_is_answered_immediately(donor: Stage) -> None:
     """The first reply may have been lost, and delaying the second would cost the lagging replica seconds."""
     for after in (0, 2, 0, 0):
         assert [e for e in donor.receive(1, FetchBatches(after)) if isinstance(e, effects.Send)]
 
 
-def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_on_disk(donor: Stage) -> None:
+def test_checkpoint_votes_wait_until_the_fetched_state_is_on_disk(donor: Stage) -> None:
     """Two replicas with unsaved states once made a checkpoint stable together with a third, which was then lost.
 
     After a crash, no replica had the state.
@@ -257,7 +257,7 @@ def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_
 
 
 @pytest.mark.parametrize(("ahead", "fetches"), [((2, 3), True), ((0,), False)], ids=["f + 1 peers", "a liar"])
-def test_a_replica_that_gets_a_batch_now_and_then_fetches_what_peers_have_executed(
+def test_a_lagging_replica_fetches_batches_even_while_making_slow_progress(
     ahead: tuple[int, ...], fetches: bool
 ) -> None:
     """Otherwise a faulty primary could keep its successor lagging by a whole window of expensive batches."""

@@ -98,22 +98,22 @@ def catches_up(faulty: int, behaviour: str, *, round_trip: int, every: int = NEV
 
 
 @pytest.mark.parametrize("liar", [0, 3])
-def test_a_peer_that_sends_single_nodes_is_not_asked_for_all_that_is_missing(liar: int) -> None:
+def test_state_transfer_completes_despite_a_peer_that_sends_one_block_per_reply(liar: int) -> None:
     """This would fail if, after each reply, the same peer were asked for all missing blocks that fit in a query."""
     assert catches_up(liar, "sends single nodes", round_trip=100 * MS, every=800 * MS, nodes=64)
 
 
 @pytest.mark.parametrize("liar", [0, 3])
-def test_a_peer_that_sends_no_nodes_does_not_drive_a_laggard_from_one_checkpoint_to_the_next(liar: int) -> None:
+def test_state_transfer_completes_despite_a_peer_that_sends_empty_replies(liar: int) -> None:
     """If an empty reply made the replica switch checkpoints, the correct peers' replies would always come too late."""
     assert catches_up(liar, "sends no nodes", round_trip=200 * MS, every=800 * MS, nodes=8)
 
 
-def test_a_laggard_catches_up_beside_a_dead_peer_though_checkpoints_follow_within_two_round_trips() -> None:
+def test_state_transfer_completes_despite_a_dead_peer_and_frequent_checkpoints() -> None:
     assert catches_up(0, "is dead", round_trip=200 * MS, every=300 * MS, nodes=8)
 
 
-def test_a_laggard_uses_answers_that_come_after_the_next_question() -> None:
+def test_state_transfer_uses_replies_that_arrive_after_the_next_query() -> None:
     assert catches_up(0, "is dead", round_trip=1900 * MS, nodes=8)
 
 
@@ -162,11 +162,11 @@ def caught_up_by(round_trip: int, *, liar: str = "", seconds: int = 60) -> int:
 
 
 @pytest.mark.parametrize("round_trip", [100 * MS, 500 * MS, 900 * MS])
-def test_a_laggard_gets_a_state_under_load_even_if_its_round_trip_is_long(round_trip: int) -> None:
+def test_state_transfer_completes_under_load_despite_long_round_trips(round_trip: int) -> None:
     assert caught_up_by(round_trip)
 
 
-def test_a_distant_laggard_gets_a_state_beside_a_peer_that_sends_no_nodes() -> None:
+def test_state_transfer_completes_despite_long_round_trips_and_empty_replies() -> None:
     assert caught_up_by(600 * MS, liar="sends no nodes")
 
 
@@ -176,7 +176,7 @@ def states_kept(donor: Donor) -> int:
     return sum(application.checkpoints.root_at(seq) is not None for seq in range(donor.replica.last_executed + 1))
 
 
-def test_a_peer_that_claims_for_ever_to_be_behind_costs_the_others_one_more_checkpoint() -> None:
+def test_a_replica_keeps_at_most_one_extra_checkpoint_for_lagging_peers() -> None:
     honest, donor = Donor(), Donor()
     most = {honest: 0, donor: 0}
     for _ in range(40):
@@ -199,7 +199,7 @@ def test_the_additional_checkpoint_is_dropped_when_no_peer_is_behind_any_more() 
     assert states_kept(donor) < more
 
 
-def test_a_reader_keeps_a_replaced_checkpoint_for_ten_minutes_and_no_longer() -> None:
+def test_a_reader_can_pin_an_old_checkpoint_for_at_most_ten_minutes() -> None:
     """Otherwise a faulty peer could keep deleted data on the disk of every correct replica forever."""
     donor, is_served = Donor(), []
     for _ in range(36):
@@ -221,7 +221,7 @@ def test_an_idle_replica_releases_a_replaced_checkpoint_when_its_reader_has_fini
     assert states_kept(donor) == states_kept(honest)
 
 
-def test_readers_that_ask_for_every_checkpoint_keep_one_each_and_all_backups_together_one() -> None:
+def test_a_peer_and_a_backup_job_each_pin_only_one_checkpoint() -> None:
     honest, donor = Donor(), Donor()
     for _ in range(10):
         for seq in range(donor.stable.seq, 0, -4):

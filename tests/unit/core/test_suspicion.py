@@ -43,7 +43,7 @@ def test_a_timeout_does_not_end_the_view_that_begins_in_the_same_round() -> None
     assert left(stage.receive(1, stage.new_view(1, changes))) == []
 
 
-def test_a_backup_does_not_wait_for_a_request_that_its_client_gave_up(backup: Stage) -> None:
+def test_a_backup_does_not_wait_for_a_request_that_its_client_abandoned(backup: Stage) -> None:
     """A later request's ``acked`` covers the relayed one, so the primary rejects it as already executed."""
     backup.step(ClientRequest(operation(1), TENANT))
     backup.order(2, operation(2, acked=1))
@@ -64,7 +64,7 @@ def test_a_replica_that_was_paused_does_not_suspect_the_primary(backup: Stage) -
     assert left(backup.step(Tick())) == []
 
 
-def test_a_restarted_replica_that_is_still_behind_does_not_leave_the_view_alone(backup: Stage) -> None:
+def test_a_restarted_replica_that_is_lagging_waits_longer_before_suspecting_the_primary(backup: Stage) -> None:
     """Seen on a busy machine: the replica left the view alone, and then waited half a minute for its peers."""
     backup.restart(nonce=7)
     for peer in (0, 2, 3):
@@ -76,9 +76,7 @@ def test_a_restarted_replica_that_is_still_behind_does_not_leave_the_view_alone(
 
 
 @pytest.mark.parametrize(("batches", "calm_ms", "timeout_s"), [(1, 0, 4), (16, 0, 4), (1, 1000, 4), (1, 3000, 2)])
-def test_a_view_that_times_out_before_it_worked_well_for_a_timeout_doubles_the_timeout(
-    batches: int, calm_ms: int, timeout_s: int
-) -> None:
+def test_the_timeout_doubles_when_a_view_fails_soon_after_starting(batches: int, calm_ms: int, timeout_s: int) -> None:
     """Found by seed 600635: messages took as long as the timeout allows, and each view ended after a batch or two."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     prepared = []
@@ -95,9 +93,7 @@ def test_a_view_that_times_out_before_it_worked_well_for_a_timeout_doubles_the_t
 
 
 @pytest.mark.parametrize(("calm_s", "timeout_s"), [(1, 4), (5, 2)])
-def test_a_doubled_timeout_is_halved_when_no_request_waited_long_for_a_whole_timeout(
-    calm_s: int, timeout_s: int
-) -> None:
+def test_a_doubled_timeout_is_halved_after_a_quiet_period(calm_s: int, timeout_s: int) -> None:
     """A quiet cluster executes few batches, so an occasional timeout could otherwise keep the wait at 128 s."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(register(), TENANT))
@@ -110,7 +106,7 @@ def test_a_doubled_timeout_is_halved_when_no_request_waited_long_for_a_whole_tim
     assert left(stage.wait(200 * MS)) == [2]
 
 
-def test_a_doubled_timeout_stays_while_requests_need_much_of_it() -> None:
+def test_the_timeout_stays_doubled_while_requests_remain_slow() -> None:
     """Otherwise the timeout that a slow network needs would be halved, and the next view would fail."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(register(), TENANT))
@@ -122,7 +118,7 @@ def test_a_doubled_timeout_stays_while_requests_need_much_of_it() -> None:
         stage.order(seq, register(seq), view=1)
 
 
-def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() -> None:
+def test_a_primary_that_censors_a_request_cannot_shorten_the_timeout() -> None:
     """Otherwise a faulty primary could reset the timeouts that a slow network needs, and starve the request."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(operation(1), TENANT))
@@ -135,7 +131,7 @@ def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() 
     assert left(stage.wait(200 * MS)) == [2]
 
 
-def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
+def test_ending_an_idle_view_does_not_double_the_timeout() -> None:
     """Otherwise a liar could request view changes (``rejoin_help``) until its own view has 64 times the timeout."""
     stage = Stage(n=4, me=3)
     for view in (1, 2):
@@ -144,7 +140,7 @@ def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
     assert left(stage.wait(2100 * MS)) == [3]
 
 
-def test_a_backlog_that_is_being_worked_off_deposes_no_primary(backup: Stage) -> None:
+def test_a_primary_that_is_working_through_a_backlog_is_not_deposed(backup: Stage) -> None:
     """Any client can cause a backlog, so a request's timer starts at its relay, however long it was queued."""
     requests = {number: operation(number, bytes(50_000)) for number in range(1, 25)}
     happened = [effect for request in requests.values() for effect in backup.step(ClientRequest(request, TENANT))]
@@ -156,7 +152,7 @@ def test_a_backlog_that_is_being_worked_off_deposes_no_primary(backup: Stage) ->
     assert backup.now.monotonic_ns > 2 * backup.parameters.request_timeout_ns
 
 
-def test_a_primary_that_leaves_a_request_out_is_suspected_though_it_has_others_executed(backup: Stage) -> None:
+def test_a_primary_that_censors_one_request_while_ordering_others_is_suspected(backup: Stage) -> None:
     backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for seq in range(2, 12):
@@ -166,7 +162,7 @@ def test_a_primary_that_leaves_a_request_out_is_suspected_though_it_has_others_e
     assert left(happened) == [1]
 
 
-def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_end(backup: Stage) -> None:
+def test_an_overloaded_replica_eventually_suspects_a_silent_primary(backup: Stage) -> None:
     """A flood can make every round slow. If each counted as a pause, a faulty primary would never be suspected."""
     backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
@@ -176,7 +172,7 @@ def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_en
     assert left(happened) != []
 
 
-def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_takes_long(backup: Stage) -> None:
+def test_slow_batches_do_not_protect_a_primary_that_censors_a_request(backup: Stage) -> None:
     """Each batch takes a second, which looks as if the backup had been paused. That must not help the primary."""
     backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
@@ -188,7 +184,7 @@ def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_take
     assert left(happened) == [1]
 
 
-def test_a_request_that_executes_nothing_doubles_no_timeout() -> None:
+def test_a_request_with_an_unknown_session_does_not_double_the_timeout() -> None:
     """Otherwise a client could keep such a request pending during every view change that a liar causes."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     prepared: list[PreparedCertificate] = []
@@ -204,7 +200,7 @@ def test_a_request_that_executes_nothing_doubles_no_timeout() -> None:
     assert left(stage.wait(2100 * MS)) == [5]
 
 
-def test_a_primary_that_leaves_one_of_many_waiting_requests_out_is_suspected(backup: Stage) -> None:
+def test_a_primary_that_censors_one_of_many_pending_requests_is_suspected(backup: Stage) -> None:
     backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for number in range(2, 12):
@@ -215,7 +211,7 @@ def test_a_primary_that_leaves_one_of_many_waiting_requests_out_is_suspected(bac
     assert left(happened) != []
 
 
-def test_a_primary_that_executes_one_request_a_timeout_is_suspected_in_the_end(backup: Stage) -> None:
+def test_a_primary_that_orders_one_request_per_timeout_is_eventually_suspected(backup: Stage) -> None:
     """Otherwise a faulty primary and a flooding client could hold back another client's request for hours."""
     requests = [operation(number) for number in range(1, 60)]
     for request in requests:
@@ -229,7 +225,7 @@ def test_a_primary_that_executes_one_request_a_timeout_is_suspected_in_the_end(b
     assert left(happened)[:1] == [1]
 
 
-def test_a_laggard_does_not_wait_for_requests_below_the_stable_checkpoint() -> None:
+def test_a_lagging_replica_does_not_wait_for_requests_below_the_stable_checkpoint() -> None:
     """Found by seed 3011: the replica kept voting for many windows during a state transfer, but executed nothing."""
     laggard = Stage(n=4, me=1, checkpoint_interval=4)
     for seq in range(2, 41):
@@ -270,27 +266,27 @@ def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SL
 
 
 @pytest.mark.parametrize(("waits_here_ns", "blamed"), [(0, True), (SLOW_NS - 10 * MS, False)], ids=["primary", "own"])
-def test_a_proposal_that_waits_at_this_replica_does_not_make_the_primary_slow(slow_backup, waits_here_ns, blamed):
+def test_local_queueing_delay_is_not_blamed_on_the_primary(slow_backup, waits_here_ns, blamed):
     for seq in range(17, 25):
         turn_round(slow_backup, seq, waits_here_ns=waits_here_ns)
     assert bool(sent(slow_backup.effects, Complaint)) is blamed
 
 
-def test_a_slow_primary_that_also_keeps_this_replica_busy_is_found_slow(slow_backup):
+def test_a_slow_primary_is_detected_even_if_it_keeps_the_backup_busy(slow_backup):
     """The primary can delay its proposals in the backup's queue. That must not raise the delay that is tolerated."""
     for seq in range(17, 49):
         turn_round(slow_backup, seq, waits_here_ns=SLOW_NS // 2, after_ns=3 * SLOW_NS // 2)
     assert sent(slow_backup.effects, Complaint)
 
 
-def test_a_proposal_that_took_long_to_come_in_does_not_make_the_primary_slow(slow_backup):
+def test_the_transmission_time_of_a_proposal_is_not_blamed_on_the_primary(slow_backup):
     """A saturated link delays a correct primary's proposals, but not the votes of the other backups."""
     for seq in range(17, 33):
         turn_round(slow_backup, seq, waits_here_ns=0, receiving_ns=SLOW_NS // 2)
     assert not sent(slow_backup.effects, Complaint)
 
 
-def test_a_backup_that_alone_finds_the_primary_slow_goes_on_voting(slow_backup):
+def test_a_backup_keeps_voting_if_no_other_replica_shares_its_complaint(slow_backup):
     for seq in range(17, 33):
         turn_round(slow_backup, seq, waits_here_ns=0)
     assert sent(slow_backup.effects, Complaint)
@@ -309,14 +305,12 @@ def wait_for_request(stage: Stage, waits_ns: int, *, backlog_ns: int) -> None:
     ("waits_ms", "backlog_ms", "is_patient"),
     [(1900, 0, True), (2000, 0, False), (4900, 3000, True), (5000, 3000, False)],
 )
-def test_a_backlog_at_this_replica_gives_the_primary_just_as_much_more_time(
-    slow_backup, waits_ms, backlog_ms, is_patient
-):
+def test_a_local_backlog_extends_the_request_timeout_by_the_same_amount(slow_backup, waits_ms, backlog_ms, is_patient):
     wait_for_request(slow_backup, waits_ms * MS, backlog_ns=backlog_ms * MS)
     assert slow_backup.replica.active is is_patient
 
 
-def test_a_replica_that_is_slow_itself_doubles_its_timeouts_when_the_others_do():
+def test_an_overloaded_replica_doubles_its_timeouts_along_with_its_peers():
     """Otherwise the replica would leave the next view alone while its peers are still waiting in it."""
     stage = Stage(n=4, me=3, checkpoint_interval=128, request_timeout_ns=2 * SECOND)
     wait_for_request(stage, 2 * SECOND, backlog_ns=3 * SECOND)
@@ -325,14 +319,14 @@ def test_a_replica_that_is_slow_itself_doubles_its_timeouts_when_the_others_do()
     assert (stage.replica.view, stage.replica.active) == (1, True)
 
 
-def test_a_backlog_that_is_worked_off_gives_the_primary_no_more_time(slow_backup):
+def test_a_cleared_backlog_no_longer_extends_the_request_timeout(slow_backup):
     wait_for_request(slow_backup, SECOND, backlog_ns=10 * SECOND)
     slow_backup.wait(SECOND + 100 * MS)
     assert not slow_backup.replica.active
 
 
 @pytest.mark.parametrize("excuse", ["waits here", "comes in slowly"])
-def test_no_message_of_the_primary_earns_the_primary_more_time(slow_backup, excuse):
+def test_the_primary_cannot_extend_the_timeout_with_its_own_slow_messages(slow_backup, excuse):
     """A faulty primary chooses how much to send, and how slowly."""
     slow_backup.step(ClientRequest(slow_backup.request(100), TENANT))
     commit = slow_backup.commit(0, seq=17, digest=bytes(32))
@@ -344,7 +338,7 @@ def test_no_message_of_the_primary_earns_the_primary_more_time(slow_backup, excu
     assert not slow_backup.replica.active
 
 
-def test_a_pause_gives_a_request_more_time_only_once(backup: Stage) -> None:
+def test_a_pause_extends_a_request_deadline_only_once(backup: Stage) -> None:
     """Otherwise a primary that keeps the backup busy would never be suspected."""
     backup.step(ClientRequest(operation(1), TENANT))
     views = []

@@ -64,13 +64,13 @@ def test_an_acknowledgement_is_repeated_until_the_view_begins() -> None:
     assert not stage.replica.acknowledged_view_changes
 
 
-def test_a_faulty_replica_cannot_take_an_acknowledged_view_change_back_with_a_later_one() -> None:
+def test_a_later_view_change_does_not_displace_an_acknowledged_one() -> None:
     scene = ViewChangeScene(me=2)
     scene.stage.receive(5, scene.stage.view_change(5, view=9))
     assert scene.votes[5].digest in scene.stage.replica.acknowledged_view_changes
 
 
-def test_a_peer_that_has_never_connected_gets_no_acknowledgement() -> None:
+def test_no_acknowledgement_is_sent_to_a_peer_that_has_never_connected() -> None:
     effects = ViewChangeScene(me=2, absent=(3,)).stage.effects
     assert {effect.to for effect in effects if sent([effect], ViewChangeAck)} == {0, 1, 4, 5, 6}
 
@@ -88,7 +88,7 @@ def test_a_large_view_change_is_not_repeated_while_it_may_be_in_transit() -> Non
     assert sent(stage.wait(2 * SECOND), ViewChange)
 
 
-def test_a_peer_that_has_reconnected_gets_a_large_view_change_without_that_wait() -> None:
+def test_a_large_view_change_is_resent_immediately_to_a_reconnected_peer() -> None:
     scene = ViewChangeScene(me=2, slots=120)
     scene.stage.wait(MS)
     scene.stage.step(Connected(1))
@@ -106,7 +106,7 @@ def test_the_primary_begins_the_view_once_a_quorum_holds_the_view_changes() -> N
     assert scene.stage.replica.active
 
 
-def test_the_primary_leaves_out_a_view_change_that_only_it_was_shown() -> None:
+def test_the_primary_omits_a_view_change_that_other_replicas_have_not_seen() -> None:
     scene = ViewChangeScene(me=1)
     scene.stage.receive(0, scene.votes[0])
     scene.ack(0, 0, 1, 2, 3, 4, 5)
@@ -126,13 +126,13 @@ def with_padded_vote() -> ViewChangeScene:
     return scene
 
 
-def test_the_primary_waits_a_moment_for_an_alternative_to_an_oversized_view_change() -> None:
+def test_the_primary_waits_briefly_for_an_alternative_to_an_oversized_view_change() -> None:
     scene = with_padded_vote()
     new_view = sent(scene.ack_all(2, 3, 4, 5), NewView)[0]
     assert [vote.message.replica for vote in new_view.view_changes] == [1, 2, 3, 4, 5]
 
 
-def test_without_an_alternative_the_primary_uses_it_after_an_eighth_of_the_timeout() -> None:
+def test_the_primary_uses_an_oversized_view_change_if_no_alternative_arrives_in_time() -> None:
     stage = with_padded_vote().stage
     assert not sent(stage.wait(249 * MS), NewView)
     assert sent(stage.wait(MS), NewView)
@@ -162,56 +162,56 @@ def begun(**settings: Any) -> ViewChangeScene:
     return scene
 
 
-def test_small_view_changes_that_a_peer_lacks_are_sent_along_immediately() -> None:
+def test_small_unacknowledged_view_changes_are_sent_along_with_the_new_view() -> None:
     scene = begun()
     assert new_views(scene.stage.effects)[6] == scene.digests(1, 2)
 
 
-def test_the_primary_waits_for_a_peer_to_receive_large_view_changes_from_their_senders() -> None:
+def test_the_primary_delays_a_new_view_until_large_view_changes_are_acknowledged() -> None:
     scene = begun(slots=120)
     assert set(new_views(scene.stage.effects)) == {2, 3, 4, 5}
     assert new_views(scene.ack_all(6)) == {6: scene.digests(1, 2, 3, 4, 5)}
 
 
-def test_a_peer_that_never_receives_them_gets_them_from_the_primary_after_an_eighth_of_the_timeout() -> None:
+def test_the_primary_forwards_missing_view_changes_after_a_short_wait() -> None:
     scene = begun(slots=120)
     assert not new_views(scene.stage.wait(200 * MS) + scene.status(6))
     assert new_views(scene.stage.wait(50 * MS)) == {6: scene.digests(1, 2)}
 
 
-def test_a_peer_that_is_back_in_an_earlier_view_gets_the_whole_new_view() -> None:
+def test_a_peer_back_in_an_earlier_view_receives_the_full_new_view() -> None:
     """The peer has lost its disk, and with it the VIEW-CHANGEs that it acknowledged."""
     assert new_views(begun().status(2, view=0, active=True)) == {2: frozenset()}
 
 
-def test_a_reconnected_peer_gets_the_whole_new_view() -> None:
+def test_a_reconnected_peer_receives_the_full_new_view_message() -> None:
     scene = begun()
     scene.stage.step(Connected(2))
     assert new_views(scene.status(2)) == {2: frozenset()}
 
 
-def test_a_flood_of_acknowledgements_and_changing_positions_gets_one_copy() -> None:
+def test_a_flood_of_statuses_and_acknowledgements_triggers_only_one_new_view_message() -> None:
     scene = begun(slots=120)
     scene.status(6)
     happened = [effect for view in range(50) for effect in scene.status(6, view=view % 2) + scene.ack_all(6)]
     assert len(sent(happened, NewView)) == 1
 
 
-def test_a_peer_that_changes_its_position_gets_no_large_copy_while_another_is_in_transit() -> None:
+def test_a_large_new_view_is_not_resent_while_still_in_transit() -> None:
     scene = begun(slots=120, absent=(0,))
     for view in range(3):
         scene.stage.wait(100 * MS)
         assert 0 not in new_views(scene.status(0, view=view % 2))
 
 
-def test_a_new_view_that_found_no_connection_is_sent_once_there_is_one() -> None:
+def test_an_undelivered_new_view_is_sent_once_the_peer_connects() -> None:
     scene = begun(slots=120, absent=(0,))
     scene.stage.step(Connected(0))
     scene.stage.wait(scene.stage.replica._view_changes.acks.wait_max_ns)
     assert 0 in new_views(scene.status(0))
 
 
-def test_the_short_copies_leave_before_the_whole_ones() -> None:
+def test_short_new_view_messages_are_sent_before_full_ones() -> None:
     scene = ViewChangeScene(me=1, absent=(0,), slots=120)
     assert list(new_views(scene.ack_all(2, 3, 4))) == [2, 3, 4, 0]
 

@@ -24,7 +24,7 @@ def notes(happened: list[Any], kind: type) -> list[Any]:
     return [e for e in happened if isinstance(e, kind)]
 
 
-def test_a_diverged_replica_takes_the_certified_state_and_executes_the_later_batches_again():
+def test_a_diverged_replica_fetches_the_certified_state_and_replays_later_batches():
     pair = Pair()
     pair.order(2, 7, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))
@@ -39,7 +39,7 @@ def test_a_diverged_replica_takes_the_certified_state_and_executes_the_later_bat
     assert pair.wrong.replica.state_root == pair.honest.replica.state_root
 
 
-def test_until_its_state_is_repaired_a_replica_votes_on_the_order_and_does_nothing_else():
+def test_a_replica_under_repair_votes_but_neither_executes_nor_replies():
     pair = Pair()
     pair.order(2, 6, wrong_at=3)
     pair.honest.receive(0, pair.certificate(4))
@@ -56,7 +56,7 @@ def test_until_its_state_is_repaired_a_replica_votes_on_the_order_and_does_nothi
     assert sent(happened, BatchResult) == []
 
 
-def test_a_replica_that_reaches_a_checkpoint_after_it_became_stable_compares_its_state_too() -> None:
+def test_divergence_is_detected_at_a_checkpoint_that_is_already_stable() -> None:
     """A replica that always lags slightly sees each certificate first, and could otherwise stay diverged forever."""
     pair = Pair()
     pair.order(2, 3)
@@ -110,7 +110,7 @@ def test_batches_that_were_dropped_during_a_state_replacement_are_not_executed_a
     assert pair.wrong.replica.state_root == pair.honest.replica.state_root
 
 
-def test_a_replica_that_is_not_as_far_after_a_repair_as_before_is_not_read_from():
+def test_a_replica_set_back_by_a_repair_serves_no_reads():
     """The replica has already answered from the later state, and fast reads must never go back in time."""
     pair = Pair(archive_batches_max=2)
     pair.order(2, 8, wrong_at=4)
@@ -122,7 +122,7 @@ def test_a_replica_that_is_not_as_far_after_a_repair_as_before_is_not_read_from(
     assert not pair.wrong.replica.readable
 
 
-def test_an_old_vote_is_not_cast_again_for_another_root():
+def test_a_replica_does_not_vote_twice_on_a_checkpoint_after_repairing_damage():
     pair = Pair()
     pair.order(2, 4)
     pair.honest.receive(0, pair.certificate(4))
@@ -136,7 +136,7 @@ def test_an_old_vote_is_not_cast_again_for_another_root():
     assert sorted(checkpoint.seq for checkpoint in said) == [4, 8]  # 12 is the high watermark
 
 
-def test_a_replica_that_diverges_again_soon_has_to_stop():
+def test_a_replica_stops_if_it_diverges_again_soon_after_a_repair():
     pair = Pair()
     pair.order(2, 8, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))
@@ -149,7 +149,7 @@ def test_a_replica_that_diverges_again_soon_has_to_stop():
     assert pair.wrong.wait(10**10) == []
 
 
-def test_a_damaged_state_is_repaired_as_a_diverged_one_is():
+def test_a_damaged_state_is_repaired_by_state_transfer():
     pair = Pair()
     pair.order(2, 6)
     pair.honest.receive(0, pair.certificate(4))
@@ -161,7 +161,7 @@ def test_a_damaged_state_is_repaired_as_a_diverged_one_is():
     assert pair.wrong.replica.state_root == pair.honest.replica.state_root
 
 
-def test_checkpoint_votes_that_a_repair_confirmed_are_repeated():
+def test_checkpoint_votes_confirmed_by_a_repair_are_resent():
     """The votes were withdrawn when the damage was found, but the peers may still be waiting for one that was lost."""
     pair = Pair()
     pair.order(2, 8)
@@ -177,7 +177,7 @@ def test_checkpoint_votes_that_a_repair_confirmed_are_repeated():
     assert {checkpoint.seq for checkpoint in repeated} == {8}
 
 
-def test_a_replica_with_a_damaged_state_and_no_stable_checkpoint_has_to_stop():
+def test_a_replica_with_a_damaged_state_and_no_stable_checkpoint_stops():
     pair = Pair()
     happened = pair.wrong.step(StateDamaged())
     assert notes(happened, effects.CannotRepair) == [effects.CannotRepair(0, None)]

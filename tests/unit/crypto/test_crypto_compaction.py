@@ -47,13 +47,13 @@ class Office:
 
 @pytest.mark.parametrize("name", ["portal", "admin"])
 @pytest.mark.parametrize("days", [1, 825])
-def test_all_renewals_of_one_key_take_a_single_entry(name, days):
+def test_revoking_all_renewals_of_one_key_needs_a_single_entry(name, days):
     office = Office()
     office.revoke({office.issue(name, days) for _ in range(100)})
     assert len(office.entries) == 1
 
 
-def test_a_client_with_a_new_key_each_hour_takes_a_single_entry():
+def test_revoking_many_keys_of_one_client_needs_a_single_entry():
     office = Office()
     office.revoke({office.issue("portal", 825, key) for key in range(100)})
     assert len(office.entries) == 1
@@ -68,7 +68,7 @@ def test_revoking_short_lived_clients_never_fills_the_list(renewals):
         office.now_s += DAY
 
 
-def test_valid_certificates_keep_their_serial_numbers_for_older_replicas():
+def test_unexpired_certificates_are_still_revoked_by_serial_number_for_older_replicas():
     office = Office()
     old = {office.issue("portal", 1) for _ in range(20)}
     office.now_s += 2 * DAY
@@ -82,7 +82,7 @@ _FATES = st.sampled_from(["stays", "serial", "name", "waits"])
 
 
 @given(st.lists(st.tuples(_NAMES, st.sampled_from([1, 825]), _FATES), min_size=30, max_size=60))
-def test_after_any_history_a_full_list_has_room_for_all_older_certificates(steps):
+def test_a_full_list_can_always_be_compacted_by_revoking_all_older_certificates(steps):
     office = Office()
     for name, days, fate in steps:
         serial = office.issue(name, days)
@@ -97,7 +97,7 @@ def test_after_any_history_a_full_list_has_room_for_all_older_certificates(steps
                 office.revoke(serials | {each.serial for each in office.on_file if not each.holder.is_administrator})
 
 
-def test_a_thief_of_the_ca_cannot_cut_off_an_administrators_new_key():
+def test_a_stolen_ca_key_cannot_revoke_future_administrator_keys_in_advance():
     known = [Holder("admin", bytes(32), is_administrator) for is_administrator in (False, True)]
     forever = Validity.of(10**30, 10**30)
     cutoffs = Cutoffs([encode_cutoff(scope, forever) for scope in (EXPIRED, OLDEST, *[each.scope for each in known])])

@@ -16,7 +16,7 @@ def test_sha256_gives_the_known_answer():
     assert sha256(b"abc").hex() == known
 
 
-def test_tagged_hashes_the_documented_bytes():
+def test_a_tagged_digest_uses_the_documented_byte_layout():
     assert tagged(b"t", b"ab", b"") == sha256(b"t\0" + b"\0\0\0\0\0\0\0\x02ab" + bytes(8))
     assert len(tagged(b"t")) == DIGEST_SIZE
 
@@ -27,7 +27,7 @@ def test_different_tags_or_parts_give_different_digests(tag_1, parts_1, tag_2, p
     assert same == ((tag_1, parts_1) == (tag_2, parts_2))
 
 
-def test_a_byte_moved_over_a_border_changes_the_digest():
+def test_moving_a_byte_between_fields_changes_the_digest():
     assert tagged(b"t", b"ab", b"c") != tagged(b"t", b"a", b"bc")
 
 

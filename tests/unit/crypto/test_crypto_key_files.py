@@ -110,13 +110,13 @@ def take_public_key(path, other):
 # --- every kind of protection
 
 
-def test_an_opened_key_is_the_created_key_and_signs(path, protection):
+def test_a_created_key_can_be_reopened_and_used_to_sign(path, protection):
     assert create_key(path, protection).public == open_key(path).public
     assert signs(path)
     assert protection_of(path) == protection
 
 
-def test_the_public_key_needs_no_secret(path, protection, monkeypatch):
+def test_reading_the_public_key_requires_no_passphrase_or_pin(path, protection, monkeypatch):
     public = create_key(path, protection).public
     for variable in passphrases.SECRET_VARIABLES:
         monkeypatch.delenv(variable, raising=False)
@@ -141,14 +141,14 @@ def test_a_key_signs_certificates_and_revocation_lists(path, protection):
 
 
 @pytest.mark.parametrize("wanted", [Protection(), PASSPHRASE, in_token("token=north")])
-def test_an_existing_file_is_refused_before_a_secret_is_asked_for(path, wanted):
+def test_an_existing_key_file_is_rejected_before_prompting_for_a_secret(path, wanted):
     path.write_text("mine")
     with pytest.raises(FileExistsError):
         create_key(path, wanted)
     assert path.read_text() == "mine"
 
 
-def test_the_key_for_the_library_gives_no_secret_away():
+def test_the_signing_adapter_does_not_expose_the_private_key():
     with pytest.raises(TypeError, match="can only sign"):
         library_key(PrivateKey.generate()).private_bytes_raw()
 
@@ -157,7 +157,7 @@ def test_the_key_for_the_library_gives_no_secret_away():
 
 
 @pytest.mark.needs("openssl")
-def test_openssl_reads_an_encrypted_key_with_its_real_cost_and_only_with_the_passphrase(path, monkeypatch):
+def test_openssl_can_read_an_encrypted_key_only_with_the_right_passphrase(path, monkeypatch):
     monkeypatch.setattr(key_files, "_SCRYPT_COST", REAL_COST)
     monkeypatch.setenv("BFT_PASSPHRASE", "grüne Wiese")
     public = create_key(path, PASSPHRASE).public
@@ -167,19 +167,19 @@ def test_openssl_reads_an_encrypted_key_with_its_real_cost_and_only_with_the_pas
     assert signs(path)
 
 
-def test_a_wrong_passphrase_in_the_environment_is_named(path, monkeypatch):
+def test_a_wrong_passphrase_error_mentions_the_environment_variable(path, monkeypatch):
     monkeypatch.setenv("BFT_PASSPHRASE", "right")
     create_key(path, PASSPHRASE)
     monkeypatch.setenv("BFT_PASSPHRASE", "wrong")
     assert refusal(signs, path) == f"could not decrypt {path} with the passphrase in BFT_PASSPHRASE"
 
 
-def test_without_a_terminal_the_refusal_names_the_variable(path):
+def test_the_passphrase_must_come_from_the_environment_without_a_terminal(path):
     assert refusal(create_key, path, PASSPHRASE).endswith("set BFT_PASSPHRASE")
     assert not path.exists()
 
 
-def test_one_passphrase_is_typed_twice_to_create_two_keys_and_once_to_use_both(tmp_path, typed):
+def test_a_typed_passphrase_is_reused_for_a_second_key(tmp_path, typed):
     paths = [tmp_path / "ca.key", tmp_path / "admin.key"]
     typed += ["secret", "secret"]
     for path in paths:
@@ -190,7 +190,7 @@ def test_one_passphrase_is_typed_twice_to_create_two_keys_and_once_to_use_both(t
     assert not typed
 
 
-def test_a_key_that_the_remembered_passphrase_does_not_open_asks_for_its_own(tmp_path, typed):
+def test_the_user_is_prompted_again_if_the_cached_passphrase_fails(tmp_path, typed):
     for name in ("one", "two"):
         forget()
         typed += [name, name]
@@ -207,7 +207,7 @@ def test_a_mistyped_or_empty_passphrase_creates_no_key(path, typed, lines, reaso
     assert not path.exists()
 
 
-def test_an_encrypted_key_beside_another_public_key_does_not_sign(path, tmp_path, monkeypatch):
+def test_an_encrypted_key_with_a_mismatched_public_key_cannot_sign(path, tmp_path, monkeypatch):
     monkeypatch.setenv("BFT_PASSPHRASE", "secret")
     create_key(path, PASSPHRASE)
     create_key(tmp_path / "other", PASSPHRASE)
@@ -215,7 +215,7 @@ def test_an_encrypted_key_beside_another_public_key_does_not_sign(path, tmp_path
     assert "does not match" in refusal(signs, path)
 
 
-def test_a_passphrase_is_set_changed_and_removed_and_the_key_stays(path, monkeypatch):
+def test_setting_changing_and_removing_a_passphrase_preserves_the_key(path, monkeypatch):
     public = create_key(path).public
     monkeypatch.setenv("BFT_PASSPHRASE", "first")
     protect_key(path, passphrase=True)
@@ -228,7 +228,7 @@ def test_a_passphrase_is_set_changed_and_removed_and_the_key_stays(path, monkeyp
     assert PrivateKey.load(path).public == public
 
 
-def test_the_passphrase_of_two_keys_is_changed_with_three_lines(tmp_path, typed):
+def test_changing_the_passphrase_of_two_keys_needs_only_three_prompts(tmp_path, typed):
     paths = [tmp_path / "ca.key", tmp_path / "admin.key"]
     typed += ["old", "old"]
     for path in paths:
@@ -242,7 +242,7 @@ def test_the_passphrase_of_two_keys_is_changed_with_three_lines(tmp_path, typed)
     assert all(map(signs, paths))
 
 
-def test_a_passphrase_that_is_set_through_a_link_leaves_no_plain_key(path, tmp_path, monkeypatch):
+def test_setting_a_passphrase_through_a_symlink_encrypts_the_target_file(path, tmp_path, monkeypatch):
     monkeypatch.setenv("BFT_PASSPHRASE", "secret")
     create_key(path)
     (tmp_path / "link").symlink_to(path)
@@ -265,13 +265,13 @@ def test_a_passphrase_that_is_set_through_a_link_leaves_no_plain_key(path, tmp_p
         ("pkcs11:token=north?module-path=/module.so&pin-value=1234", "remove pin-value"),
     ],
 )
-def test_a_bad_uri_is_refused_and_its_pin_is_not_repeated(uri, reason):
+def test_an_invalid_token_uri_is_rejected_without_echoing_its_pin(uri, reason):
     line = refusal(Protection, token=uri)
     assert reason in line
     assert "1234" not in line
 
 
-def test_a_uri_keeps_reserved_characters():
+def test_reserved_characters_round_trip_through_a_token_uri():
     uri = Uri("/my modules/a&b.so", (("token", "a;b?c=d/é"),), b"\x00;\xff")
     assert Uri.parse(str(uri)) == uri
 
@@ -282,7 +282,7 @@ def test_a_key_cannot_have_a_passphrase_and_be_in_a_token(path, token):
     assert "is stored in a token" in refusal(protect_key, path, passphrase=True)
 
 
-def test_a_key_in_a_token_cannot_be_extracted_and_is_hidden_without_the_pin(path, token, softhsm):
+def test_a_key_in_a_token_is_private_and_cannot_be_extracted(path, token, softhsm):
     from pkcs11 import Attribute, ObjectClass
 
     create_key(path, token)
@@ -302,7 +302,7 @@ def ids_in(softhsm):
         return sorted([each[Attribute.ID] for each in session.get_objects()])
 
 
-def test_a_token_that_cannot_sign_keeps_no_key(tmp_path, token, softhsm, monkeypatch):
+def test_no_key_is_left_in_a_token_that_cannot_sign(tmp_path, token, softhsm, monkeypatch):
     import pkcs11
 
     before = ids_in(softhsm)
@@ -313,7 +313,9 @@ def test_a_token_that_cannot_sign_keeps_no_key(tmp_path, token, softhsm, monkeyp
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_a_member_that_is_not_made_removes_its_new_keys_and_no_others(tmp_path, token, softhsm, monkeypatch, is_kept):
+def test_interrupted_member_creation_removes_only_its_new_keys_from_the_token(
+    tmp_path, token, softhsm, monkeypatch, is_kept
+):
     create_member(tmp_path / "old", MemberPlan(name="north", protection=token))
     before = ids_in(softhsm)
     monkeypatch.setattr("bft.ops.founding.provisioning.sync_tree", Mock(side_effect=KeyboardInterrupt))
@@ -342,14 +344,14 @@ def test_a_key_signs_again_after_the_token_refused_a_signature(path, token, monk
     assert verify(key.public.raw, b"data", key.sign(b"data"))
 
 
-def test_a_key_signs_again_after_a_call_that_spoils_its_session(path, token):
+def test_a_token_key_still_signs_after_a_call_with_invalid_arguments(path, token):
     key = create_key(path, token)
     with pytest.raises(TypeError):
         key.sign(bytearray(b"data"))  # type: ignore[arg-type]
     assert verify(key.public.raw, b"data", library_key(key).sign(bytearray(b"data")))
 
 
-def test_each_token_is_asked_for_its_own_pin_once_and_a_wrong_pin_is_forgotten(tmp_path, softhsm, typed):
+def test_a_correct_pin_is_cached_per_token_and_a_wrong_one_discarded(tmp_path, softhsm, typed):
     typed += ["4321", "1234", "5678"]
     refusal(create_key, tmp_path / "north", in_token("token=north"))
     create_key(tmp_path / "north", in_token("token=north"))
@@ -375,12 +377,12 @@ def test_a_signature_that_does_not_verify_is_not_returned(path, tmp_path, token)
         (MODULE, "/nowhere.so", "could not load the PKCS#11 module /nowhere.so: cannot open"),
     ],
 )
-def test_a_missing_module_token_or_key_is_named(path, token, old, new, reason):
+def test_the_error_identifies_a_missing_module_token_or_key(path, token, old, new, reason):
     create_key(path, token)
     path.write_text(path.read_text().replace(old, new))
     assert reason in refusal(signs, path)
 
 
-def test_without_the_extra_the_refusal_says_what_to_install(path, monkeypatch):
+def test_the_missing_pkcs11_dependency_error_says_what_to_install(path, monkeypatch):
     monkeypatch.setitem(sys.modules, "pkcs11", None)
     assert "[pkcs11]" in refusal(create_key, path, in_token("token=north"))

@@ -52,16 +52,16 @@ def small_order_encodings() -> dict[str, bytes]:
 class TestKnownAnswers:
     """RFC 8032 §7.1"""
 
-    def test_a_seed_gives_its_public_key(self, secret, public, message, signature):
+    def test_public_keys_match_the_rfc_8032_test_vectors(self, secret, public, message, signature):
         assert PrivateKey(bytes.fromhex(secret)).public == PublicKey.from_hex(public)
 
-    def test_a_signature_is_the_expected_one(self, secret, public, message, signature):
+    def test_signatures_match_the_rfc_8032_test_vectors(self, secret, public, message, signature):
         assert PrivateKey(bytes.fromhex(secret)).sign(bytes.fromhex(message)).hex() == signature
 
-    def test_the_signature_verifies(self, secret, public, message, signature):
+    def test_the_rfc_8032_signatures_verify(self, secret, public, message, signature):
         assert verify(bytes.fromhex(public), bytes.fromhex(message), bytes.fromhex(signature))
 
-    def test_another_message_does_not_verify(self, secret, public, message, signature):
+    def test_a_signature_does_not_verify_for_a_different_message(self, secret, public, message, signature):
         assert not verify(bytes.fromhex(public), bytes.fromhex(message) + b"x", bytes.fromhex(signature))
 
 
@@ -72,7 +72,7 @@ def test_a_small_order_key_is_refused(raw):
 
 
 @pytest.mark.parametrize("raw", small_order_encodings().values(), ids=small_order_encodings())
-def test_the_forgery_that_a_small_order_key_allows_does_not_verify(raw):
+def test_a_forged_signature_under_a_small_order_key_does_not_verify(raw):
     """R = identity, S = 0 satisfies the textbook equation for a small-order key and a suitable message."""
     forged = encoded(1) + encoded(0)
     assert not any(verify(raw, bytes([i]), forged) for i in range(16))
@@ -85,7 +85,7 @@ def test_a_non_canonical_key_is_refused(offset, sign):
         PublicKey(encoded((P + offset) | sign))
 
 
-def test_bytes_that_are_no_point_are_refused():
+def test_a_key_that_is_not_a_curve_point_is_rejected():
     with pytest.raises(InvalidKey, match="not a point"):
         PublicKey(encoded(2))  # (y² - 1) / (dy² + 1) is not a square for y = 2
 
@@ -99,33 +99,33 @@ def test_a_point_outside_the_prime_order_subgroup_is_refused():
 
 
 @pytest.mark.parametrize("length", [0, 31, 33, 64])
-def test_a_key_of_another_length_is_refused(length):
+def test_a_key_of_the_wrong_length_is_rejected(length):
     with pytest.raises(InvalidKey, match="32 bytes"):
         PublicKey(bytes(length))
 
 
 @pytest.mark.parametrize("text", ["", "00", "zz" * 32, "0x" + "11" * 31, " " * 64, "1 " * 32])
-def test_text_that_is_no_hexadecimal_key_is_refused(text):
+def test_an_invalid_hex_key_is_rejected(text):
     with pytest.raises(InvalidKey):
         PublicKey.from_hex(text)
 
 
-def test_a_public_key_survives_its_hexadecimal_form():
+def test_a_public_key_round_trips_through_hex():
     key = PrivateKey.generate().public
     assert PublicKey.from_hex(key.hex()) == key
 
 
 @pytest.mark.parametrize("length", [0, 1, 32, 63, 65, 128])
-def test_a_signature_of_another_length_is_false_and_raises_nothing(length):
+def test_verify_returns_false_for_a_signature_of_the_wrong_length(length):
     assert not verify(PrivateKey.generate().public.raw, b"data", bytes(length))
 
 
 @pytest.mark.parametrize("length", [0, 31, 33])
-def test_verifying_under_a_key_of_another_length_is_false(length):
+def test_verify_returns_false_for_a_key_of_the_wrong_length(length):
     assert not verify(bytes(length), b"data", bytes(64))
 
 
-def test_every_flipped_bit_of_a_signature_makes_it_false():
+def test_flipping_any_bit_invalidates_a_signature():
     key = PrivateKey(b"\x01" * 32)
     signature = key.sign(b"data")
     for bit in range(512):
@@ -133,7 +133,7 @@ def test_every_flipped_bit_of_a_signature_makes_it_false():
         assert not verify(key.public.raw, b"data", flipped)
 
 
-def test_a_signature_cannot_be_turned_into_another_valid_one():
+def test_signatures_are_not_malleable():
     """S + L satisfies the equation too; RFC 8032 §5.1.7 requires S < L."""
     key = PrivateKey(b"\x01" * 32)
     signature = key.sign(b"data")
@@ -157,7 +157,7 @@ def test_a_key_file_has_mode_0600_under_any_umask(tmp_path, umask):
     assert (tmp_path / "k").stat().st_mode & 0o7777 == 0o600
 
 
-def test_saving_never_overwrites(tmp_path):
+def test_saving_a_key_never_overwrites_an_existing_file(tmp_path):
     first = PrivateKey.generate()
     first.save(tmp_path / "k")
     with pytest.raises(FileExistsError):
@@ -190,7 +190,7 @@ def test_saving_syncs_the_file_and_its_directory(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o601, 0o666])
-def test_a_key_file_open_to_others_is_refused_with_advice(tmp_path, mode):
+def test_a_key_file_with_loose_permissions_is_rejected_with_a_chmod_hint(tmp_path, mode):
     PrivateKey.generate().save(tmp_path / "k")
     (tmp_path / "k").chmod(mode)
     with pytest.raises(InvalidKey, match="chmod 600"):
@@ -209,7 +209,7 @@ def test_a_key_file_open_to_others_is_refused_with_advice(tmp_path, mode):
         (1000, 1000, 0o440, False),
     ],
 )
-def test_the_group_may_read_only_a_key_that_root_provides(tmp_path, monkeypatch, owner, process, mode, is_safe):
+def test_a_group_readable_key_is_allowed_only_if_root_owns_it(tmp_path, monkeypatch, owner, process, mode, is_safe):
     """This is how Kubernetes mounts a Secret for a pod with an `fsGroup`."""
     PrivateKey.generate().save(tmp_path / "k")
     (tmp_path / "k").chmod(mode)
@@ -259,7 +259,7 @@ def p256_pem() -> bytes:
     ],
     ids=["empty", "text", "truncated", "encrypted", "another-algorithm", "huge"],
 )
-def test_a_file_that_holds_no_usable_key_is_refused_in_one_line(tmp_path, content):
+def test_an_unusable_key_file_is_rejected_with_a_one_line_error(tmp_path, content):
     (tmp_path / "k").touch(mode=0o600)
     (tmp_path / "k").write_bytes(content)
     with pytest.raises(InvalidKey) as refusal:
@@ -269,7 +269,7 @@ def test_a_file_that_holds_no_usable_key_is_refused_in_one_line(tmp_path, conten
 
 
 @pytest.mark.parametrize("length", [0, 31, 33])
-def test_a_seed_of_another_length_is_refused(length):
+def test_a_seed_of_the_wrong_length_is_rejected(length):
     with pytest.raises(InvalidKey):
         PrivateKey(bytes(length))
 
@@ -281,6 +281,6 @@ def test_repr_does_not_show_the_secret():
     assert repr(bytes(range(32))) not in shown
 
 
-def test_a_private_key_is_not_pickled():
+def test_a_private_key_cannot_be_pickled():
     with pytest.raises(TypeError):
         pickle.dumps(PrivateKey.generate())

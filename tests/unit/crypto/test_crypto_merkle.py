@@ -41,11 +41,11 @@ def rfc_split(count: int) -> int:
 
 
 @pytest.mark.parametrize("count", [0, *SIZES])
-def test_the_root_is_the_rfcs(count):
+def test_the_root_matches_the_rfc_9162_definition(count):
     assert root(leaves_of(count)) == rfc_root(leaves_of(count))
 
 
-def test_the_root_of_certificate_transparencys_test_vector():
+def test_the_root_matches_the_certificate_transparency_test_vector():
     """The eight leaves that the CT implementations test with."""
     leaves = ["", "00", "10", "2021", "3031", "40414243", "5051525354555657", "606162636465666768696a6b6c6d6e6f"]
     assert (
@@ -55,7 +55,7 @@ def test_the_root_of_certificate_transparencys_test_vector():
 
 
 @pytest.mark.parametrize("count", SIZES)
-def test_every_proof_is_the_rfcs_and_verifies(count):
+def test_every_inclusion_proof_matches_the_rfc_and_verifies(count):
     leaves = leaves_of(count)
     top, proofs = all_proofs(leaves)
     assert top == root(leaves)
@@ -64,12 +64,12 @@ def test_every_proof_is_the_rfcs_and_verifies(count):
         assert verify_inclusion(top, leaf, index, count, proof)
 
 
-def test_no_leaves_have_a_root_and_no_proof():
+def test_an_empty_tree_has_a_root_but_no_proofs():
     assert all_proofs([]) == (root([]), [])
 
 
 @pytest.mark.parametrize("count", SIZES)
-def test_a_proof_holds_at_its_own_index_only(count):
+def test_a_proof_is_valid_only_at_its_own_index(count):
     leaves = leaves_of(count)
     top, proofs = all_proofs(leaves)
     for index, proof in enumerate(proofs):
@@ -91,7 +91,7 @@ def test_a_proof_that_is_longer_shorter_or_changed_fails(count):
 
 
 @pytest.mark.parametrize("count", SIZES)
-def test_another_leaf_or_root_fails(count):
+def test_a_proof_fails_for_the_wrong_leaf_or_root(count):
     leaves = leaves_of(count)
     top, proofs = all_proofs(leaves)
     for index, proof in enumerate(proofs):
@@ -100,7 +100,7 @@ def test_another_leaf_or_root_fails(count):
         assert not verify_inclusion(top[:-1], leaves[index], index, count, proof)
 
 
-def test_an_inner_node_does_not_pass_for_a_leaf():
+def test_an_inner_node_cannot_be_passed_off_as_a_leaf():
     leaves = leaves_of(4)
     left = sha256(b"\x00" + leaves[0]).digest() + sha256(b"\x00" + leaves[1]).digest()
     assert not verify_inclusion(root(leaves), left, 0, 2, root(leaves[2:]))
@@ -111,13 +111,13 @@ def test_an_index_outside_the_tree_fails(index, count):
     assert not verify_inclusion(root([b"x"]), b"x", index, count, b"")
 
 
-def test_a_count_beyond_all_bounds_fails_at_once():
+def test_an_enormous_leaf_count_fails_verification():
     assert not verify_inclusion(root([b"x"]), b"x", 0, 2**10_000, b"")
 
 
 @given(st.lists(st.binary(max_size=5), min_size=1, max_size=70), st.data())
 @settings(max_examples=60, deadline=None)
-def test_any_leaf_of_any_tree_is_proven(leaves, data):
+def test_every_leaf_of_a_random_tree_has_a_valid_proof(leaves, data):
     index = data.draw(st.integers(0, len(leaves) - 1))
     top, proofs = all_proofs(leaves)
     assert top == rfc_root(leaves)
@@ -149,14 +149,14 @@ GROWN = [bytes([number]) for number in range(40)]
 EDGES, SUBTREE = grown(GROWN)
 
 
-def test_an_edge_gives_the_roots_and_inclusion_proofs_of_the_whole_tree():
+def test_an_incrementally_built_tree_has_the_same_roots_and_inclusion_proofs():
     for size, edge in enumerate(EDGES):
         proofs = [merkle.inclusion_proof(before, size, SUBTREE) for before in EDGES[:size]]
         assert (edge.root, proofs) == merkle.all_proofs(GROWN[:size])
         assert merkle.Edge.decode(edge.encode()) == edge
 
 
-def test_consistency_proofs_are_the_rfcs_and_verify():
+def test_consistency_proofs_match_the_rfc_and_verify():
     for size, edge in enumerate(EDGES):
         for old in EDGES[: size + 1]:
             proof = merkle.consistency_proof(old, size, SUBTREE)
@@ -164,7 +164,7 @@ def test_consistency_proofs_are_the_rfcs_and_verify():
             assert merkle.verify_consistency(old.size, old.root, size, edge.root, proof)
 
 
-def test_no_other_root_or_proof_shows_consistency():
+def test_a_consistency_check_fails_for_an_altered_root_or_proof():
     for size, edge in enumerate(EDGES[:20]):
         for old in EDGES[1 : size + 1]:
             proof = merkle.consistency_proof(old, size, SUBTREE)

@@ -49,24 +49,24 @@ def forge(authority: CertificateAuthority, *extensions: tuple[x509.ExtensionType
     return builder.sign(key, None).public_bytes(Encoding.DER)
 
 
-def test_what_the_ca_revokes_is_on_its_list(empty):
+def test_revoked_serial_numbers_appear_in_the_signed_list(empty):
     signed = empty.revoke([1, 2**158 + 1])
     assert verify_revocations(signed.der, empty.public).serials == {1, 2**158 + 1}
 
 
-def test_each_new_list_has_all_that_the_one_before_had_and_a_higher_number(empty):
+def test_each_new_list_keeps_earlier_entries_and_has_a_higher_number(empty):
     first, second = empty.revoke([1]), empty.revoke([2])
     assert (first.number, second.number, second.serials) == (1, 2, {1, 2})
 
 
-def test_revoking_again_what_is_revoked_signs_no_other_list(empty):
+def test_repeating_a_revocation_does_not_create_a_new_list(empty):
     signed = empty.revoke([1, 2])
     assert empty.revoke([2]).der == signed.der
     loaded = CertificateAuthority.load(empty._directory)
     assert loaded.revoke([1]).der == signed.der
 
 
-def test_a_directory_that_is_an_old_copy_takes_over_what_the_cluster_holds(empty):
+def test_a_stale_ca_directory_merges_in_the_list_held_by_the_cluster(empty):
     empty.revoke([1])
     held = empty.revoke([2])
     (empty._directory / "revoked.crl").unlink()
@@ -76,7 +76,7 @@ def test_a_directory_that_is_an_old_copy_takes_over_what_the_cluster_holds(empty
 
 
 @pytest.mark.parametrize("before", [[], [1], [1, 2]])
-def test_a_copy_that_knows_no_more_than_the_cluster_takes_its_list_as_it_is(empty, before):
+def test_a_ca_with_nothing_to_add_adopts_the_cluster_list_unchanged(empty, before):
     """Otherwise two copies would keep signing new lists, and `bft doctor` would report each as out of date."""
     empty.revoke([1])
     held = empty.revoke([2])
@@ -87,30 +87,30 @@ def test_a_copy_that_knows_no_more_than_the_cluster_takes_its_list_as_it_is(empt
     assert empty.revocations.der == held.der
 
 
-def test_those_who_revoke_at_the_same_time_undo_nothing(empty):
+def test_concurrent_revocations_do_not_overwrite_each_other(empty):
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda serial: empty.revoke([serial]), range(1, 33)))
     assert empty.revocations.serials == set(range(1, 33))
 
 
-def test_more_than_replicas_take_is_not_signed(empty):
+def test_the_ca_refuses_to_sign_an_oversized_list(empty):
     signed = empty.revoke([1])
     with pytest.raises(ListIsFull):
         empty.revoke(range(2**150, 2**150 + 4000))
     assert empty.revocations == signed
 
 
-def test_a_list_with_the_most_entries_fits_the_size_limit(tmp_path):
+def test_a_list_with_the_maximum_entry_count_fits_the_size_limit(tmp_path):
     longest = CertificateAuthority.create(tmp_path, "m" * 32)
     assert len(longest.revoke(range(2**158, 2**158 + ENTRIES_MAX)).serials) == ENTRIES_MAX
 
 
-def test_the_list_of_another_ca_of_the_same_name_is_refused(authority, empty):
+def test_a_list_from_another_ca_with_the_same_name_is_rejected(authority, empty):
     with pytest.raises(InvalidCertificate, match="not issued by this CA"):
         verify_revocations(empty.revoke([1]).der, authority.public)
 
 
-def test_a_list_under_another_name_is_refused(authority):
+def test_a_list_with_the_wrong_issuer_name_is_rejected(authority):
     other = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "other")])
     with pytest.raises(InvalidCertificate, match="exact shape"):
         verify_revocations(forge(authority, (x509.CRLNumber(1), False), issuer=other), authority.public)
@@ -121,24 +121,24 @@ def test_a_list_under_another_name_is_refused(authority):
     [(), ((x509.CRLNumber(0), False),), ((x509.CRLNumber(2), False), (x509.DeltaCRLIndicator(1), True))],
     ids=["no number", "number 0", "a delta"],
 )
-def test_a_list_that_is_none_of_ours_is_refused_though_the_ca_signed_it(authority, extensions):
+def test_a_signed_list_with_missing_or_unexpected_extensions_is_rejected(authority, extensions):
     with pytest.raises(InvalidCertificate, match="exact shape"):
         verify_revocations(forge(authority, *extensions), authority.public)
 
 
-def test_a_list_over_the_size_limit_is_refused_unread(authority):
+def test_an_oversized_list_is_rejected_before_parsing(authority):
     with pytest.raises(InvalidCertificate, match="larger than"):
         verify_revocations(bytes(REVOCATIONS_BYTES_MAX + 1), authority.public)
 
 
-def test_a_list_of_any_date_says_the_same(authority, monkeypatch):
+def test_the_date_of_a_list_does_not_affect_its_validity(authority, monkeypatch):
     """The number says which list is newer: replicas with different clocks must reach the same verdict."""
     monkeypatch.setattr("tests.unit.crypto.test_crypto_revocation.NOW", datetime(1999, 1, 1, tzinfo=UTC))
     assert verify_revocations(forge(authority, (x509.CRLNumber(7), False)), authority.public).number == 7
 
 
 @given(st.data())
-def test_any_changed_byte_makes_it_invalid(authority, data):
+def test_changing_any_byte_invalidates_a_revocation_list(authority, data):
     """The signature does not cover the outer encoding, but a list must still have only one valid encoding."""
     signed = forge(authority, (x509.CRLNumber(1), False))
     at = data.draw(st.integers(0, len(signed) - 1))
@@ -149,7 +149,7 @@ def test_any_changed_byte_makes_it_invalid(authority, data):
 
 
 @given(st.binary(max_size=300))
-def test_noise_is_refused_with_no_other_error(authority, noise):
+def test_random_bytes_are_rejected_as_an_invalid_revocation_list(authority, noise):
     with pytest.raises(InvalidCertificate):
         verify_revocations(noise, authority.public)
 
@@ -160,7 +160,7 @@ def test_the_ca_keeps_every_certificate_that_it_issued(empty):
     assert {path.read_bytes() for path in (empty._directory / "issued").iterdir()} == issued
 
 
-def test_who_is_killed_while_it_issues_leaves_no_half_certificate(empty):
+def test_a_crash_while_issuing_leaves_no_partial_certificate(empty):
     """An unreadable certificate would block every revocation."""
     code = (
         "import os, sys; from pathlib import Path; from bft_crypto.ca import CertificateAuthority; "

@@ -36,11 +36,11 @@ def test_a_signature_verifies_in_its_own_domain():
     ],
     ids=["another-cluster", "another-epoch", "another-kind", "another-payload"],
 )
-def test_a_signature_does_not_verify_as_anything_else(domain, kind, payload):
+def test_a_signature_is_bound_to_its_cluster_epoch_kind_and_payload(domain, kind, payload):
     assert not verify(KEY.public.raw, domain, kind, payload, sign(KEY, DOMAIN, 1, b"payload"))
 
 
-def test_a_bare_signature_of_the_payload_does_not_verify():
+def test_a_signature_without_domain_separation_does_not_verify():
     assert not verify(KEY.public.raw, DOMAIN, 1, b"payload", KEY.sign(b"payload"))
 
 
@@ -55,7 +55,7 @@ def test_a_byte_moved_between_cluster_and_payload_changes_the_signing_input():
 
 
 @pytest.mark.parametrize("kind", [-1, 256])
-def test_a_kind_beyond_one_byte_is_refused(kind):
+def test_a_message_kind_must_fit_in_one_byte(kind):
     with pytest.raises(ValueError, match="one byte"):
         DOMAIN.signing_input(kind, b"")
 
@@ -71,6 +71,6 @@ def test_a_cluster_id_too_long_for_its_length_field_is_refused():
         Domain("x" * 65536, 0)
 
 
-def test_no_statement_of_a_member_has_the_kind_of_a_message():
+def test_member_statements_and_protocol_messages_have_distinct_type_numbers():
     """A replica's key signs both, so a proof of possession could otherwise pass as a vote."""
     assert not set(map(int, MemberStatement)) & set(map(int, MessageType))

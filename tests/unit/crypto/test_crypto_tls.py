@@ -160,7 +160,7 @@ def knows_x25519_by_name() -> bool:
     return True
 
 
-def test_the_key_exchange_is_post_quantum_where_openssl_has_that(files):
+def test_the_key_exchange_is_post_quantum_if_openssl_supports_it(files):
     group = negotiated_group(files.listening(), client_context(**files.of("client")))
     if ssl.OPENSSL_VERSION_INFO >= (3, 5):
         assert group == X25519MLKEM768
@@ -169,14 +169,14 @@ def test_the_key_exchange_is_post_quantum_where_openssl_has_that(files):
 
 
 @pytest.mark.parametrize(("version", "pinned"), [((3, 0), True), ((3, 4), True), ((3, 5), False), ((4, 0), False)])
-def test_only_an_openssl_without_post_quantum_key_exchange_is_pinned_to_x25519(files, monkeypatch, version, pinned):
+def test_x25519_is_pinned_only_for_openssl_without_post_quantum_support(files, monkeypatch, version, pinned):
     monkeypatch.setattr(ssl, "OPENSSL_VERSION_INFO", (*version, 0, 0, 0))
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", pin := Mock())
     files.listening()
     assert pin.called == pinned
 
 
-async def test_a_python_that_does_not_know_x25519_by_name_connects_to_one_that_does(files, monkeypatch):
+async def test_tls_still_connects_when_python_cannot_select_x25519_by_name(files, monkeypatch):
     server = files.listening()
     refusal = ssl.SSLError("[EC: UNKNOWN_GROUP] unknown group")
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", Mock(side_effect=refusal))  # as Python 3.11.2 does
@@ -192,26 +192,26 @@ async def test_a_replica_connects_to_a_replica(files):
     assert seen.peers[0].subject_identity.role is Role.REPLICA
 
 
-async def test_no_application_byte_passes_to_a_client_without_certificate(files):
+async def test_a_client_without_a_certificate_cannot_exchange_any_data(files):
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     client.load_verify_locations(files.directory / "ca.crt")
     await assert_nothing_passes(files.listening(), client)
 
 
-async def test_no_application_byte_passes_to_a_client_of_another_ca(files, stranger):
+async def test_a_client_from_an_unknown_ca_cannot_exchange_any_data(files, stranger):
     client = client_context(**stranger.of("client"))
     await assert_nothing_passes(files.listening(), client)
 
 
-async def test_a_dialler_reaches_a_listener_of_an_unknown_ca_and_is_left_to_judge_the_certificate(files, stranger):
+async def test_the_client_checks_the_server_certificate_only_after_the_handshake(files, stranger):
     async with serving(stranger.listening(trusting=[files])) as (port, _):
         _, ssl_object = await talk(port, client_context(**files.of("client")))
     with pytest.raises(InvalidCertificate, match="any known CA of member north"):
         verify_issued(peer_certificate(ssl_object), [files.authority.public])
 
 
-async def test_a_listener_takes_the_clients_of_both_cas_of_one_member(files, stranger):
+async def test_a_listener_accepts_clients_from_both_cas_of_one_member(files, stranger):
     """The two CAs have the same name, so OpenSSL has to choose by the key identifier."""
     async with serving(files.listening(trusting=[files, stranger])) as (port, _):
         for each in (files, stranger):
@@ -219,7 +219,7 @@ async def test_a_listener_takes_the_clients_of_both_cas_of_one_member(files, str
             assert read == b"secret"
 
 
-async def test_no_application_byte_passes_over_tls_1_2(files):
+async def test_a_tls_1_2_client_cannot_exchange_any_data(files):
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     client.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -235,7 +235,7 @@ async def test_a_tls_1_2_server_is_refused(files):
     await assert_nothing_passes(server, client_context(**files.of("client")))
 
 
-async def test_plain_bytes_do_not_reach_the_application(files):
+async def test_plaintext_input_does_not_reach_the_application(files):
     async with serving(files.listening()) as (port, seen):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
@@ -245,7 +245,7 @@ async def test_plain_bytes_do_not_reach_the_application(files):
     assert seen == Seen()
 
 
-def test_before_the_handshake_there_is_no_peer(files):
+def test_no_peer_certificate_is_available_before_the_handshake(files):
     context = client_context(**files.of("client"))
     ssl_object = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO())
     with pytest.raises(InvalidCertificate, match="handshake"):
@@ -254,19 +254,19 @@ def test_before_the_handshake_there_is_no_peer(files):
 
 @pytest.mark.parametrize("make", [partial(server_context, authorities=()), client_context], ids=["server", "client"])
 class TestFiles:
-    def test_a_key_open_to_others_is_refused(self, tmp_path, make):
+    def test_a_key_file_with_loose_permissions_is_rejected(self, tmp_path, make):
         files = issue(tmp_path)
         (tmp_path / "client.key").chmod(0o640)
         with pytest.raises(InvalidKey, match="chmod 600"):
             make(**files.of("client"))
 
     @pytest.mark.parametrize("part", ["certificate", "key"])
-    def test_a_missing_file_is_an_os_error(self, files, make, part):
+    def test_a_missing_file_raises_file_not_found(self, files, make, part):
         absent = files.directory / "absent"
         with pytest.raises(FileNotFoundError):
             make(**(files.of("client") | {part: absent}))
 
-    def test_a_key_of_another_certificate_is_refused(self, files, make):
+    def test_a_key_that_does_not_match_the_certificate_is_rejected(self, files, make):
         with pytest.raises(InvalidCertificate, match="matching private key"):
             make(**(files.of("client") | {"key": files.of("replica")["key"]}))
 
@@ -286,7 +286,7 @@ class TestFiles:
             make(**(files.of("client") | {"key": tmp_path / "k"}))
 
 
-def test_an_error_that_an_unrelated_call_left_in_openssl_does_not_fail_the_loading_of_a_ca(files):
+def test_a_stale_openssl_error_does_not_prevent_loading_a_ca(files):
     """findings/python-cadata-stale-error.sh"""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with pytest.raises(ValueError, match="unknown object"):

@@ -29,7 +29,7 @@ def test_a_signer_may_choose_its_nonce():
     assert verify(point(SECRET), DATA, signature_with(point(NONCE), NONCE))
 
 
-def test_r_has_to_lie_in_the_prime_order_subgroup():
+def test_the_signature_point_r_must_be_in_the_prime_order_subgroup():
     outside = crypto_core_ed25519_add(point(NONCE), OF_ORDER_4)
     assert not verify(point(SECRET), DATA, signature_with(outside, NONCE))
 
@@ -39,7 +39,7 @@ def test_r_has_to_lie_in_the_prime_order_subgroup():
     [NEUTRAL + bytes(32), point(NONCE) + ORDER.to_bytes(32, "little"), b"", bytes(63), bytes(65)],
     ids=["neutral R", "S too large", "empty", "short", "long"],
 )
-def test_a_malformed_signature_is_refused_without_asking_the_library(monkeypatch, signature):
+def test_a_malformed_signature_is_rejected_before_calling_the_library(monkeypatch, signature):
     monkeypatch.delattr(verifier, "crypto_sign_open")
     assert not verify(point(SECRET), DATA, signature)
 
@@ -50,11 +50,11 @@ def test_no_signature_verifies_under_a_key_outside_the_prime_order_subgroup():
     assert not any(verify(key, DATA, signature_with(point(nonce), nonce, key=key)) for nonce in range(1, 65))
 
 
-def test_s_has_one_encoding():
+def test_a_signature_with_a_non_canonical_scalar_is_rejected():
     assert not verify(point(SECRET), DATA, signature_with(point(NONCE), NONCE, added_to_s=ORDER))
 
 
-def test_a_signature_verifies_until_any_one_bit_of_it_changes():
+def test_flipping_any_bit_invalidates_a_valid_signature():
     chance = random.Random(0)
     for bit in range(512):
         key, data = keys.PrivateKey(chance.randbytes(32)), chance.randbytes(bit)

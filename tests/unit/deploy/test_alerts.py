@@ -195,7 +195,7 @@ for _alert, _claim in OWN_CLAIMS.items():
 
 
 @pytest.mark.needs("promtool")
-def test_exactly_the_expected_alerts_fire_in_each_scene(tmp_path):
+def test_exactly_the_expected_alerts_fire_in_each_scenario(tmp_path):
     tests = []
     for name, scene in SCENES.items():
         check = {
@@ -211,7 +211,7 @@ def test_exactly_the_expected_alerts_fire_in_each_scene(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_each_alert_has_a_scene_in_which_it_fires():
+def test_every_alert_fires_in_at_least_one_scenario():
     (group,) = yaml.safe_load(RULES.read_text())["groups"]
     alerts = {rule["alert"] for rule in group["rules"] if "alert" in rule}
     assert alerts == {alert for scene in SCENES.values() for alert in scene.firing}

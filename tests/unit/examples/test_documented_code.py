@@ -55,12 +55,12 @@ def test_the_tutorials_omit_locks_the_agreed_clock_and_old_execution_versions(pa
     assert re.findall(r"(?i)\b(?:locks?|leases?|time_ns|agreed clock|of execution)\b", page.read_text()) == []
 
 
-def test_a_query_of_the_service_in_bytes_adds_nothing():
+def test_a_query_does_not_change_the_total_in_the_sum_example():
     harness = ServiceHarness(defined("bytes-services", "class Sum")["Sum"]())
     assert [harness.call(b"40"), harness.query(b"5"), harness.call(b"2")] == [b"40", b"40", b"42"]
 
 
-def test_the_description_in_the_reference_is_that_of_the_counter():
+def test_the_description_in_the_reference_matches_the_counter_service():
     described = json.loads(Counter.describe(1, documented=False))
     del described["operations"]["add"]
     assert json.dumps(described, separators=(",", ":")) in (DOCS / "reference" / "typed-encoding.md").read_text()
@@ -74,7 +74,7 @@ def liars(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("liars")
-def test_every_way_to_write_a_behaviour_is_understood():
+def test_every_behaviour_example_in_the_reference_parses():
     (examples,) = re.findall(
         r"^```text\n(.*?)^```$", (DOCS / "reference" / "behaviours.md").read_text(), re.MULTILINE | re.DOTALL
     )
@@ -84,7 +84,7 @@ def test_every_way_to_write_a_behaviour_is_understood():
 
 @pytest.mark.usefixtures("liars")
 @pytest.mark.parametrize("page", [*sorted(DOCS.rglob("*.md")), DOCS.parent / "README.md"], ids=lambda page: page.name)
-def test_every_behaviour_in_a_command_of_the_documentation_is_understood(page):
+def test_every_behaviour_option_in_the_documentation_parses(page):
     for quoted, plain in re.findall(r"--behaviour (?:'([^']*)'|([^\s'`]+))", page.read_text()):
         replica, _, behaviour = (quoted or plain).partition("=")
         assert replica.isdecimal()
@@ -92,7 +92,7 @@ def test_every_behaviour_in_a_command_of_the_documentation_is_understood(page):
 
 
 @pytest.mark.usefixtures("liars")
-def test_a_behaviour_of_ones_own_runs_in_the_simulator():
+def test_a_custom_behaviour_runs_in_the_simulator():
     held = scenario(1, n=4, byzantine=((0, "liars:OneCommit(to=2)"),), loss=0.05)
     assert held.accepted > 0
     assert held.accused == ()

@@ -16,18 +16,18 @@ def refusal(harness: ServiceHarness, operation: bytes, *, client: str = "alice")
     return caught.value.code
 
 
-def test_a_counter_adds_what_each_operation_names() -> None:
+def test_each_named_counter_keeps_its_own_total() -> None:
     counter = ServiceHarness(Counter()).service(Counter)
     assert [counter.add("a", 2), counter.add("a", 40), counter.add("b"), counter.total("a")] == [2, 42, 1, 42]
 
 
-def test_a_held_lock_is_had_by_nobody_else() -> None:
+def test_a_held_lock_cannot_be_acquired_by_another_client() -> None:
     harness = ServiceHarness(Locks())
     assert harness.call(b"acquire disk 10") == b"1"
     assert refusal(harness, b"acquire disk 10", client="bob") == "held"
 
 
-def test_a_lock_expires_by_the_agreed_time_and_its_next_token_is_higher() -> None:
+def test_an_expired_lock_is_reacquired_with_a_higher_fencing_token() -> None:
     harness = ServiceHarness(Locks())
     first = harness.call(b"acquire disk 10")
     harness.time_ns += 11 * SECOND
@@ -53,7 +53,7 @@ def test_a_renewed_lock_is_held_longer_under_the_same_token() -> None:
     assert harness.call(b"holder disk") == token
 
 
-def test_a_guarded_resource_refuses_a_holder_that_slept_through_its_expiry() -> None:
+def test_a_guarded_resource_rejects_a_stale_fencing_token() -> None:
     harness = ServiceHarness(Locks())
     disk = Guarded()
     old = harness.call(b"acquire disk 10")

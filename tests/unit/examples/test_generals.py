@@ -3,7 +3,7 @@
 import generals
 
 
-def test_four_generals_hold_whatever_one_traitor_says() -> None:
+def test_four_generals_agree_despite_one_traitor() -> None:
     """IC1 and IC2, in every battle: each order, each traitor, each way to lie."""
     assert len(list(generals.battles(4))) == 40
     assert generals.holds(4)
@@ -20,12 +20,12 @@ def test_the_two_battles_of_the_dilemma_look_the_same_to_lieutenant_1() -> None:
     assert first.seen_by(1) == second.seen_by(1)
 
 
-def test_without_a_traitor_among_those_who_speak_the_order_is_obeyed() -> None:
+def test_the_order_of_a_loyal_commander_is_always_obeyed() -> None:
     loyal = [battle for battle in generals.battles(4) if battle.traitor != generals.COMMANDER]
     assert all(set(battle.obeyed.values()) == {battle.order} for battle in loyal)
 
 
-def test_the_program_tells_the_story_and_ends_well(capsys) -> None:
+def test_the_script_prints_its_conclusions_and_exits_successfully(capsys) -> None:
     assert generals.main() == 0
     told = capsys.readouterr().out
     assert "Of all 256 pairs of rules that the two lieutenants could follow, 0 hold." in told

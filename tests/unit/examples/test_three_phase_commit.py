@@ -3,7 +3,7 @@
 from three_phase_commit import ABORTED, BEGIN, COMMITTED, PREPARED, PROMISED, crashes, is_split, partitions
 
 
-def test_the_survivors_of_every_crash_finish_and_nobody_disagrees() -> None:
+def test_the_survivors_of_any_crash_reach_the_same_decision() -> None:
     ends = list(crashes())
     assert len(ends) == 17
     for end, alive in ends:
@@ -11,12 +11,12 @@ def test_the_survivors_of_every_crash_finish_and_nobody_disagrees() -> None:
         assert not is_split(end)
 
 
-def test_crashes_include_one_after_which_the_rest_commits_and_one_after_which_it_aborts() -> None:
+def test_a_coordinator_crash_can_end_in_either_commit_or_abort() -> None:
     outcomes = {end[2] for end, alive in crashes() if 0 not in alive}
     assert outcomes == {COMMITTED, ABORTED}
 
 
-def test_a_partition_before_everybody_knows_that_all_have_promised_splits_the_participants() -> None:
+def test_an_early_partition_makes_the_participants_disagree() -> None:
     split = [(parted, lonely) for parted, lonely, end in partitions() if is_split(end)]
     assert split == [
         (BEGIN, (0,)),

@@ -54,20 +54,20 @@ def call(client: bytes, number: int, *operations: bytes) -> Authenticated[Reques
 EXPENSIVE = call(HOG, 1, b"work")
 
 
-def test_a_small_request_of_another_tenant_is_executed_behind_expensive_requests() -> None:
+def test_expensive_requests_do_not_block_a_small_request_from_another_tenant() -> None:
     small = call(ADA, 1, b"a")
     executed = Replica().execute(EXPENSIVE, call(HOG, 2, b"work"), call(HOG, 3, b"a"), small)
     assert executed.requests == (EXPENSIVE, small)
     assert [outcome.request_digest for outcome in executed.outcomes] == [EXPENSIVE.digest, small.digest]
 
 
-def test_a_tenant_gets_as_many_requests_as_cost_one_small_request_together() -> None:
+def test_a_full_batch_allows_each_tenant_the_cost_of_one_small_request() -> None:
     requests = [call(ADA, number, b"a") for number in range(1, 30)]
     executed = Replica().execute(EXPENSIVE, *requests)
     assert executed.requests == (EXPENSIVE, *requests[: SMALL // declared(requests[0])])
 
 
-def test_requests_without_a_session_count_as_one_tenant_however_many_keys_they_have() -> None:
+def test_all_requests_without_a_session_count_as_one_tenant() -> None:
     made_up = [operation(1, client=bytes([value]) * 32) for value in range(10, 40)]
     small = call(ADA, 1, b"a")
     executed = Replica().execute(EXPENSIVE, *made_up, small)
@@ -75,7 +75,7 @@ def test_requests_without_a_session_count_as_one_tenant_however_many_keys_they_h
 
 
 @pytest.mark.parametrize("expensive", NOT_SMALL)
-def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(expensive: bytes) -> None:
+def test_an_unexpectedly_expensive_request_is_skipped_without_a_trace(expensive: bytes) -> None:
     """The writes are rolled back, no offset is consumed, and the request number is still unused."""
     tried, spared = Replica(), Replica()  # the second leaves a request out without trying it
     executed = tried.execute(EXPENSIVE, call(ADA, 1, expensive, b"a"), call(BOB, 1, b"b"))
@@ -87,29 +87,29 @@ def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(expensi
 
 
 @pytest.mark.parametrize("expensive", NOT_SMALL)
-def test_such_a_request_is_executed_at_the_head_of_the_next_batch(expensive: bytes) -> None:
+def test_a_skipped_request_is_executed_at_the_head_of_the_next_batch(expensive: bytes) -> None:
     replica = Replica()
     replica.execute(EXPENSIVE, call(ADA, 1, expensive))
     (outcome,) = replica.execute(call(ADA, 1, expensive)).outcomes
     assert isinstance(decode_result(outcome.results[0]), Ok)
 
 
-def test_such_a_request_makes_its_tenant_expensive() -> None:
+def test_a_skipped_request_is_still_charged_to_its_tenant() -> None:
     executed = Replica().execute(EXPENSIVE, call(ADA, 1, b"work"))
     assert dict(executed.surpluses)[symbolic_name(ADA)] >= SMALL
 
 
-def test_the_operations_before_one_that_proves_not_small_keep_their_results() -> None:
+def test_operations_before_an_unexpectedly_expensive_operation_keep_their_results() -> None:
     executed = Replica().execute(EXPENSIVE, call(ADA, 1, b"a", b"work", b"b"))
     assert [decode_result(result) for result in executed.outcomes[1].results] == [Ok(b"2")]
 
 
 @pytest.mark.parametrize("first", [b"work", bytes(100_000)], ids=["proves not small", "declares not small"])
-def test_a_later_request_does_not_overtake_a_request_of_its_tenant_that_is_left_out(first: bytes) -> None:
+def test_a_request_cannot_overtake_a_skipped_request_of_the_same_tenant(first: bytes) -> None:
     assert Replica().execute(EXPENSIVE, call(ADA, 1, first), call(ADA, 2, b"a")).requests == (EXPENSIVE,)
 
 
-def test_a_replay_is_no_surplus() -> None:
+def test_a_replayed_request_is_not_charged_again() -> None:
     """Otherwise a faulty primary could order an old request again to make a correct tenant seem expensive."""
     replica, request = Replica(), call(ADA, 1, b"long result")
     first, again = replica.execute(request), replica.execute(request)
@@ -136,6 +136,6 @@ def test_a_checkpoint_writes_only_the_cached_results_that_are_recent(monkeypatch
     assert 0 < sum(written) // SMALL <= 4
 
 
-def test_when_cached_results_are_written_does_not_depend_on_questions_for_the_root() -> None:
+def test_computing_the_root_between_batches_does_not_change_the_checkpoint() -> None:
     first, second = (after_long_results(asks_for_roots=asks).executor.checkpoint() for asks in (False, True))
     assert first == second

@@ -60,12 +60,12 @@ def rung_at(executor: BatchExecutor) -> bytes:
     return executor.state.reads.query(Diary.rung_at.encode(), client=bytes(32), client_name="alice")[1:]
 
 
-def test_the_date_counts_an_outage_and_never_steps_back():
+def test_the_date_includes_outages_and_never_goes_backwards():
     executor = started()
     assert [told(wall_s, executor) for wall_s in (3600, 3570, 3601)] == [b"3600", b"3600", b"3601"]
 
 
-def test_a_replica_that_adopts_a_state_knows_the_greatest_time_of_an_earlier_batch():
+def test_the_date_does_not_go_backwards_after_a_state_transfer():
     executor, other = started(), started()
     told(60, executor)
     told(30, executor)
@@ -89,7 +89,7 @@ def test_version_1_of_execution_has_no_date():
     assert told(60, started(state)) == "internal"
 
 
-def test_a_timer_is_due_when_the_wall_clock_reaches_its_date_however_far_the_agreed_clock_is_behind():
+def test_a_date_timer_fires_even_if_the_agreed_clock_lags():
     executor = started()
     told(0, executor, Diary.remind.encode(moment_at(BEGIN_NS + 600 * SECOND)))
     assert [executor.due_ns_at(lead_s * SECOND) for lead_s in (0, 590)] == [BEGIN_NS + s * SECOND for s in (600, 10)]
@@ -100,14 +100,14 @@ def test_a_timer_is_due_when_the_wall_clock_reaches_its_date_however_far_the_agr
     assert rung_at(executor) == b"600"
 
 
-def test_a_timer_for_a_past_date_runs_in_the_next_batch_although_the_date_stands_still():
+def test_a_timer_for_a_past_date_fires_in_the_next_batch():
     executor = started()
     told(30, executor, Diary.remind.encode(moment_at(0)))
     told(0, executor)
     assert rung_at(executor) == b"30"
 
 
-def test_a_restore_undoes_a_wrong_step_of_the_date():
+def test_a_restore_undoes_an_erroneous_jump_of_the_date():
     executor = started()
     told(365 * 86_400, executor)
     told(60, executor)

@@ -66,19 +66,19 @@ def below(frames: int, function: Callable[[], Any]) -> Any:
 
 
 @pytest.mark.parametrize("kind", [b"calls", b"json"])
-def test_the_boundary_does_not_depend_on_the_depth_of_the_caller(kind: bytes) -> None:
+def test_the_recursion_limit_does_not_depend_on_the_stack_of_the_caller(kind: bytes) -> None:
     state = ReplicatedState(Nested())
     found = {below(frames, lambda: boundary(kind, lambda each: apply(state, each))) for frames in (0, 1, 700)}
     assert len(found) == 1
 
 
-def test_a_service_gets_nearly_the_promised_depth_and_no_more() -> None:
+def test_a_service_can_recurse_almost_to_the_depth_limit_but_no_further() -> None:
     assert (
         CALL_DEPTH_MAX - 10 < boundary(b"calls", lambda each: apply(ReplicatedState(Nested()), each)) <= CALL_DEPTH_MAX
     )
 
 
-def test_the_boundary_is_the_same_whether_the_store_has_to_load_its_blocks_or_not() -> None:
+def test_the_recursion_limit_is_the_same_with_a_cold_or_warm_cache() -> None:
     warm = ReplicatedState(Nested())
     apply(warm, b"fill")
     warm.checkpoints.take(1)
@@ -96,7 +96,7 @@ def test_the_boundary_is_the_same_whether_the_store_has_to_load_its_blocks_or_no
 
 
 @pytest.mark.parametrize("kind", [b"calls", b"json"])
-def test_dry_run_execution_and_replay_agree_on_both_sides_of_the_boundary(kind: bytes) -> None:
+def test_dry_run_execution_and_replay_agree_at_the_recursion_limit(kind: bytes) -> None:
     least = boundary(kind, lambda each: apply(ReplicatedState(Nested()), each))
     stage = Stage(n=4, me=1, service=Nested())
     stage.order(1, register())
@@ -113,7 +113,7 @@ def test_dry_run_execution_and_replay_agree_on_both_sides_of_the_boundary(kind: 
     assert stage.replica.state_root == root
 
 
-def test_a_refusal_undoes_the_writes_and_leaves_the_interpreters_limit_as_it_was() -> None:
+def test_excessive_recursion_rolls_back_and_restores_the_python_recursion_limit() -> None:
     state, limit = ReplicatedState(Nested()), sys.getrecursionlimit()
     assert is_refused(apply(state, b"calls 100000"))
     assert (state.reads.store_bytes, sys.getrecursionlimit()) == (0, limit)

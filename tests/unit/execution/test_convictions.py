@@ -33,7 +33,7 @@ def proof(stage: Stage, accused: int = 3, seq: int = 7) -> Evidence:
     return Evidence(first, second)
 
 
-def test_evidence_that_is_executed_convicts_in_the_hashed_state(backup: Stage) -> None:
+def test_executing_evidence_records_a_conviction_in_the_replicated_state(backup: Stage) -> None:
     before = backup.replica.state_root
     happened = backup.order(1, evidence=(proof(backup),))
     assert [(e.accused, e.seq) for e in happened if isinstance(e, Convicted)] == [(3, 1)]
@@ -43,19 +43,19 @@ def test_evidence_that_is_executed_convicts_in_the_hashed_state(backup: Stage) -
     assert before != backup.replica.state_root != other.replica.state_root
 
 
-def test_a_replica_learns_a_proof_from_the_batch_that_records_it(backup: Stage) -> None:
+def test_a_replica_learns_of_evidence_from_a_proposed_batch(backup: Stage) -> None:
     happened = backup.receive(0, backup.proposal(seq=1, batch=Batch(backup.now.wall_ns, (), (proof(backup),))))
     assert [e.evidence.accused for e in happened if isinstance(e, EvidenceFound)] == [3]
 
 
-def test_the_digest_binds_the_evidence(backup: Stage) -> None:
+def test_the_batch_digest_covers_the_evidence(backup: Stage) -> None:
     one, other = Batch(1, (), (proof(backup),)), Batch(1, (), (proof(backup, seq=8),))
     assert len({one.digest, other.digest, Batch(1, ()).digest}) == 3
     stripped = Proposal(backup.header(view=0, seq=1, digest=one.digest), other)
     assert rejections(backup.receive(0, stripped)) == ["digest does not match"]
 
 
-def test_more_evidence_than_fits_a_batch_is_refused(backup: Stage) -> None:
+def test_a_batch_with_too_much_evidence_is_rejected(backup: Stage) -> None:
     proofs = tuple(proof(backup, accused) for accused in (2, 3))
     assert len(proofs) > EVIDENCE_IN_BATCH_MAX
     assert rejections(backup.receive(0, backup.proposal(seq=1, batch=Batch(backup.now.wall_ns, (), proofs)))) == [
@@ -71,7 +71,7 @@ def test_a_second_proof_against_a_replica_changes_nothing() -> None:
     assert (application.root(), list(convictions.items())) == (root, [(3, 5)])
 
 
-def test_a_replica_that_transfers_the_state_learns_who_is_convicted() -> None:
+def test_convictions_are_reloaded_from_the_replicated_state() -> None:
     stage, application, learnt = Stage(n=4, me=1), ReplicatedState(KeyValue()), Convictions()
     Convictions().record(proof(stage), seq=5, records=application.records)
     learnt.load(application.records)
@@ -88,7 +88,7 @@ def test_a_replica_that_transfers_the_state_learns_who_is_convicted() -> None:
     ],
     ids=["all stay", "replaced", "in a convicted replica's place", "in another place"],
 )
-def test_a_conviction_follows_its_replica_into_the_next_epoch_and_not_its_number(previous, expected) -> None:
+def test_a_conviction_follows_its_replica_when_replicas_are_renumbered(previous, expected) -> None:
     stage, records, convictions, loaded = (
         Stage(n=5, me=0),
         ReplicatedState(KeyValue()).records,
@@ -116,7 +116,7 @@ def test_a_replica_that_starts_from_a_snapshot_knows_who_is_convicted() -> None:
     assert restarted.convictions == {3: 5}
 
 
-def test_a_primary_puts_a_proof_on_record_at_once_and_only_once() -> None:
+def test_a_primary_proposes_evidence_immediately_and_only_once() -> None:
     primary = Stage(n=4, me=0, is_first_batch_alone=False)
     (alone,) = sent(primary.receive(2, proof(primary)), Proposal)
     assert [e.accused for e in alone.batch.evidence] == [3]
@@ -124,7 +124,7 @@ def test_a_primary_puts_a_proof_on_record_at_once_and_only_once() -> None:
     assert (len(following.batch.requests), following.batch.evidence) == (1, ())
 
 
-def test_evidence_re_proposed_in_a_new_view_keeps_its_place(backup: Stage) -> None:
+def test_evidence_carried_into_a_new_view_is_not_proposed_twice(backup: Stage) -> None:
     """A new primary does not propose evidence that has already been proposed."""
     batch = Batch(backup.now.wall_ns, (), (proof(backup),))
     backup.receive(0, backup.proposal(seq=1, batch=batch))
@@ -142,7 +142,7 @@ def test_evidence_re_proposed_in_a_new_view_keeps_its_place(backup: Stage) -> No
     assert NULL_DIGEST not in [p.batch.digest for p in sent(happened, Proposal)]
 
 
-def test_a_forged_view_change_beside_a_true_one_convicts_nobody(backup: Stage) -> None:
+def test_a_genuine_and_a_forged_view_change_are_not_evidence_of_equivocation(backup: Stage) -> None:
     """The backups would reject any batch containing such evidence, so a primary that proposed it would be stuck."""
     true = backup.prepared(view=0, seq=1, digest=b"d" * 32)
     forged = PreparedCertificate(true.header, (true.prepares[0],) * len(true.prepares))
@@ -152,7 +152,7 @@ def test_a_forged_view_change_beside_a_true_one_convicts_nobody(backup: Stage) -
     assert backup.replica.evidence == []
 
 
-def test_a_primary_that_crashed_before_it_had_a_re_proposed_batch_puts_nothing_on_record() -> None:
+def test_a_restarted_primary_proposes_no_evidence_while_a_reproposed_batch_is_missing() -> None:
     """The missing batch may contain the same evidence, and backups that executed it would reject a duplicate."""
     stage = Stage(n=4, me=1, is_first_batch_alone=False)
     batch = stage.batch()

@@ -64,7 +64,7 @@ KEEP = kv.Put(b"large", b"", keep_value=True)
     ],
     ids=["put", "keep_value", "keep_value beside a large delete", "ordered read"],
 )
-def test_a_request_that_stores_a_large_value_adds_it(costly, bench):
+def test_storing_a_large_value_adds_its_size_to_the_disk_cost(costly, bench):
     assert [each.added() for each in bench.run(costly)] == [pytest.approx(LARGE, rel=0.01)] * 2
 
 
@@ -81,16 +81,16 @@ def test_a_request_that_stores_a_large_value_adds_it(costly, bench):
         [kv.encode_get(b"k1")],
     ],
 )
-def test_deletes_renewals_and_compactions_add_next_to_nothing(harmless, bench):
+def test_deletes_renewals_and_compactions_have_almost_no_disk_cost(harmless, bench):
     assert all(each.tenant is not None and each.added() < 10 for each in bench.run(*harmless))
 
 
-def test_a_key_that_is_renamed_earns_no_credit(bench):
+def test_renaming_a_key_earns_no_disk_credit(bench):
     rename = kv.encode_txn([], [kv.Delete(b"other"), kv.Put(b"third", b"")])
     assert all(each.added() > 300 for each in bench.run(rename))
 
 
-def test_an_operation_that_is_undone_earns_no_credit(bench):
+def test_a_rolled_back_operation_earns_no_disk_credit(bench):
     undone = kv.encode_txn([], [kv.DeleteRange(), kv.Range(revision=1 << 40)])
     assert [each.credit for each in bench.run(undone)] == [0, 0]
 
@@ -105,7 +105,7 @@ class Rewriter(StateMachine):
 
 
 @pytest.mark.parametrize("size", [400, 2000])
-def test_records_that_any_service_writes_anew_count_as_written_until_the_checkpoint(size):
+def test_overwritten_records_count_as_transient_disk_usage_until_the_checkpoint(size):
     bench = Bench(Rewriter())
     bench.run(b"a" * size)
     bench.executor.checkpoint()
@@ -115,7 +115,7 @@ def test_records_that_any_service_writes_anew_count_as_written_until_the_checkpo
     assert bench.executor.transient_bytes == 0
 
 
-def test_events_count():
+def test_emitted_events_add_to_the_disk_cost():
     class Emitter(StateMachine):
         def apply(self, ctx: Context, operation: bytes) -> bytes:
             ctx.emit(b"topic", bytes(20_000))
@@ -125,17 +125,17 @@ def test_events_count():
 
 
 @pytest.mark.parametrize("is_administrator", [True, False])
-def test_only_an_administrators_admin_command_counts_for_no_tenant(is_administrator):
+def test_admin_commands_are_charged_to_a_tenant_unless_an_administrator_sends_them(is_administrator):
     disk_costs = Bench(kv.KeyValue(), is_administrator=is_administrator).run(b"x", kind=RequestKind.REVOKE)
     assert [(each.tenant is None, each.added()) for each in disk_costs] == [(is_administrator, 0)] * 2
 
 
-def test_the_credit_for_deleted_keys_pays_for_no_large_value(bench):
+def test_deleting_keys_does_not_offset_the_disk_cost_of_a_large_value(bench):
     txn = kv.encode_txn([], [kv.DeleteRange(b"k", b"l"), kv.Put(b"large", bytes(LARGE))])
     assert [each.credit for each in bench.run(txn)] == [0, 0]
 
 
-def test_a_dry_run_does_not_look_at_every_written_key_for_each_range():
+def test_range_usage_in_a_dry_run_does_not_scan_all_written_keys():
     """With 1,000 puts before 14,000 empty ranges, the dry run used to take twelve times as long as execution."""
     comparisons = 0
 

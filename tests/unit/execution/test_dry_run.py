@@ -90,7 +90,7 @@ def singly(*operations: bytes) -> list[tuple[int, bool, list[bytes]]]:
 @example([(0, [(2, True, [PUT]), (-1, False, [PUT])])], (), {})
 @example([(0, [(9, False, [PUT])])], (), {})
 @example([(0, singly(EXPENSIVE, PUT))], (), {})
-def test_a_dry_run_tells_the_first_outcomes_and_changes_nothing(batches, rules, limits):
+def test_a_dry_run_predicts_the_first_outcomes_and_changes_nothing(batches, rules, limits):
     running_dry, plain = executor_with(rules, **limits), executor_with(rules, **limits)
     number, time_ns = 0, BEGIN_NS
     for pause_s, drawn in batches:
@@ -132,7 +132,7 @@ def test_a_query_in_a_dry_run_sees_the_writes_before_it():
     assert predicted == executor.execute(batch).outcomes
 
 
-def test_a_dry_run_ends_before_a_result_that_fits_no_early_reply():
+def test_a_dry_run_stops_at_results_too_large_for_an_early_reply():
     assert predicted_count(LARGE, kv.encode_get(b"a"), PUT) == 1
 
 
@@ -141,7 +141,7 @@ def test_a_dry_run_ends_before_an_expensive_operation():
 
 
 @pytest.mark.parametrize(("before_ns", "is_predicted"), [(1, True), (0, False)])
-def test_no_result_is_foretold_from_the_very_instant_in_which_a_key_expires(before_ns: int, is_predicted: bool) -> None:
+def test_a_dry_run_predicts_nothing_once_a_key_is_due_to_expire(before_ns: int, is_predicted: bool) -> None:
     """Otherwise an early reply would show a key that the execution finds expired."""
     executor = BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), ReplicatedState(kv.KeyValue()))
     executor.execute(Batch(BEGIN_NS, (register(), operation(1, kv.encode_put(b"a", b"1", 1)))))

@@ -39,7 +39,7 @@ def checkpoint(state: ReplicatedState):
     return state.checkpoints.snapshot_at(1)
 
 
-def test_each_event_has_a_offset_that_no_other_event_or_operation_has():
+def test_every_event_has_a_unique_offset():
     harness = ServiceHarness(Emitter())
     assert [harness.call(each) for each in (b"emit a=1 b=2 a=3", b"emit", b"emit a=4")] == [b"1", b"4", b"5"]
     assert harness.subscribe(b"a") == [(1, b"a", b"1"), (3, b"a", b"3"), (5, b"a", b"4")]
@@ -65,13 +65,13 @@ def test_the_events_of_an_operation_that_fails_are_rolled_back(operation):
     assert harness.subscribe() == [(2, b"a", b"next")]
 
 
-def test_an_operation_that_is_undone_for_a_later_batch_emits_nothing():
+def test_an_operation_deferred_to_a_later_batch_emits_no_events():
     state = ReplicatedState(Emitter())
     undone = state.apply_all([b"emit a"], client=b"", client_name="ada", seq=1, time_ns=1, budget=1, work_max=1)
     assert (undone[0], ask(state)) == ([], ((), 1))
 
 
-def test_operations_that_emit_together_are_executed_one_by_one():
+def test_bulk_operations_that_emit_events_are_executed_one_by_one():
     class Hasty(Emitter):
         def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
             return [self.apply(ctx, operation) for operation in operations[start:]]
@@ -81,7 +81,7 @@ def test_operations_that_emit_together_are_executed_one_by_one():
     assert ask(state) == (((1, b"a", b"1"), (2, b"a", b"2"), (3, b"a", b"3")), 4)
 
 
-def test_a_dry_run_has_the_results_of_the_execution_and_leaves_no_event():
+def test_a_dry_run_predicts_the_results_without_storing_events():
     state = ReplicatedState(Emitter(TWO_EVENTS))
     root, operations = state.root(), (b"emit a b", b"emit", b"emit c")
     early = run(state.operations.scratch(), *operations)
@@ -90,14 +90,14 @@ def test_a_dry_run_has_the_results_of_the_execution_and_leaves_no_event():
     assert b"events_full" in early[2]
 
 
-def test_events_are_under_the_root():
+def test_events_are_covered_by_the_state_root():
     states = [ReplicatedState(Emitter()) for _ in range(2)]
     run(states[0], b"emit a=1")
     run(states[1], b"emit a=2")
     assert states[0].checkpoints.take(1) != states[1].checkpoints.take(1)
 
 
-def test_a_replica_that_adopts_a_state_has_its_events_and_removes_them_at_the_same_time():
+def test_events_and_their_expiry_survive_a_state_transfer():
     state, other = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
     other.checkpoints.restore(1, checkpoint(state).export())
@@ -107,7 +107,7 @@ def test_a_replica_that_adopts_a_state_has_its_events_and_removes_them_at_the_sa
     assert (ask(other), other.checkpoints.take(2)) == (3, state.checkpoints.take(2))
 
 
-def test_a_restored_cluster_has_the_events_of_the_backup_and_tells_a_subscriber_that_was_ahead():
+def test_a_restore_keeps_events_and_notifies_subscribers_ahead_of_the_backup():
     state, restored = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
     restored.checkpoints.restore(0, restored_state(checkpoint(state), now_ns=1_800_000_000 * SECOND).export())
@@ -118,7 +118,7 @@ def test_a_restored_cluster_has_the_events_of_the_backup_and_tells_a_subscriber_
     assert ask(restored, 4) == first
 
 
-def test_an_event_stays_for_the_retention_and_a_later_subscriber_learns_where_to_resume():
+def test_events_expire_and_a_late_subscriber_learns_where_to_resume():
     harness = ServiceHarness(Emitter())
     harness.call(b"emit a=old")
     harness.wait(KEPT_S - 1)
@@ -130,7 +130,7 @@ def test_an_event_stays_for_the_retention_and_a_later_subscriber_learns_where_to
     assert (late.value.offset, data(harness, since=2)) == (2, [b"new"])
 
 
-def test_a_tenant_that_holds_too_much_is_refused_for_a_while_and_pushes_out_nothing():
+def test_a_tenant_over_its_event_limit_is_refused_without_evicting_events():
     harness = ServiceHarness(Emitter(TWO_EVENTS))
     harness.call(b"emit a=1", client="south/bob")
     harness.call(b"emit a=2 a=3", client="north/alice")
@@ -142,7 +142,7 @@ def test_a_tenant_that_holds_too_much_is_refused_for_a_while_and_pushes_out_noth
     harness.call(b"emit a a", client="north/alice")
 
 
-def test_operators_learn_of_a_tenant_that_holds_more_than_half():
+def test_a_tenant_above_half_of_its_event_limit_is_reported():
     state = ReplicatedState(Emitter(TWO_EVENTS))
     run(state, b"emit a")
     assert state.reads.nearly_full == []
@@ -163,7 +163,7 @@ def test_many_events_are_read_and_removed_in_steps_until_nothing_is_left():
     assert state.timers.due_ns is None
 
 
-def test_a_timer_emits_when_it_is_due_on_the_account_of_the_tenant_that_it_names():
+def test_events_from_a_timer_are_charged_to_the_specified_tenant():
     harness = ServiceHarness(Emitter(TWO_EVENTS))
     harness.call(b"remind 5")
     due_ns = harness.time_ns + 5 * SECOND
@@ -183,7 +183,7 @@ def test_by_default_no_client_may_subscribe_once_access_control_is_enabled():
 
 
 @pytest.mark.parametrize("question", [b"", bytes(15), bytes(17 + TOPIC_BYTES_MAX)])
-def test_a_malformed_question_is_refused(question):
+def test_a_malformed_subscription_is_rejected(question):
     result = decode_result(ReplicatedState(Emitter()).reads.poll_events(question, client=b"", client_name="ada").answer)
     assert isinstance(result, NotOk)
     assert result.code == "bad_subscription"

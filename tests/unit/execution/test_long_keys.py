@@ -75,7 +75,7 @@ ALL_OVER = {
 
 
 @pytest.mark.parametrize("name", ALL_OVER)
-def test_an_operation_loads_no_more_bytes_of_nodes_than_its_work_pays_for(name, long, monkeypatch):
+def test_the_work_charged_for_an_operation_covers_the_nodes_it_loads(name, long, monkeypatch):
     loaded: list[bytes] = []
     read = Blocks.read
 
@@ -89,7 +89,7 @@ def test_an_operation_loads_no_more_bytes_of_nodes_than_its_work_pays_for(name, 
 
 
 @pytest.mark.parametrize("name", ALL_OVER)
-def test_short_keys_are_more_work_among_long_keys(name, short, long):
+def test_operations_on_short_keys_cost_more_when_neighbouring_keys_are_long(name, short, long):
     assert long.work([ALL_OVER[name]], "m") > short.work([ALL_OVER[name]], "m") + 200 * 2000
 
 
@@ -102,13 +102,13 @@ def test_queries_among_long_keys_use_up_their_budget_sooner(short, long):
     assert answered[1] < 100
 
 
-def test_a_tree_that_stays_high_without_its_long_keys_is_still_more_work(short, long, monkeypatch):
+def test_a_tall_tree_costs_more_work_even_without_long_keys(short, long, monkeypatch):
     monkeypatch.setattr(working_tree, "EVEN_LONG_KEYS_MAX", 1 << 30)
     monkeypatch.setattr(working_tree, "EVEN_HEIGHT_MAX", 2)
     assert long.work([ALL_OVER["get"]], "m") > 1.5 * short.work([ALL_OVER["get"]], "m")
 
 
-def test_the_work_depends_on_no_cache_no_hashing_no_query_and_no_restart():
+def test_work_is_independent_of_caching_hashing_queries_and_restarts():
     running = filled(3990)
     running.state.checkpoints.take(running.seq)
     other, chance = restarted(running), random.Random(2)
@@ -124,7 +124,7 @@ def test_the_work_depends_on_no_cache_no_hashing_no_query_and_no_restart():
     assert running.state.root() == other.state.root()
 
 
-def test_a_batch_pays_again_for_the_nodes_that_have_left_the_memory(long, monkeypatch):
+def test_a_batch_is_charged_again_for_nodes_evicted_from_memory(long, monkeypatch):
     def repeated(client: Client) -> int:
         client.batch([ALL_OVER["get"]])
         return client.request([ALL_OVER["get"]])[1]
@@ -135,7 +135,7 @@ def test_a_batch_pays_again_for_the_nodes_that_have_left_the_memory(long, monkey
     assert repeated(long) > 1.5 * remembered
 
 
-def test_a_dry_run_among_long_keys_is_exact_up_to_the_first_write(long):
+def test_a_dry_run_with_long_keys_is_exact_until_the_first_write(long):
     def run(state: ReplicatedState, operation: bytes) -> tuple[list[bytes], int]:
         seq = long.seq + 1
         return state.apply_all([operation], client=b"", client_name="a", seq=seq, time_ns=long.time_ns, budget=1)
@@ -160,16 +160,16 @@ NEIGHBOUR = group(3) + b"\1"
         kv.encode_delete(group(3) + bytes(3991)),
     ],
 )
-def test_an_ordinary_operation_next_to_long_keys_is_small(operation, long):
+def test_an_ordinary_operation_next_to_long_keys_stays_cheap(operation, long):
     assert long.work([operation]) < SMALL // 2
 
 
-def test_many_writes_next_to_long_keys_pay_for_the_large_nodes_once(short, long):
+def test_repeated_writes_are_charged_only_once_for_the_same_large_nodes(short, long):
     writes = [kv.encode_cas(NEIGHBOUR + b"%d" % number, None, b"v") for number in range(100)]
     assert long.work(writes) - short.work(writes) < len(writes) * 5 * RULES[NEWEST].prices.paid_path
 
 
-def test_the_largest_transaction_of_etcd_succeeds_all_over_long_keys(long):
+def test_the_largest_etcd_transaction_succeeds_among_long_keys(long):
     keys = [group(number) for number in range(128)]
     puts = [kv.Put(key, bytes(1000), lease=LEASE) for key in keys]
     assert isinstance(long.call(kv.encode_txn([kv.Compare.absent(key) for key in keys], puts)), Ok)

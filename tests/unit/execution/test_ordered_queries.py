@@ -63,7 +63,7 @@ def told(executor: BatchExecutor, *requests: Authenticated[Request]) -> list[byt
     return [result.value if isinstance(result, Ok) else result.code for result in results]
 
 
-def test_a_service_without_queries_refuses_an_ordered_query_which_uses_up_no_offset():
+def test_an_unsupported_ordered_query_is_refused_without_consuming_an_offset():
     assert told(executor_of(WithoutQueries()), query(1, b"5"), operation(2, b"5")) == ["no_queries", b"1"]
 
 
@@ -79,7 +79,7 @@ def test_the_context_of_an_ordered_query_has_no_way_to_write(attempt):
     assert told(executor_of(Evaluating()), query(1, attempt)) == ["internal"]
 
 
-def test_an_ordered_query_sees_the_writes_of_its_batch_and_gets_no_early_reply():
+def test_ordered_queries_see_writes_in_their_batch_and_get_no_early_reply():
     executor = executor_of(kv.KeyValue())
     get, others = kv.encode_get(b"a"), (kv.encode_status(), kv.encode_events(1))
     ordered = batch(operation(1, kv.encode_put(b"a", b"new")), query(2, get), query(3, *others), operation(4, *others))
@@ -118,7 +118,7 @@ def test_under_version_1_writes_that_are_sent_as_queries_are_refused_too(count):
     assert told(executor, query(2, kv.encode_get(b"a"))) == [b"\xc0"]
 
 
-def test_under_version_1_a_query_that_runs_out_of_memory_stops_the_replica_because_its_result_is_part_of_the_state():
+def test_running_out_of_memory_in_a_version_1_query_stops_the_replica():
     executor = executor_of(Evaluating())
     executor.state.in_force.use_versions(FIRST)
     with pytest.raises(MemoryError):
@@ -148,7 +148,7 @@ FEEL, COUNT = Moody.feel.encode(), Moody.count.encode()
 
 
 @pytest.mark.parametrize("ask", [query, operation], ids=["as a query", "as a call"])
-def test_neither_the_result_nor_the_cost_of_a_query_enters_the_state_or_the_journal(ask):
+def test_query_results_and_costs_affect_neither_the_state_nor_the_journal(ask):
     executors = [executor_of(Moody(mood)) for mood in (-1, 1, 2, 1_000_000)]
     ordered = batch(ask(1, FEEL, FEEL), ask(2, FEEL), operation(3, COUNT, FEEL, COUNT), operation(4, FEEL, COUNT))
     executed = [executor.execute(ordered) for executor in executors]
@@ -156,13 +156,13 @@ def test_neither_the_result_nor_the_cost_of_a_query_enters_the_state_or_the_jour
     assert len({each.outcomes for each in executed}) == len({executor.checkpoint() for executor in executors}) == 1
 
 
-def test_a_request_ends_where_calls_and_queries_alternate():
+def test_a_request_stops_at_the_first_switch_between_calls_and_queries():
     executor = executor_of(Moody(1))
     assert told(executor, operation(1, COUNT, COUNT, FEEL, COUNT)) == [b"1", b"2"]
     assert told(executor, operation(2, FEEL, FEEL, COUNT)) == [b'"x"', b'"x"']
 
 
-def test_the_queries_of_a_batch_take_a_bounded_time_and_a_small_one_is_still_answered():
+def test_the_query_budget_of_a_batch_is_bounded_but_admits_other_tenants():
     executor = executor_of(Evaluating())
     expensive = b"ctx.store.charge(%d)" % (OPERATION_WORK_MAX - 1000)
     executed = executor.execute(batch(*[query(number, expensive) for number in range(1, 9)]))
@@ -174,13 +174,13 @@ def test_the_queries_of_a_batch_take_a_bounded_time_and_a_small_one_is_still_ans
     assert (budget.admits("north/"), budget.admits("south/")) == (False, True)
 
 
-def test_an_answer_is_repeated_only_a_few_times_so_that_a_client_stops_asking_replicas_that_differ():
+def test_a_query_result_is_resent_only_a_limited_number_of_times():
     executor, asked = executor_of(Moody(1)), query(1, FEEL)
     executor.execute(batch(asked))
     repeated = [executor.last_reply(asked).results for _ in range(10)]
     assert (repeated[0], repeated[-1]) == ((b'\0"x"',), ())
 
 
-def test_a_no_op_uses_up_its_number_and_reaches_no_service():
+def test_a_no_op_consumes_its_request_number_without_calling_the_service():
     executor = executor_of(WithoutQueries())
     assert told(executor, operation(1, b"", kind=RequestKind.NO_OP), operation(1), operation(2)) == [b"", b"", b"1"]

@@ -7,7 +7,7 @@ from bft.protocol.parameters import SECOND
 from tests.golden.executions.script import DOMAIN, KEYS, START_NS, Script
 
 
-def test_an_outcome_has_the_sessions_name_and_keeps_the_time_of_its_batch() -> None:
+def test_an_outcome_keeps_the_client_name_and_the_original_batch_time() -> None:
     script = Script(kv.KeyValue(), version=1)
     script.batch("a session opens", script.register("ada"))
     request = KeySigner(KEYS["ada"], DOMAIN).sign(script.call("ada", kv.encode_status()))

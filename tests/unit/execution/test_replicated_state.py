@@ -107,7 +107,7 @@ def test_an_operation_sees_its_client_and_the_time(bench):
     assert (ctx.client, ctx.client_name, ctx.seq, ctx.time_ns) == (CLIENT, "ada", 9, 1234)
 
 
-def test_the_offset_counts_operations_in_their_order(bench):
+def test_the_offset_increases_by_one_with_each_operation(bench):
     for seq in (3, 3, 7):
         bench.run(lambda ctx: b"", seq=seq)
     assert [ctx.offset for ctx in bench.service.contexts] == [1, 2, 3]
@@ -127,7 +127,7 @@ def test_a_query_cannot_write(bench, write):
     assert bench.state.root() == before
 
 
-def test_a_store_kept_beyond_its_operation_cannot_be_written(bench):
+def test_a_store_handle_cannot_be_written_after_its_operation_ends(bench):
     kept = []
 
     def keep(ctx):
@@ -154,7 +154,7 @@ def test_a_result_round_trips():
 
 
 @pytest.mark.parametrize("encoded", [b"", b"\x02", b"\x01", b"\x01\x00", b"\x01\x92\xa1a", b"\x01\x93\xa1a\xa1b\xa1c"])
-def test_bytes_that_are_no_result_do_not_decode(encoded):
+def test_decoding_a_malformed_result_raises_value_error(encoded):
     with pytest.raises(ValueError, match=r"not a valid encoded"):
         decode_result(encoded)
 
@@ -166,7 +166,7 @@ def test_an_application_error_reaches_the_client(bench):
     assert bench.run(refuse) == NotOk("broke", "no money")
 
 
-def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
+def test_an_error_message_with_invalid_unicode_still_reaches_the_client(bench):
     def refuse(ctx):
         raise ApplicationError("odd", "\ud800" * 300)
 
@@ -183,7 +183,7 @@ def test_an_error_code_is_short_printable_ascii(bench, code):
     assert "error code" in str(bugs[0])
 
 
-def test_a_bug_of_the_service_is_told_to_the_replica_and_leaves_no_word_of_python_in_the_state(bench):
+def test_a_service_bug_is_reported_locally_and_returned_as_a_generic_error(bench):
     """Results are replicated state, and which exception a mistake raises depends on Python's version."""
     bugs: list[BaseException] = []
     bench.state.calls.on_bug = bugs.append
@@ -200,7 +200,7 @@ class Panic(BaseException):
 
 
 @pytest.mark.parametrize("error", [Panic, SystemExit, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError])
-def test_whatever_a_service_raises_is_rolled_back_and_does_not_end_the_replica(bench, error):
+def test_even_a_base_exception_is_rolled_back_without_stopping_the_replica(bench, error):
     """argparse exits on invalid input. In an ordered request, that would stop every replica on every start."""
 
     def leave(ctx):
@@ -242,11 +242,11 @@ def with_method(name: str, method: Callable[..., Any]) -> ReplicatedState:
 
 
 @pytest.mark.parametrize("method", CALLS)
-def test_a_panic_in_any_method_of_a_service_stays_there(method):
+def test_a_panic_in_any_service_method_is_contained(method):
     CALLS[method](with_method(method, raising(Panic())))
 
 
-def test_a_due_time_that_is_no_number_is_a_bug_of_the_service_and_stops_no_replica():
+def test_a_non_numeric_due_time_is_reported_as_a_service_bug():
     state, bugs = with_method("due_ns", lambda _: b"soon"), list[BaseException]()
     state.calls.on_bug = bugs.append
     write(state)
@@ -254,12 +254,12 @@ def test_a_due_time_that_is_no_number_is_a_bug_of_the_service_and_stops_no_repli
 
 
 @pytest.mark.parametrize("method", CALLS)
-def test_damage_passes_through_any_method_of_a_service(method):
+def test_state_damage_propagates_through_every_service_method(method):
     with pytest.raises(StateDamage):
         CALLS[method](with_method(method, raising(StateDamage())))
 
 
-def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_something_else():
+def test_a_disk_failure_is_raised_even_if_the_service_swallows_it():
     def refuse(*_):
         with contextlib.suppress(StorageFailure):
             state._store.blocks.read(b"a block")
@@ -271,7 +271,7 @@ def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_some
         write(state)
 
 
-def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch):
+def test_a_key_is_not_provable_if_the_provable_hook_raises(bench, monkeypatch):
     """The key comes from a client, so invalid UTF-8 must not stop the replicas."""
     monkeypatch.setattr(bench.service, "provable", lambda key: key.decode().startswith("public/"))
     assert bench.state.reads.provable(b"public/a", client_name="ada")
@@ -279,7 +279,7 @@ def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch)
 
 
 @pytest.mark.parametrize("method", WRITES)
-def test_a_lack_of_memory_stops_the_replica(method):
+def test_running_out_of_memory_stops_the_replica(method):
     """The error cannot become a result, because other replicas may have had enough memory."""
     with pytest.raises(MemoryError):
         write(with_method(method, raising(MemoryError())))
@@ -299,7 +299,7 @@ def test_a_result_that_is_too_large_rolls_back(bench):
 
 
 @pytest.mark.parametrize("error", [ApplicationError("no"), ZeroDivisionError()])
-def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
+def test_an_operation_that_raises_is_fully_rolled_back(bench, error):
     for i in range(20):
         bench.put(b"key-%d" % i, b"old")
     before = content_at(bench.state, 0) if bench.state.checkpoints.take(0) else {}
@@ -321,14 +321,14 @@ def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
     assert {k: v for k, v in after.items() if k[:1] == b"a"} == {k: v for k, v in before.items() if k[:1] == b"a"}
 
 
-def test_a_refused_operation_counts_as_executed_on_every_replica(bench):
+def test_a_refused_operation_still_consumes_an_offset(bench):
     bench.run(lambda ctx: b"")
     bench.run(lambda ctx: ctx.store.put(b"", b"") or b"")
     bench.run(lambda ctx: b"")
     assert bench.service.contexts[-1].offset == 3
 
 
-def test_operations_that_fail_together_are_executed_one_by_one():
+def test_operations_are_retried_one_by_one_if_apply_many_fails():
     class Hasty(Scripted):
         def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
             ctx.store.put(b"half", b"done")
@@ -341,7 +341,7 @@ def test_operations_that_fail_together_are_executed_one_by_one():
     assert [decode_result(result) for result in results] == [Ok(b"1"), Ok(b"none"), Ok(b"3")]
 
 
-def test_a_request_whose_last_operation_cannot_go_with_the_others_does_not_cost_its_square():
+def test_a_failure_late_in_apply_many_does_not_cause_quadratic_work():
     """Otherwise one client could stall a cluster: 1,024 operations would be executed half a million times."""
 
     class Naive(Scripted):
@@ -384,11 +384,11 @@ def test_a_write_outside_the_limits_is_refused(bench, key, value, code):
     assert result.code == code
 
 
-def test_a_write_at_the_limits_is_taken(bench):
+def test_a_write_at_the_size_limits_is_accepted(bench):
     assert bench.put(bytes(STORE_KEY_BYTES_MAX), bytes(STORE_VALUE_BYTES_MAX)) == Ok(b"")
 
 
-def test_a_range_within_an_operation_that_fails_leaves_no_trace(bench):
+def test_a_range_scan_does_not_prevent_a_clean_rollback(bench):
     """The range adds pending writes to the index, and the rollback must remove them."""
     bench.put(b"a", b"1")
     bench.put(b"d", b"1")
@@ -428,7 +428,7 @@ def test_a_long_range_may_delete_the_keys_that_it_visits(bench):
     assert bench.run(clear) == Ok(b"200")
 
 
-def test_keys_that_come_and_go_are_not_remembered_when_nobody_asks_for_a_range(bench):
+def test_deleted_keys_leave_nothing_behind_in_memory_or_in_blocks(bench):
     for i in range(100):
         bench.put(b"%d" % i, b"v")
         bench.run(lambda ctx, i=i: b"%d" % ctx.store.delete(b"%d" % i))
@@ -442,7 +442,7 @@ def test_keys_that_come_and_go_are_not_remembered_when_nobody_asks_for_a_range(b
 
 
 @pytest.mark.parametrize("key", [b"secret", b"ssecret", b"s", b"\x00", b"\xffsecret", b"../ssecret"])
-def test_no_application_key_reaches_a_system_record(bench, key):
+def test_a_service_cannot_read_or_overwrite_system_records(bench, key):
     bench.state.records.put(SystemRecord.SESSION, b"of the framework", b"secret")
 
     def attack(ctx):
@@ -455,7 +455,7 @@ def test_no_application_key_reaches_a_system_record(bench, key):
     assert bench.state.records.get(SystemRecord.SESSION, b"secret") == b"of the framework"
 
 
-def test_an_unbounded_range_of_the_application_ends_before_the_system_records(bench):
+def test_an_unbounded_range_excludes_system_records(bench):
     bench.state.records.put(SystemRecord.SESSION, b"system", b"a")
     bench.put(b"\xff" * 64, b"application")
     assert bench.ask(lambda ctx: b"".join(v for _, v in ctx.store.range(reverse=True))) == Ok(b"application")
@@ -484,7 +484,7 @@ def test_a_checkpoint_stays_as_it_was_until_released(bench):
     assert bench.state.checkpoints.root_at(20) is not None
 
 
-def test_a_release_spares_the_checkpoints_to_keep(bench):
+def test_releasing_checkpoints_spares_those_marked_as_kept(bench):
     for seq in (10, 20, 30):
         bench.state.checkpoints.take(seq)
     bench.state.checkpoints.release_below(30, keep=frozenset({10}))
@@ -529,7 +529,7 @@ def test_a_snapshot_restores_the_same_state(bench):
     assert other.ask(lambda ctx: b"".join(k for k, _ in ctx.store.range(limit=2))) == Ok(b"key-0key-1")
 
 
-def test_a_snapshot_with_a_key_of_no_space_is_refused_and_changes_nothing(bench):
+def test_a_snapshot_with_an_unknown_key_space_is_rejected_without_effect(bench):
     bench.put(b"k", b"v")
     with pytest.raises(ValueError, match="no key space"):
         bench.state.checkpoints.restore(10, snapshot_of({b"zkey": b"v"}).export())
@@ -541,7 +541,7 @@ def test_a_snapshot_with_a_key_of_no_space_is_refused_and_changes_nothing(bench)
 
 
 @pytest.mark.parametrize("how", ["transfer", "snapshot"])
-def test_a_replica_that_adopted_a_state_goes_on_exactly_as_the_others(bench, how):
+def test_a_replica_executes_like_its_peers_after_adopting_their_state(bench, how):
     bench.put(b"k", b"v")
     bench.run(lambda ctx: b"", seq=5, time_ns=777)
     bench.state.checkpoints.take(10)
@@ -576,7 +576,7 @@ def test_an_incomplete_state_is_not_adopted(bench):
         late.state.fetch.finish_sync()
 
 
-def test_a_repair_names_and_mends_the_wrong_value(bench):
+def test_a_repair_reports_and_fixes_the_diverged_value(bench):
     diverged = Bench()
     for i in range(20):
         bench.put(b"%d" % i, b"v")
@@ -589,7 +589,7 @@ def test_a_repair_names_and_mends_the_wrong_value(bench):
     assert diverged.ask(lambda ctx: ctx.store.get(b"7")) == Ok(b"v")
 
 
-def test_a_repair_replaces_a_block_that_changed_before_its_checksum_was_made(bench):
+def test_a_repair_replaces_a_corrupt_block_that_has_a_valid_checksum(bench):
     diverged = Bench()
     bench.put(b"k", LONG)
     diverged.put(b"k", LONG)
@@ -604,7 +604,7 @@ def test_a_repair_replaces_a_block_that_changed_before_its_checksum_was_made(ben
 
 
 @pytest.mark.parametrize("way", ["run", "ask"])
-def test_damage_is_no_result_of_an_operation_or_a_query(bench, way):
+def test_storage_damage_is_raised_instead_of_returned_as_a_result(bench, way):
     bench.put(b"k", LONG)
     bench.state.checkpoints.take(10)
     bench.state.checkpoints.scrub()  # empties the caches
@@ -617,7 +617,7 @@ def test_damage_is_no_result_of_an_operation_or_a_query(bench, way):
         bench.state.calls.require_intact()
 
 
-def test_a_state_whose_changes_could_not_be_written_is_not_intact(bench, monkeypatch):
+def test_the_integrity_check_fails_after_a_failed_disk_write(bench, monkeypatch):
     def fail(*_: bytes) -> None:
         raise OSError("the disk failed")
 
@@ -629,7 +629,7 @@ def test_a_state_whose_changes_could_not_be_written_is_not_intact(bench, monkeyp
             call()
 
 
-def test_the_blocks_that_a_sync_has_received_are_no_garbage(bench):
+def test_garbage_collection_spares_blocks_received_by_a_running_state_transfer(bench):
     for i in range(300):
         bench.put(b"key-%d" % i, LONG)
     late = Bench()
@@ -646,7 +646,7 @@ def test_the_blocks_that_a_sync_has_received_are_no_garbage(bench):
     assert blocks_at(late.state, 10) == blocks_at(bench.state, 10)
 
 
-def test_no_checkpoint_of_a_state_under_repair_is_given_to_others(bench):
+def test_checkpoints_under_repair_are_not_served_to_peers(bench):
     for seq in (10, 20, 30):
         bench.put(b"%d" % seq, b"v")
         bench.state.checkpoints.take(seq)
@@ -654,7 +654,7 @@ def test_no_checkpoint_of_a_state_under_repair_is_given_to_others(bench):
     assert [bench.state.checkpoints.root_at(seq) is None for seq in (10, 20, 30)] == [False, True, True]
 
 
-def test_a_sync_that_gets_a_newer_target_adopts_that(bench):
+def test_a_state_transfer_can_switch_to_a_newer_checkpoint(bench):
     for i in range(100):
         bench.put(b"key-%d" % i, b"v")
     late = Bench()
@@ -722,7 +722,7 @@ def written_blocks(state: ReplicatedState, monkeypatch) -> list[bytes]:
     return written
 
 
-def test_few_large_values_do_not_all_wait_for_the_checkpoint(monkeypatch):
+def test_large_values_are_written_ahead_of_the_checkpoint(monkeypatch):
     """128 values of 900 kB used to make every client wait six times as long at each checkpoint."""
     state = ReplicatedState(KeyValue())
     for number in range(20):
@@ -733,7 +733,7 @@ def test_few_large_values_do_not_all_wait_for_the_checkpoint(monkeypatch):
     assert 0 < sum(map(len, written)) < 1 << 20
 
 
-def test_a_checkpoint_has_few_nodes_left_to_hash_and_the_root_that_it_would_have_had(monkeypatch):
+def test_hashing_ahead_reduces_checkpoint_work_without_changing_the_root(monkeypatch):
     state, late = ReplicatedState(KeyValue()), ReplicatedState(KeyValue())
     for batch in range(1, 32):
         for number in range(200):
@@ -747,7 +747,7 @@ def test_a_checkpoint_has_few_nodes_left_to_hash_and_the_root_that_it_would_have
     assert len(written_late) > 600
 
 
-def test_few_keys_that_change_all_the_time_wait_for_the_checkpoint(bench, monkeypatch):
+def test_frequently_changed_keys_are_not_hashed_ahead_of_the_checkpoint(bench, monkeypatch):
     written = written_blocks(bench.state, monkeypatch)
     for batch in range(1, 32):
         for number in range(200):
@@ -756,7 +756,7 @@ def test_few_keys_that_change_all_the_time_wait_for_the_checkpoint(bench, monkey
     assert not written
 
 
-def test_a_replay_hashes_nothing_ahead_until_it_ends(bench, monkeypatch):
+def test_hashing_ahead_is_postponed_until_a_replay_ends(bench, monkeypatch):
     written = written_blocks(bench.state, monkeypatch)
     with bench.state.checkpoints.replaying():
         bench.put(b"key", b"value")

@@ -81,19 +81,19 @@ def test_a_full_bundle_of_ordinary_calls_is_executed_in_one_request(service, cal
     assert len(execute(ReplicatedState(service()), [call] * BUNDLE)[0]) == BUNDLE
 
 
-def test_a_full_bundle_of_ordinary_fast_reads_gets_one_answer():
+def test_a_full_bundle_of_ordinary_fast_reads_fits_in_one_reply():
     reads = [Bank.balance.encode("south")] * BUNDLE
     assert len(ReplicatedState(Bank()).reads.query_all(reads, client=b"", client_name="ada", budget=BUDGET)) == BUNDLE
 
 
 @pytest.mark.parametrize("before", [0, BUDGET, 2 * BUDGET, 3 * BUDGET, 5 * BUDGET, 11 * BUDGET])
 @pytest.mark.parametrize("last", [OPERATION_WORK_MAX // 2, HEAVIEST, OPERATION_WORK_MAX])
-def test_a_request_costs_no_more_than_its_budget_and_one_operation(before, last):
+def test_a_request_exceeds_its_budget_by_at_most_one_operation(before, last):
     _, cost = execute(ReplicatedState(Worker()), working(before, last, last))
     assert cost <= BUDGET + OPERATION_WORK_MAX // PRICES.work_per_cost_unit + 3 * PRICES.declared_operation
 
 
-def test_a_heavy_operation_late_in_a_request_is_undone_and_paid_for_but_not_refused():
+def test_a_heavy_operation_late_in_a_request_is_charged_and_deferred():
     state = ReplicatedState(Worker())
     first, heavy = working(4 * BUDGET, HEAVIEST)
     results, cost = execute(state, [first, heavy])
@@ -102,7 +102,7 @@ def test_a_heavy_operation_late_in_a_request_is_undone_and_paid_for_but_not_refu
     assert is_ok(execute(state, [heavy])[0][0])
 
 
-def test_a_heavy_fast_read_late_in_a_bundle_is_left_for_the_next_query():
+def test_a_heavy_fast_read_late_in_a_bundle_is_deferred():
     reads = ReplicatedState(Worker()).reads
     first, heavy = working(4 * BUDGET, HEAVIEST)
     answers = [
@@ -111,17 +111,17 @@ def test_a_heavy_fast_read_late_in_a_bundle_is_left_for_the_next_query():
     assert answers == [[encode_ok(b"")]] * 2
 
 
-def test_an_operation_that_is_too_much_work_for_any_request_is_refused():
+def test_an_operation_over_the_work_limit_is_refused():
     results, _ = execute(ReplicatedState(Worker()), working(0, OPERATION_WORK_MAX))
     assert has_code(results[1], RefusalKind.TOO_MUCH_WORK.code)
 
 
-def test_the_budget_of_a_small_request_does_not_stretch():
+def test_the_budget_of_a_small_request_is_never_extended():
     quarter = SMALL // 4 * PRICES.work_per_cost_unit + PRICES.free
     assert len(execute(ReplicatedState(Worker()), working(*[quarter] * 9), budget=SMALL, work_max=SMALL)[0]) == 4
 
 
-def test_the_budget_does_not_stretch_in_version_1():
+def test_the_request_budget_is_never_extended_in_version_1():
     state = ReplicatedState(Worker())
     state.set_initial_versions(Versions(1, 1))
     assert len(execute(state, working(*[BUDGET // 4 + RULES[1].prices.free] * 9))[0]) == 4
@@ -145,7 +145,7 @@ class Filler(Service):
             self.rows.put(ctx, number, 0)
 
 
-def test_a_timer_may_write_no_more_than_an_operation():
+def test_timers_have_the_same_work_limit_as_operations():
     harness = ServiceHarness(Filler())
     with pytest.raises(ApplicationError, match="too much"):
         harness.service(Filler).fill(7000)

@@ -28,7 +28,7 @@ def old() -> Client:
     return client
 
 
-def test_a_watch_since_any_revision_of_the_old_cluster_is_told_to_read_anew(old):
+def test_a_watch_from_a_revision_before_the_restore_must_resynchronize(old):
     new = restored(old)
     first = new.put(b"k", b"after")
     for since in (1, 3, 6, 10, 177, first - 1):
@@ -37,7 +37,7 @@ def test_a_watch_since_any_revision_of_the_old_cluster_is_told_to_read_anew(old)
     assert [event.revision for event in new.events(first)] == [first]
 
 
-def test_a_watch_goes_on_from_the_revision_of_a_read_in_the_restored_cluster(old):
+def test_a_watch_can_start_from_a_revision_read_after_the_restore(old):
     new = restored(old)
     revision = new.range().revision
     assert new.status().revision == revision
@@ -46,7 +46,7 @@ def test_a_watch_goes_on_from_the_revision_of_a_read_in_the_restored_cluster(old
     assert [event.key for event in new.events(revision + 1)] == [b"k"]
 
 
-def test_a_write_on_condition_of_a_lost_revision_is_not_executed(old):
+def test_a_write_conditional_on_a_lost_revision_is_not_executed(old):
     lost = 8
     new = restored(old)
     for _ in range(5):
@@ -72,7 +72,7 @@ def test_revisions_have_14_digits_at_most_after_a_restore_in_2076(old):
     assert restored(old, now_ns=3_370_000_000 * SECOND).put(b"k", b"v") < 10**14
 
 
-def test_a_backup_whose_revisions_leave_no_room_below_14_digits_is_not_restored(old):
+def test_a_restore_fails_if_revisions_would_soon_exceed_14_digits(old):
     last = restored(old, now_ns=3_377_836_800 * SECOND)
     with pytest.raises(OverflowError, match="too close to 10"):
         restored(last)

@@ -32,7 +32,7 @@ def test_the_results_of_one_bundle_are_bounded() -> None:
 
 
 @pytest.mark.parametrize("search", [encode_events(1, b"z", b"z"), encode_txn([], [Range()] * 40)])
-def test_a_bundle_that_searches_much_for_small_results_is_bounded(search: bytes) -> None:
+def test_a_bundle_of_expensive_searches_is_cut_short(search: bytes) -> None:
     """One small request with 1024 searches that find nothing, or too much, held up every replica for 5 to 30 s."""
     stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4)
     stage.order(1, register())
@@ -59,7 +59,7 @@ def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
     assert max(len(value) for _, value in records) <= limit
 
 
-def test_a_request_that_one_batch_had_no_budget_for_is_executed_in_the_next() -> None:
+def test_a_request_over_the_batch_budget_is_executed_in_the_next_batch() -> None:
     """A client's large results must not cost the request of another client its place."""
     stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_cost_max=SMALL)
     stage.order(1, register())
@@ -70,7 +70,7 @@ def test_a_request_that_one_batch_had_no_budget_for_is_executed_in_the_next() ->
     assert [(outcome.number, outcome.seq) for outcome in outcomes(happened)] == [(2, 3), (3, 4)]
 
 
-def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_budget_for() -> None:
+def test_a_primary_reproposes_requests_that_exceeded_the_batch_budget() -> None:
     """Otherwise they would wait until the backups suspect the primary."""
     stage = Stage(n=4, me=0, checkpoint_interval=64, batch_cost_max=SMALL)
     agree(stage, register())
@@ -93,7 +93,7 @@ def agree(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
     return stage.receive(2, stage.commit(2, seq=header.seq, digest=header.digest))
 
 
-def test_only_a_client_that_asks_itself_gets_its_result_again() -> None:
+def test_a_cached_result_is_resent_only_when_the_client_asks_directly() -> None:
     """Otherwise a faulty replica could relay an old 100-byte request to make every replica resend a megabyte."""
     stage, _ = results_of_a_bundle_of_gets(1)
     again = operation(2, encode_get(b"k"))
@@ -101,7 +101,7 @@ def test_only_a_client_that_asks_itself_gets_its_result_again() -> None:
     assert [e for e in stage.step(ClientRequest(again, TENANT)) if isinstance(e, SendReply)]
 
 
-def test_a_client_that_asks_for_a_discarded_result_is_told_so():
+def test_retrying_a_request_whose_result_was_dropped_returns_result_discarded():
     """Otherwise the client would retry forever, and its session window would fill up."""
     stage = Stage(n=4, me=1, session_reply_bytes_max=0)
     stage.commit_batch(1)
@@ -110,7 +110,7 @@ def test_a_client_that_asks_for_a_discarded_result_is_told_so():
     assert (outcome.status, outcome.seq) == (ReplyStatus.RESULT_DISCARDED, 0)
 
 
-def test_a_copy_that_a_peer_relays_late_gets_no_such_answer():
+def test_a_relayed_retry_gets_no_result_discarded_reply():
     stage = Stage(n=4, me=1, session_reply_bytes_max=0)
     stage.commit_batch(1)
     happened = stage.receive(2, stage.request(1))

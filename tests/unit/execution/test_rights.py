@@ -6,7 +6,7 @@ from bft.execution import rights
 from bft.governance.policy import Policy
 from bft.kv.encoding import encode_status
 from bft.service import Context, ReadContext, Service, operation, query
-from tests.unit.governance.consortium import Cluster, code
+from tests.unit.governance.consortium import GovernedCluster, code
 from tests.unit.ops.journaled import typed
 
 ON = ("access-control",)
@@ -26,8 +26,8 @@ class Vault(Service):
 
 
 @pytest.fixture
-def vault() -> Cluster:
-    cluster = Cluster(service=Vault)
+def vault() -> GovernedCluster:
+    cluster = GovernedCluster(service=Vault)
     cluster.state.in_force.set_policy(Policy([ON]))
     return cluster
 
@@ -43,31 +43,31 @@ def vault() -> Cluster:
         ([ON, ("read-journal", ADA)], True),
     ],
 )
-def test_only_the_policy_gives_a_right_in_the_key_value_store(rules, has_right):
-    cluster = Cluster()
+def test_key_value_store_rights_come_only_from_the_policy(rules, has_right):
+    cluster = GovernedCluster()
     cluster.state.in_force.set_policy(Policy(rules))
     assert code(cluster.call(ADA, encode_status())) == ""
     assert cluster.executor.has_any_right(ADA) == has_right
 
 
-def test_any_role_is_a_right_in_an_own_service(vault):
+def test_any_role_counts_as_a_right_in_a_custom_service(vault):
     vault.state.in_force.set_policy(Policy(ROLE))
     assert vault.executor.has_any_right(ADA)
 
 
 @pytest.mark.parametrize("name", ["unlock", "knock", "look", "unknown"])
-def test_only_a_successful_operation_shows_that_a_service_is_open_to_a_client(vault, name):
+def test_only_a_successful_operation_proves_that_a_client_has_a_right(vault, name):
     vault.call(ADA, typed(name))
     assert vault.executor.has_any_right(ADA) == (name == "knock")
 
 
-def test_a_success_under_an_earlier_policy_shows_no_right(vault):
+def test_a_success_under_an_earlier_policy_does_not_prove_a_right(vault):
     vault.call(ADA, typed("knock"))
     vault.state.in_force.set_policy(Policy([ON], revision=1))
     assert not vault.executor.has_any_right(ADA)
 
 
-def test_the_oldest_name_is_forgotten_when_the_list_is_full(vault, monkeypatch):
+def test_the_list_of_served_clients_evicts_its_oldest_name_when_full(vault, monkeypatch):
     monkeypatch.setattr(rights, "_SERVED_MAX", 2)
     names = [ADA, "north/bob", "north/eve"]
     for name in names:

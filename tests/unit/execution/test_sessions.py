@@ -23,14 +23,14 @@ from tests.unit.execution.session_tables import CERTIFIED, execute, opened, regi
 LARGEST = 2**64 - 1
 
 
-def test_a_number_that_was_executed_is_never_fresh_again() -> None:
+def test_an_executed_request_number_is_recognized_as_a_duplicate() -> None:
     sessions = table()
     session = opened(sessions)
     execute(sessions, session, request(session, 1), position=2 << 16)
     assert sessions.judge(request(session, 1)) is Disposition.EXECUTED
 
 
-def test_a_later_number_does_not_censor_an_earlier_one() -> None:
+def test_a_higher_request_number_does_not_block_a_lower_number() -> None:
     sessions = table()
     session = opened(sessions)
     execute(sessions, session, request(session, 2), position=2 << 16)
@@ -38,7 +38,7 @@ def test_a_later_number_does_not_censor_an_earlier_one() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 12) | st.just(LARGEST), st.integers(0, 12) | st.just(LARGEST)), max_size=30))
-def test_the_results_that_a_client_gave_up_are_gone_whatever_order_its_numbers_have(
+def test_acknowledged_results_are_dropped_in_any_order_of_request_numbers(
     sent: list[tuple[int, int]],
 ) -> None:
     """Results are part of the hashed state, so all replicas have to forget the same ones at the same request."""
@@ -53,14 +53,14 @@ def test_the_results_that_a_client_gave_up_are_gone_whatever_order_its_numbers_h
             assert list(session.outcomes) == expected
 
 
-def test_a_number_beyond_the_window_is_outside() -> None:
+def test_a_request_number_beyond_the_session_window_is_rejected() -> None:
     sessions = table(session_window=8)
     session = opened(sessions)
     assert sessions.judge(request(session, 8)) is Disposition.FRESH
     assert sessions.judge(request(session, 9)) is Disposition.OUTSIDE_WINDOW
 
 
-def test_the_largest_number_with_the_largest_acked_costs_no_memory() -> None:
+def test_the_largest_request_number_does_not_inflate_the_session_window() -> None:
     sessions = table()
     session = opened(sessions)
     execute(sessions, session, request(session, LARGEST, acked=LARGEST), position=2 << 16)
@@ -68,7 +68,7 @@ def test_the_largest_number_with_the_largest_acked_costs_no_memory() -> None:
     assert session.contiguous == LARGEST
 
 
-def test_a_session_of_another_client_is_unknown() -> None:
+def test_a_client_cannot_use_the_session_of_another_client() -> None:
     sessions = table()
     session = opened(sessions)
     foreign = Request(b"d" * 32, session.id, 1, 0, RequestKind.APPLICATION, (b"operation",))
@@ -85,19 +85,19 @@ def test_the_least_recently_used_session_is_evicted() -> None:
     assert sessions.find(request(second, 1)) is None
 
 
-def test_all_keys_of_a_certified_name_are_one_tenant() -> None:
+def test_all_keys_with_the_same_client_name_count_as_one_tenant() -> None:
     executor = Stage(n=4, me=1).executor
     own = [opened(executor.sessions, client=bytes([value]) * 32, name="x", position=value) for value in (1, 2, 3)]
     assert {executor.tenant_of(request(session, 1)) for session in own} == {"x"}
 
 
-def test_all_names_of_a_member_are_one_tenant() -> None:
+def test_all_clients_of_a_member_count_as_one_tenant() -> None:
     executor = Stage(n=4, me=1).executor
     own = [opened(executor.sessions, client=bytes([n]) * 32, name=f"north/{n}", position=n) for n in (1, 2, 3)]
     assert {executor.tenant_of(request(session, 1)) for session in own} == {"north/"}
 
 
-def test_only_a_request_in_a_session_of_its_own_client_has_a_tenant() -> None:
+def test_a_request_has_a_tenant_only_if_its_client_owns_the_session() -> None:
     """Otherwise a made-up key could have its requests charged to another tenant."""
     executor = Stage(n=4, me=1).executor
     session = opened(executor.sessions)
@@ -106,7 +106,7 @@ def test_only_a_request_in_a_session_of_its_own_client_has_a_tenant() -> None:
     assert executor.tenant_of(replace(register(2), session=session.id)) is None
 
 
-def test_one_client_cannot_evict_anothers_sessions() -> None:
+def test_a_client_cannot_evict_the_sessions_of_another_client() -> None:
     sessions = table(sessions_per_client_max=2)
     other = opened(sessions, client=b"o" * 32)
     for nonce in range(50):
@@ -115,7 +115,7 @@ def test_one_client_cannot_evict_anothers_sessions() -> None:
     assert len(sessions) == 3
 
 
-def test_a_client_with_many_sessions_loses_one_before_a_client_with_one() -> None:
+def test_eviction_starts_with_the_client_that_has_the_most_sessions() -> None:
     """Otherwise enough hostile clients, each within its own limit, could close the sessions of all others."""
     sessions = table(sessions_max=3)
     only = opened(sessions, client=b"a" * 32, position=1 << 16)
@@ -126,7 +126,7 @@ def test_a_client_with_many_sessions_loses_one_before_a_client_with_one() -> Non
     assert sessions.judge(request(first, 1)) is Disposition.UNKNOWN_SESSION
 
 
-def test_a_name_with_many_keys_loses_a_session_before_another_name_does() -> None:
+def test_eviction_counts_all_keys_of_a_client_name_together() -> None:
     sessions = table(sessions_max=3)
     only = opened(sessions, client=b"a" * 32, position=1 << 16)
     for position, key in enumerate((b"b", b"c", b"d"), start=2):
@@ -134,7 +134,7 @@ def test_a_name_with_many_keys_loses_a_session_before_another_name_does() -> Non
     assert sessions.judge(request(only, 1)) is Disposition.FRESH
 
 
-def test_a_member_with_a_hundred_names_cannot_evict_another_members_only_session() -> None:
+def test_a_member_cannot_evict_other_members_by_using_many_client_names() -> None:
     sessions = table(sessions_max=3)
     only = opened(sessions, name="south/alice")
     for number in range(2, 102):
@@ -142,7 +142,7 @@ def test_a_member_with_a_hundred_names_cannot_evict_another_members_only_session
     assert sessions.judge(request(only, 1)) is Disposition.FRESH
 
 
-def test_an_old_registration_evicts_none_of_the_clients_newer_sessions() -> None:
+def test_a_replayed_registration_does_not_evict_newer_sessions() -> None:
     """Any replica that saw a registration can replay it."""
     sessions = table(sessions_per_client_max=2)
     for nonce in (1, 2, 3):
@@ -150,7 +150,7 @@ def test_an_old_registration_evicts_none_of_the_clients_newer_sessions() -> None
     assert sessions.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
-def test_a_session_in_use_outlives_all_others_that_come_and_go_under_its_name() -> None:
+def test_an_active_session_outlives_short_lived_sessions_of_the_same_client() -> None:
     """Every 64th `bft kv` call of a script used to evict an application's session, with requests in flight."""
     sessions = table(sessions_per_client_max=2)
     busy = opened(sessions, nonce=1)
@@ -172,7 +172,7 @@ def test_no_replayed_registration_takes_the_place_of_a_session_in_use() -> None:
     assert sessions.judge(request(busy, 10)) is Disposition.FRESH
 
 
-def test_a_client_whose_clock_was_ahead_blocks_no_later_one_of_its_name() -> None:
+def test_a_registration_from_a_fast_clock_does_not_block_later_registrations() -> None:
     """Later registrations used to be refused until the agreed time had passed the nonce of the closed session."""
     sessions = table(sessions_per_client_max=3)
     opened(sessions, nonce=1_000)
@@ -194,14 +194,14 @@ def test_in_a_full_table_replayed_registrations_do_not_evict_a_session_in_use() 
     assert sessions.judge(request(busy, 2)) is Disposition.FRESH
 
 
-def test_an_old_registration_that_is_not_remembered_evicts_no_newer_session_of_its_client() -> None:
+def test_a_stale_registration_does_not_evict_a_newer_session() -> None:
     sessions = table(sessions_per_client_max=2, registration_age_max_ns=1_000)
     for nonce in (901, 902):
         opened(sessions, nonce=nonce, position=nonce << 16)
     assert sessions.open(register(7), CERTIFIED, position=5_000 << 16, time_ns=5_000) is None
 
 
-def test_in_a_full_table_only_a_recent_registration_evicts() -> None:
+def test_only_a_recent_registration_can_evict_from_a_full_session_table() -> None:
     sessions = table(sessions_max=1, registration_age_max_ns=1000)
     opened(sessions, client=b"1" * 32)
     assert sessions.open(register(5, b"2" * 32), CERTIFIED, position=9 << 16, time_ns=5_000) is None
@@ -216,7 +216,7 @@ def test_cached_results_of_all_sessions_together_are_bounded() -> None:
     assert sessions.outcome_bytes <= 5_000
 
 
-def test_when_cached_results_are_too_many_the_name_with_most_loses_some() -> None:
+def test_a_full_reply_cache_evicts_from_its_largest_user() -> None:
     sessions = table(reply_bytes_max=7_000)
     other = opened(sessions, client=b"o" * 32, position=1)
     execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
@@ -227,7 +227,7 @@ def test_when_cached_results_are_too_many_the_name_with_most_loses_some() -> Non
     assert sessions.outcome_bytes <= 7_000
 
 
-def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_client_any() -> None:
+def test_a_tenant_over_its_reply_cache_limit_evicts_only_its_own_results() -> None:
     sessions = table(tenant_reply_bytes_max=5_000)
     other = opened(sessions, nonce=9, client=b"o" * 32, position=1)
     execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
@@ -238,7 +238,7 @@ def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_cl
     assert other.outcomes
 
 
-def test_a_tenant_with_many_keys_keeps_no_more_results_than_a_tenant_with_one_key() -> None:
+def test_all_keys_of_a_tenant_share_one_reply_cache_limit() -> None:
     """A tiny request in each session makes the next checkpoint write and hash all these results again."""
     sessions = table(tenant_reply_bytes_max=5_000)
     for number in range(1, 6):
@@ -247,7 +247,7 @@ def test_a_tenant_with_many_keys_keeps_no_more_results_than_a_tenant_with_one_ke
     assert sessions.outcome_bytes <= 5_000
 
 
-def test_a_member_with_many_names_keeps_no_more_results_than_one_name() -> None:
+def test_all_clients_of_a_member_share_one_reply_cache_limit() -> None:
     sessions = table(tenant_reply_bytes_max=5_000)
     for number in range(1, 6):
         session = opened(sessions, client=bytes([number]) * 32, name=f"north/{number}", position=number << 16)
@@ -255,7 +255,7 @@ def test_a_member_with_many_names_keeps_no_more_results_than_one_name() -> None:
     assert sessions.outcome_bytes <= 5_000
 
 
-def test_many_short_results_count_by_their_memory() -> None:
+def test_the_reply_cache_limit_includes_the_overhead_of_short_results() -> None:
     sessions = table(tenant_reply_bytes_max=100_000)
     session = opened(sessions)
     for number in (1, 2):
@@ -292,7 +292,7 @@ def test_cached_results_are_bounded_in_bytes() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 40), st.integers(0, 40)), max_size=60))
-def test_each_number_executes_at_most_once_in_any_order(arrivals: list[tuple[int, int]]) -> None:
+def test_each_request_number_executes_at_most_once_in_any_arrival_order(arrivals: list[tuple[int, int]]) -> None:
     sessions = table(session_window=8)
     session = opened(sessions)
     executed: list[int] = []
@@ -305,7 +305,7 @@ def test_each_number_executes_at_most_once_in_any_order(arrivals: list[tuple[int
 
 
 @given(st.lists(st.integers(1, 12), max_size=30))
-def test_the_table_comes_out_of_the_replicated_state_as_it_went_in(numbers: list[int]) -> None:
+def test_the_session_table_round_trips_through_the_replicated_state(numbers: list[int]) -> None:
     sessions = table(session_window=16)
     session = opened(sessions)
     for position, number in enumerate(numbers, start=2):
@@ -327,7 +327,7 @@ def test_cached_results_are_bounded_in_number() -> None:
     assert list(session.outcomes) == list(range(32, 40))
 
 
-def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None:
+def test_a_session_record_fits_into_a_state_transfer_chunk() -> None:
     """Otherwise a client that never acknowledges results could keep lagging replicas from catching up."""
     parameters = Parameters(n=4)
     sessions = Sessions(parameters)
@@ -352,7 +352,7 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
     assert max(len(record) for _, record in records) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
 
 
-def test_a_loaded_table_evicts_the_least_recently_used_session_and_not_the_oldest() -> None:
+def test_a_reloaded_table_still_evicts_the_least_recently_used_session() -> None:
     sessions, state = table(sessions_max=2), ReplicatedState(KeyValue())
     oldest = opened(sessions, client=b"a" * 32, position=1 << 16)
     idle = opened(sessions, client=b"b" * 32, position=2 << 16)
@@ -364,7 +364,7 @@ def test_a_loaded_table_evicts_the_least_recently_used_session_and_not_the_oldes
     assert (loaded.find(request(oldest, 2)), loaded.find(request(idle, 1))) == (oldest, None)
 
 
-def test_results_that_a_later_batch_forgets_leave_the_state_too() -> None:
+def test_evicted_results_are_also_removed_from_the_replicated_state() -> None:
     sessions, state = table(tenant_reply_bytes_max=5_000), ReplicatedState(KeyValue())
     own = [opened(sessions, nonce=number, position=number << 16) for number in range(1, 6)]
     for number, session in enumerate(own):
@@ -396,7 +396,7 @@ def test_closed_sessions_are_part_of_the_state() -> None:
     assert restored.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
-def test_a_closed_session_is_remembered_when_a_later_one_of_its_client_is_revoked() -> None:
+def test_a_closed_session_stays_closed_after_a_newer_session_is_revoked() -> None:
     sessions = table(sessions_per_client_max=3)
     first, *_ = [opened(sessions, nonce=nonce, position=nonce << 16) for nonce in (1, 2, 3, 4)]
     assert sessions.judge(request(first, 1)) is Disposition.UNKNOWN_SESSION
@@ -422,7 +422,7 @@ def test_replayed_registrations_do_not_evict_the_session_in_use() -> None:
     assert outcome.status is ReplyStatus.EXECUTED
 
 
-def test_a_client_whose_session_was_closed_before_it_heard_of_it_is_told_to_register_anew() -> None:
+def test_retrying_the_registration_of_a_closed_session_returns_result_discarded() -> None:
     """A client that missed the reply retries. A refusal is final, but ``RESULT_DISCARDED`` makes it start over."""
     stage = Stage(n=4, me=1, checkpoint_interval=64, sessions_per_client_max=1)
     first, second = requests.register(1), requests.register(2)
@@ -432,7 +432,7 @@ def test_a_client_whose_session_was_closed_before_it_heard_of_it_is_told_to_regi
     assert [outcome.status for (outcome,) in found] == [executed, executed, discarded]
 
 
-def test_a_client_whose_clock_is_an_hour_ahead_is_told_that_its_clock_is_wrong() -> None:
+def test_a_registration_an_hour_ahead_is_refused_with_a_clock_error() -> None:
     stage = Stage(n=4, me=1)
     ahead = stage.now.wall_ns + 3_600 * SECOND
     stage.step(ClientRequest(requests.register(ahead), TENANT))
@@ -441,7 +441,7 @@ def test_a_client_whose_clock_is_an_hour_ahead_is_told_that_its_clock_is_wrong()
     assert b"clock is wrong" in outcome.results[0]
 
 
-def test_a_loaded_table_has_no_session_that_the_state_lacks() -> None:
+def test_loading_the_session_table_drops_sessions_missing_from_the_state() -> None:
     sessions = table()
     closed_meanwhile = opened(sessions)
     sessions.load(ReplicatedState(KeyValue()).records)
@@ -449,7 +449,7 @@ def test_a_loaded_table_has_no_session_that_the_state_lacks() -> None:
 
 
 @pytest.mark.parametrize("ending", ["eviction", "revocation"])
-def test_a_session_that_has_ended_does_not_come_back_when_the_table_is_loaded(ending: str) -> None:
+def test_a_closed_session_stays_closed_after_the_table_is_reloaded(ending: str) -> None:
     records = ReplicatedState(KeyValue()).records
     sessions = table(sessions_max=1)
     ended = opened(sessions)

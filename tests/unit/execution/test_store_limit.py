@@ -24,7 +24,7 @@ def full() -> Client:
     return client
 
 
-def test_a_write_for_which_there_is_no_space_is_refused_and_leaves_nothing(full):
+def test_a_write_to_a_full_store_is_refused_without_effect(full):
     before = full.state.reads.store_bytes
     assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
     assert full.call(kv.encode_put(b"0", bytes(1200))) == NO_SPACE
@@ -33,7 +33,7 @@ def test_a_write_for_which_there_is_no_space_is_refused_and_leaves_nothing(full)
     assert full.state.reads.store_bytes == before
 
 
-def test_a_full_store_can_be_read_and_its_keys_written_anew(full):
+def test_a_full_store_still_allows_reads_and_overwrites(full):
     assert len(full.range().items) == 10
     full.put(b"0", bytes(999))
     full.put(b"0", bytes(1000))
@@ -42,14 +42,14 @@ def test_a_full_store_can_be_read_and_its_keys_written_anew(full):
         full.put(b"lease", b"alice", ttl=100)
 
 
-def test_a_full_store_can_be_emptied_and_is_written_to_again(full):
+def test_a_full_store_accepts_writes_again_after_it_is_emptied(full):
     for item in full.range().items:
         assert full.delete(item[0]).deleted
     assert full.state.reads.store_bytes == 0
     full.put(b"new", bytes(1000))
 
 
-def test_small_keys_can_be_deleted_from_a_full_store_however_long_the_history():
+def test_deletes_succeed_in_a_full_store_even_though_the_history_grows():
     client = Client()
     keys = [(b"%d" % number).ljust(kv.KEY_BYTES_MAX) for number in range(50)]
     for key in keys:
@@ -58,7 +58,7 @@ def test_small_keys_can_be_deleted_from_a_full_store_however_long_the_history():
     assert all(client.delete(key).deleted for key in keys)
 
 
-def test_keys_that_expire_free_space(full):
+def test_expired_keys_free_space(full):
     full.limit_store(full.state.in_force.policy.store_bytes_max - 50)
     full.put(b"0", b"", ttl=1)
     full.pass_time(2)
@@ -66,7 +66,7 @@ def test_keys_that_expire_free_space(full):
     full.put(b"new", b"")
 
 
-def test_a_store_counts_as_full_from_a_refusal_until_the_store_has_more_space(full):
+def test_the_store_reports_full_from_a_refused_write_until_space_is_freed(full):
     assert not full.status().is_full
     assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
     assert full.status().is_full
@@ -82,7 +82,7 @@ def test_a_store_with_a_raised_limit_no_longer_counts_as_full(full):
     assert not full.status().is_full
 
 
-def test_a_replica_that_loads_a_state_knows_whether_the_store_was_full_then(full):
+def test_the_store_full_flag_is_restored_from_a_checkpoint(full):
     states = []
     for seq in (1, 2):
         full.state.checkpoints.take(seq)
@@ -93,7 +93,7 @@ def test_a_replica_that_loads_a_state_knows_whether_the_store_was_full_then(full
         assert kv.decode_status(full.query(kv.encode_status()).value).is_full == is_full
 
 
-def test_puts_that_are_executed_together_stop_where_the_store_is_full():
+def test_bulk_puts_hit_the_store_limit_exactly_like_individual_puts():
     def results(*requests: list[bytes]) -> tuple[list[bytes], bytes]:
         state = ReplicatedState(kv.KeyValue())
         state.set_policy(Policy([("store-limit", 5000)]))
@@ -112,7 +112,7 @@ def test_puts_that_are_executed_together_stop_where_the_store_is_full():
 # --- the policy sets the limit
 
 
-def test_a_raised_limit_counts_from_the_next_operation_on(full):
+def test_a_raised_store_limit_takes_effect_immediately(full):
     full.limit_store(STORE_LIMIT_MAX)
     full.put(b"new", bytes(1000))
 
@@ -128,7 +128,7 @@ def test_a_limit_below_the_present_size_loses_nothing_and_refuses_only_growth(fu
 
 @pytest.mark.parametrize("limit", [5000, STORE_BYTES_MAX])
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
-def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
+def test_the_store_limit_survives_a_state_transfer_and_a_restore(full, limit, way):
     full.limit_store(limit)
     full.state.checkpoints.take(1)
     blocks = blocks_at(full.state, 1)
@@ -138,7 +138,7 @@ def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
     assert other.in_force.policy.store_bytes_max == limit
 
 
-def test_a_replica_that_goes_back_to_a_checkpoint_before_the_command_has_the_limit_of_that_checkpoint(full):
+def test_reverting_to_an_earlier_checkpoint_reverts_the_store_limit(full):
     before = full.state.in_force.policy.store_bytes_max
     full.state.checkpoints.take(1)
     blocks = blocks_at(full.state, 1)

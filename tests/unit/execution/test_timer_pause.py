@@ -31,14 +31,14 @@ def pauses_s(state: ReplicatedState, count: int) -> list[int]:
     return pauses
 
 
-def test_the_pause_grows_up_to_a_minute_and_each_failure_is_reported_once() -> None:
+def test_timer_backoff_grows_to_a_minute_and_each_failure_is_reported_once() -> None:
     state, bugs = ReplicatedState(Alarm()), list[BaseException]()
     state.calls.on_bug = bugs.append
     assert pauses_s(state, 8) == [1, 2, 4, 8, 15, 30, 60, 60]
     assert len(bugs) == 8
 
 
-def test_the_pause_begins_anew_after_a_success() -> None:
+def test_timer_backoff_resets_after_a_success() -> None:
     state = ReplicatedState(alarm := Alarm())
     pauses_s(state, 3)
     alarm.is_broken = False
@@ -47,7 +47,7 @@ def test_the_pause_begins_anew_after_a_success() -> None:
     assert pauses_s(state, 1) == [1]
 
 
-def test_a_replica_that_takes_over_the_state_takes_over_the_pause() -> None:
+def test_timer_backoff_survives_a_state_transfer() -> None:
     state, other = ReplicatedState(Alarm()), ReplicatedState(Alarm())
     pauses_s(state, 3)
     state.checkpoints.take(1)

@@ -35,17 +35,17 @@ def trace_of(service: Scribe) -> BatchTrace:
     [Scribe({b"a": b"2"}), Scribe({b"b": b"1"}), Scribe({}), Scribe({b"a": b"1"}, b"other")],
     ids=["value", "key", "no write", "result"],
 )
-def test_the_request_that_differs_is_found(other: Scribe) -> None:
+def test_comparing_traces_finds_the_request_that_diverged(other: Scribe) -> None:
     step = first_difference(trace_of(Scribe({b"a": b"1"})), trace_of(other))
     assert step is not None
     assert step.number == 2
 
 
-def test_the_order_of_an_operations_writes_makes_no_difference() -> None:
+def test_the_order_of_writes_does_not_affect_the_trace() -> None:
     """The order does not affect the state either."""
     assert trace_of(Scribe({b"a": b"1", b"b": b"2"})) == trace_of(Scribe({b"b": b"2", b"a": b"1"}))
 
 
-def test_the_list_of_a_batchs_keys_is_bounded() -> None:
+def test_a_trace_lists_a_bounded_number_of_keys() -> None:
     trace = trace_of(Scribe({b"%01000d" % number: b"" for number in range(100)}))
     assert 0 < sum(len(step.keys) for step in trace.steps) < 100

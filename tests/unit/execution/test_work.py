@@ -133,12 +133,12 @@ def ordinary_calls() -> int:
 
 
 @pytest.mark.parametrize("name", MOST_EXPENSIVE)
-def test_no_request_calls_ten_times_as_many_functions_as_1024_small_puts(name, ordinary_calls):
+def test_worst_case_requests_cost_under_ten_times_an_ordinary_full_request(name, ordinary_calls):
     before, operations = MOST_EXPENSIVE[name]
     assert Replica(KeyValue(), before).calls(filled(operations())) < 10 * ordinary_calls
 
 
-def test_a_put_with_half_a_million_arrays_for_a_key_is_not_read_to_its_end():
+def test_a_put_with_a_huge_array_as_its_key_uses_little_memory():
     """Decoding the half million arrays used to take 30 MB and up to half a second."""
     operation = b"\x93\x01\xdd" + (500_000).to_bytes(4) + b"\x91\x01" * 500_000 + b"\x01"
     replica = Replica(KeyValue())
@@ -163,7 +163,7 @@ def test_a_request_that_replaces_many_large_values_copies_none(write):
         tracemalloc.stop()
 
 
-def test_small_values_are_replaced_in_one_request_as_long_as_they_are_no_more_work_than_new_ones():
+def test_a_full_request_can_overwrite_small_values():
     replica = Replica(KeyValue(), [kv.encode_put(b"new%d" % i, bytes(4000)) for i in range(OPERATIONS_MAX)])
     assert len(replica.execute(PUTS)) == OPERATIONS_MAX
 
@@ -201,7 +201,7 @@ ENDLESS = {
 
 
 @pytest.mark.parametrize("name", ENDLESS)
-def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_nothing(name):
+def test_an_operation_over_the_work_limit_is_refused_and_changes_nothing(name):
     replica = Replica(Service(ENDLESS[name]))
     results = replica.execute([b""])
     assert decode_result(results[0]) == NotOk("too_much_work", SENTENCES[RefusalKind.TOO_MUCH_WORK])
@@ -209,12 +209,12 @@ def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_n
     assert not any(key.startswith(application_key(b"")) for key in content_at(replica.state, 1))
 
 
-def test_after_an_operation_that_did_too_much_the_rest_of_its_request_is_left_to_be_sent_again():
+def test_a_request_stops_after_an_operation_exceeds_the_work_limit():
     replica = Replica(Service(ENDLESS["get"]))
     assert len(replica.execute([b"", b""])) == 1
 
 
-def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_for_it():
+def test_a_query_over_the_work_limit_does_not_affect_the_next_query():
     service = Service(ENDLESS["get"])
     replica = Replica(service)
     for _ in range(2):
@@ -224,7 +224,7 @@ def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_f
     assert decode_result(replica.state.reads.query(b"", client=bytes(32), client_name="ada")) == Ok(b"done")
 
 
-def test_puts_that_are_executed_together_stop_where_the_results_of_their_request_are_full():
+def test_bulk_puts_stop_at_the_result_size_limit():
     """Two reads leave a budget of 58 bytes, enough for 29 puts, but all 900 used to be executed."""
     reads = {b"a": 1_000_000, b"b": 48_500}
     operations = [*map(kv.encode_get, reads), *PUTS[:900]]
@@ -233,7 +233,7 @@ def test_puts_that_are_executed_together_stop_where_the_results_of_their_request
     assert sum(map(len, results[:-1])) < RESULT_BYTES_MAX <= sum(map(len, results))
 
 
-def test_a_service_that_gives_more_results_than_there_are_operations_gets_them_one_by_one():
+def test_operations_run_individually_if_apply_many_returns_too_many_results():
     class Generous(Service):
         def apply_many(self, ctx, operations, start):
             return [b"too many"] * 3
@@ -261,23 +261,23 @@ def executed_together(work: int, budget: int, work_max: int | None = None) -> tu
     return results, cost - PRICES.declared_operation * len(results)
 
 
-def test_operations_that_are_executed_together_count_for_their_work_beyond_the_free_work():
+def test_bulk_operations_are_charged_for_work_beyond_the_free_allowance():
     assert executed_together(2 * FREE_WORK, 1000) == ([b"\0together"] * 6, 0)
     assert executed_together(2 * FREE_WORK + 100 * COST_UNIT, 1000) == ([b"\0together"] * 6, 300)
 
 
-def test_the_work_of_operations_that_are_executed_together_ends_their_request():
+def test_bulk_operations_stop_when_the_request_budget_is_spent():
     cost = 600 * PRICES.budget_stretch
     assert executed_together(2 * FREE_WORK + cost * COST_UNIT, 1000) == ([b"\0together"] * 4, 2 * cost)
 
 
 @pytest.mark.parametrize("work_max", [None, 100_000])
-def test_operations_that_are_too_much_work_together_are_executed_one_by_one(work_max):
+def test_bulk_operations_over_the_work_limit_are_executed_one_by_one(work_max):
     most = OPERATION_WORK_MAX if work_max is None else work_max * COST_UNIT
     assert executed_together(most + 1, 1000, work_max) == ([b"\0done"] * 6, 0)
 
 
-def test_a_query_sees_its_own_work():
+def test_the_work_counter_restarts_for_each_query():
     seen: list[int] = []
 
     def do(ctx: Context) -> None:
@@ -290,7 +290,7 @@ def test_a_query_sees_its_own_work():
     assert seen == [7, 7]
 
 
-def test_keys_expire_after_an_operation_that_did_too_much():
+def test_exceeding_the_work_limit_does_not_affect_key_expiry():
     """Replicas answer different queries, so previously counted work must not affect when a key expires."""
 
     class Greedy(KeyValue):
@@ -306,7 +306,7 @@ def test_keys_expire_after_an_operation_that_did_too_much():
     assert replica.state.timers.due_ns == due_ns
 
 
-def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requests_are_refused():
+def test_a_batch_expires_keys_even_if_all_its_requests_are_refused():
     script = Script(KeyValue(), version=1)
     script.batch("session", script.register("ada"))
     script.batch("put", script.call("ada", kv.encode_put(b"k", b"v", 1)))
@@ -316,7 +316,7 @@ def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requ
     )
 
 
-def test_the_framework_may_always_read_its_own_records():
+def test_reading_system_records_is_exempt_from_the_work_limit():
     state = ReplicatedState(KeyValue())
     state.records.put(SystemRecord.SESSION, bytes(OPERATION_WORK_MAX), b"k")
     for _ in range(20):
@@ -334,7 +334,7 @@ def test_the_largest_transaction_on_large_values_is_within_the_limit():
     assert kv.decode_txn(result.value, writes).succeeded
 
 
-def test_a_value_is_compared_whole():
+def test_a_value_comparison_uses_the_whole_value():
     replica = Replica(KeyValue(), [kv.encode_put(b"k", b"abc")])
 
     def holds(relation: str, operand: bytes) -> bool:

@@ -10,7 +10,7 @@ from bft.gateways.limits import Holdings, Limited
 
 
 @pytest.mark.parametrize("has_tls", [True, False])
-async def test_a_connection_ends_with_its_input_only_if_it_has_tls(has_tls):
+async def test_eof_closes_a_tls_connection_but_leaves_a_plain_connection_open(has_tls):
     transport, inner = Mock(asyncio.Transport), Mock(asyncio.Protocol)
     transport.get_extra_info = {"socket": Mock(), "ssl_object": Mock() if has_tls else None}.get
     inner.eof_received.return_value = True

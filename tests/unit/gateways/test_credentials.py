@@ -7,7 +7,7 @@ from bft_crypto.gateway_certificates import GatewayCertificate
 from tests.unit.gateways.etcd.issuing import issue
 
 
-def test_a_caller_is_admitted_by_its_member_its_name_and_its_key(tmp_path):
+def test_an_admitted_caller_must_match_in_member_name_and_key(tmp_path):
     old, new = (CertificateAuthority.create(tmp_path / name, "north") for name in ("old", "new"))
     south = CertificateAuthority.create(tmp_path / "south", "south")
     alice, _ = issue(tmp_path, old, "alice")

@@ -36,7 +36,7 @@ print(asyncio.run(churn()))
 """
 
 
-def test_closed_connections_with_cycles_are_freed_before_they_outnumber_the_open_ones():
+def test_closed_connections_are_garbage_collected_before_they_outnumber_open_ones():
     done = subprocess.run([sys.executable, "-c", CHURN], env=ENVIRONMENT, capture_output=True, text=True, check=True)
     assert float(done.stdout) < 2
 

@@ -93,7 +93,7 @@ def test_a_quiet_client_is_probed_repeatedly_and_stays_connected(connected):
 
 
 @pytest.mark.parametrize("sent", [b"", b"an event"])
-def test_the_connection_of_a_client_that_has_disappeared_ends_quietly(connected, sent, caplog):
+def test_a_dead_client_is_disconnected_without_logging_an_error(connected, sent, caplog):
     async def lose_client() -> None:
         async with connected() as (client, accepted):
             disappear(client)

@@ -138,7 +138,7 @@ def code(result: Ok | NotOk | PendingCommand) -> str:
     return "" if isinstance(result, Ok) else result.code
 
 
-class Cluster:
+class GovernedCluster:
     """By default, the members are `FOUR` and the threshold is three. Clients register automatically."""
 
     def __init__(self, config: ClusterConfig | None = None, service: Callable[[], StateMachine] = KeyValue) -> None:
@@ -151,7 +151,7 @@ class Cluster:
         self._numbers: Counter[str] = Counter()
 
     @classmethod
-    def of_one(cls, service: Callable[[], StateMachine] = KeyValue) -> Cluster:
+    def of_one(cls, service: Callable[[], StateMachine] = KeyValue) -> GovernedCluster:
         """The cluster of a single organisation."""
         return cls(founded(*[OWNER] * 4), service)
 

@@ -12,7 +12,7 @@ from bft.kv import (
 from bft.protocol.messages import RequestKind
 from bft.service import StateMachine
 from bft.service.results import Ok
-from tests.unit.governance.consortium import Cluster, code, revocations, serial_of
+from tests.unit.governance.consortium import GovernedCluster, code, revocations, serial_of
 
 ENABLED = ("access-control",)
 RULES: tuple[Rule, ...] = (
@@ -32,9 +32,9 @@ RULES: tuple[Rule, ...] = (
 )
 
 
-def with_rights(service: Callable[[], StateMachine]) -> Cluster:
+def with_rights(service: Callable[[], StateMachine]) -> GovernedCluster:
     """`revoked` has lost its role, and `barred` its certificate."""
-    cluster = Cluster.of_one(service)
+    cluster = GovernedCluster.of_one(service)
     if service is KeyValue:
         for key in (b"order/1", b"orders", b"salary"):
             assert isinstance(cluster.call("nobody", encode_put(key, b"v")), Ok)

@@ -44,7 +44,7 @@ from bft.service import Context, ReadStore, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from bft.service.wording import SENTENCES
 from bft_crypto.certificates import InvalidCertificate, verify_certificate
-from tests.unit.governance.consortium import Cluster, certificate, code
+from tests.unit.governance.consortium import GovernedCluster, certificate, code
 from tests.unit.governance.rights import ENABLED, RULES, with_rights
 
 NAMES = ("nobody", "reader", "writer", "owner", "neighbour", "revoked", "barred", "expired", "admin")
@@ -60,7 +60,7 @@ class Till(StateMachine):
 
 
 def is_answered(
-    cluster: Cluster, name: str, question: Callable[[ReplicatedState, dict[str, Any]], bytes | bool]
+    cluster: GovernedCluster, name: str, question: Callable[[ReplicatedState, dict[str, Any]], bytes | bool]
 ) -> bool:
     """Return whether an unordered read succeeds. Like the client port, verify the certificate first."""
     try:
@@ -75,14 +75,14 @@ def is_answered(
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Cluster:
+def cluster() -> GovernedCluster:
     cluster = with_rights(KeyValue)
     cluster.take_in()
     return cluster
 
 
 @pytest.fixture(scope="module")
-def till() -> Cluster:
+def till() -> GovernedCluster:
     till = with_rights(Till)
     till.take_in()
     return till
@@ -153,8 +153,8 @@ ALLOWED = {
 
 @pytest.mark.parametrize("way", [*ORDERED, *UNORDERED, "own service", "audit trail"])
 @pytest.mark.parametrize("name", NAMES)
-def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
-    cluster: Cluster, till: Cluster, name: str, way: str
+def test_every_access_path_is_open_only_to_authorized_clients(
+    cluster: GovernedCluster, till: GovernedCluster, name: str, way: str
 ) -> None:
     asked = till if way == "own service" else cluster
     if way in UNORDERED:
@@ -174,7 +174,7 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
         assert dict(asked.state._store.application.range()) == before
 
 
-def test_a_watch_that_waits_ends_when_its_right_is_taken() -> None:
+def test_a_waiting_watch_ends_when_its_permission_is_revoked() -> None:
     cluster = with_rights(KeyValue)
     waiting = encode_events(10**6, b"order/", b"order0")
     assert cluster.state.reads.poll(waiting, client=b"", client_name="reader").quiet is not None
@@ -184,7 +184,7 @@ def test_a_watch_that_waits_ends_when_its_right_is_taken() -> None:
     assert (code(decode_result(answer)), quiet) == ("permission_denied", None)
 
 
-def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:
+def test_a_refusal_names_the_right_that_is_missing(cluster: GovernedCluster) -> None:
     """This also holds for ranges, and the message stays within the length limit for errors."""
     for operation, missing in (
         (encode_put(MINE, b""), "write 'order/1'"),
@@ -202,13 +202,13 @@ def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:
     assert len(long.message) <= 256
 
 
-def test_puts_that_are_executed_together_are_judged_one_by_one(cluster: Cluster) -> None:
+def test_bulk_puts_are_authorized_one_by_one(cluster: GovernedCluster) -> None:
     puts = [encode_put(key, b"v") for key in (MINE, b"order/2", b"salary", b"order/3")]
     results = [decode_result(result) for result in cluster.order("writer", *puts).results]
     assert [isinstance(result, Ok) for result in results] == [True, True, False, True]
 
 
-def test_a_lease_with_keys_belongs_to_the_client_that_began_it(cluster: Cluster) -> None:
+def test_a_lease_with_keys_belongs_to_the_client_that_created_it(cluster: GovernedCluster) -> None:
     """Another client's key in the lease would prevent the holder from renewing it."""
     assert isinstance(cluster.call("neighbour", encode_lease_grant(7, 60)), Ok)
     assert isinstance(cluster.call("neighbour", encode_put(b"orders/lock", b"", lease=7)), Ok)
@@ -226,7 +226,7 @@ def test_a_lease_with_keys_belongs_to_the_client_that_began_it(cluster: Cluster)
         assert code(cluster.call("neighbour", allowed)) == ""
 
 
-def test_a_lease_without_keys_belongs_to_the_client_that_began_it(cluster: Cluster) -> None:
+def test_a_lease_without_keys_belongs_to_the_client_that_created_it(cluster: GovernedCluster) -> None:
     """Otherwise another client could attach a key, prevent the holder from renewing, and so end the lease early."""
     assert code(cluster.call("owner", encode_lease_grant(8, 60))) == ""
     for refused in (
@@ -242,7 +242,7 @@ def test_a_lease_without_keys_belongs_to_the_client_that_began_it(cluster: Clust
     assert code(cluster.call("owner", encode_lease_keep_alive(8))) == "no_lease"
 
 
-def test_a_refused_lease_does_not_tell_which_keys_it_has(cluster: Cluster) -> None:
+def test_a_denied_lease_operation_does_not_reveal_the_keys_of_the_lease(cluster: GovernedCluster) -> None:
     cluster.call("neighbour", encode_lease_grant(9, 60))
     cluster.call("neighbour", encode_put(b"orders/secret", b"", lease=9))
     for operation in (encode_lease_status(9), encode_put(MINE, b"", lease=9)):
@@ -251,7 +251,7 @@ def test_a_refused_lease_does_not_tell_which_keys_it_has(cluster: Cluster) -> No
         assert "secret" not in refusal.message
 
 
-def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) -> None:
+def test_store_wide_operations_require_permission_on_all_keys(cluster: GovernedCluster) -> None:
     for operation in (encode_import_begin(1), encode_leases(), encode_delete_range(b"order/"), encode_range(b"order/")):
         assert code(cluster.call("owner", operation)) == "permission_denied"
     assert code(cluster.call("reader", encode_lease_grant(8, 60))) == "permission_denied"
@@ -261,7 +261,7 @@ def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) 
 
 
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
-def test_rights_outlive_the_replicas(way: str) -> None:
+def test_permissions_survive_a_restart_and_a_restore(way: str) -> None:
     cluster = with_rights(KeyValue)
     cluster.restart(from_backup=way == "restore")
     assert [code(cluster.call(name, PUT)) for name in ("owner", "reader")] == ["", "permission_denied"]
@@ -270,15 +270,15 @@ def test_rights_outlive_the_replicas(way: str) -> None:
 
 
 def test_until_access_control_is_enabled_nobody_is_refused() -> None:
-    cluster = Cluster.of_one()
+    cluster = GovernedCluster.of_one()
     cluster.change_policy(*RULES[:-1])
     assert code(cluster.call("nobody", OVER_THE_EDGE)) == ""
     assert is_answered(cluster, "nobody", UNORDERED["prove"])
 
 
-def test_a_role_is_nobodys_while_access_control_is_disabled() -> None:
+def test_role_checks_fail_while_access_control_is_disabled() -> None:
     """Otherwise a forgotten `access_control = true` would open everything that a service protects by a role."""
-    till = Cluster.of_one(Till)
+    till = GovernedCluster.of_one(Till)
     till.change_policy(*RULES[:-1])
     assert till.call("owner", b"open") == NotOk(
         "permission_denied", SENTENCES[RefusalKind.ROLES_DISABLED].format(role="clerk")
@@ -303,7 +303,7 @@ class Inspector(StateMachine):
         ]
 
 
-def test_work_that_is_due_sees_the_present_rights_of_any_name() -> None:
+def test_a_timer_sees_the_current_permissions_of_any_client() -> None:
     service = Inspector()
     cluster = with_rights(lambda: service)
     cluster.call("admin", b"")

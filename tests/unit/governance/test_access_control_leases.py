@@ -4,7 +4,7 @@ import pytest
 
 from bft import kv
 from bft.service.results import NotOk, Ok
-from tests.unit.governance.consortium import Cluster, code
+from tests.unit.governance.consortium import GovernedCluster, code
 from tests.unit.governance.rights import with_rights
 from tests.unit.kv.kv_client import Client
 
@@ -14,7 +14,7 @@ ATTACH = kv.encode_put(FOREIGN, b"", lease=7)
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> GovernedCluster:
     """`owner` holds a lock with lease 7, among keys that `neighbour` may write too."""
     cluster = with_rights(kv.KeyValue)
     cluster.change_policy(("grant", "neighbour", "clerk"))
@@ -23,7 +23,7 @@ def cluster() -> Cluster:
 
 
 @pytest.mark.parametrize("name", ["neighbour", "admin"])
-def test_no_other_name_attaches_a_key_to_a_lease(cluster, name):
+def test_only_the_holder_can_attach_a_key_to_a_lease(cluster, name):
     for attach in (
         ATTACH,
         kv.encode_put(b"order/shared", b"", lease=7),
@@ -36,7 +36,7 @@ def test_no_other_name_attaches_a_key_to_a_lease(cluster, name):
 
 
 @pytest.mark.parametrize("operation", [RENEW, REVOKE], ids=["renew", "revoke"])
-def test_another_name_renews_or_revokes_a_lease_only_with_the_right_to_write_everything(cluster, operation):
+def test_renewing_or_revoking_a_foreign_lease_requires_full_write_permission(cluster, operation):
     assert code(cluster.call("neighbour", operation)) == "permission_denied"
     assert code(cluster.call("admin", operation)) == ""
 
@@ -46,14 +46,14 @@ def test_a_lease_that_an_administrator_renewed_stays_with_its_holder(cluster):
     assert code(cluster.call("owner", RENEW)) == ""
 
 
-def test_a_holder_does_not_renew_the_lease_of_a_name_that_took_the_number_afterwards(cluster):
+def test_a_former_holder_cannot_renew_a_lease_whose_id_was_reused(cluster):
     """Otherwise the first holder would believe that the lock is still held."""
     assert code(cluster.call("admin", REVOKE)) == ""
     assert code(cluster.call("neighbour", kv.encode_lease_grant(7, 60), kv.encode_put(LOCK, b"", lease=7))) == ""
     assert code(cluster.call("owner", RENEW)) == "permission_denied"
 
 
-def test_a_key_that_another_name_attached_while_access_control_was_disabled_does_not_block_the_holder(cluster):
+def test_a_foreign_key_in_a_lease_does_not_block_the_holder(cluster):
     cluster.change_policy(removed=[("access-control",)])
     assert code(cluster.call("neighbour", ATTACH)) == ""
     cluster.change_policy(("access-control",))
@@ -61,13 +61,13 @@ def test_a_key_that_another_name_attached_while_access_control_was_disabled_does
         assert code(cluster.call("owner", operation)) == ""
 
 
-def test_a_holder_that_lost_the_right_to_a_key_neither_keeps_nor_removes_the_key_through_the_lease(cluster):
+def test_renewing_or_revoking_a_lease_requires_permission_on_its_keys(cluster):
     cluster.change_policy(("grant", "owner", "other"), removed=[("grant", "owner", "clerk")])
     for operation in (RENEW, REVOKE):
         assert code(cluster.call("owner", operation)) == "permission_denied"
 
 
-def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_revoked_or_over():
+def test_revoked_and_expired_leases_no_longer_count_towards_the_lease_limit():
     client = Client(leases_per_tenant=3)
     for lease, ttl in ((1, 100), (2, 100), (3, 5)):
         client.grant(lease, ttl)
@@ -83,7 +83,7 @@ def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_r
     assert client.code(kv.encode_lease_grant(6, 5)) == "too_many_leases"
 
 
-def test_the_leases_of_one_name_take_no_place_from_another():
+def test_each_tenant_has_its_own_lease_limit():
     client = Client(leases_per_tenant=1)
     client.grant(1, 100)
     for name, lease in (("bob", 2), ("bob", 3)):
@@ -94,7 +94,7 @@ def test_the_leases_of_one_name_take_no_place_from_another():
     assert client.code(kv.encode_lease_grant(3, 100)) == "too_many_leases"
 
 
-def test_operators_see_whose_leases_are_half_used_up():
+def test_a_tenant_above_half_of_its_lease_limit_is_reported():
     client = Client(leases_per_tenant=3)
     client.grant(1, 100)
     assert client.state.reads.nearly_full == []

@@ -26,7 +26,7 @@ def client() -> Client:
     return client
 
 
-def test_what_goes_past_a_quota_is_refused_with_usage_and_limit_and_leaves_nothing(client):
+def test_a_write_over_quota_is_refused_with_the_usage_and_the_limit(client):
     for number in (2, 3):
         client.put(b"north/%d" % number, bytes(10))
     before = client.range().items
@@ -41,7 +41,7 @@ def test_what_goes_past_a_quota_is_refused_with_usage_and_limit_and_leaves_nothi
     assert client.range().items == before
 
 
-def test_a_full_quota_can_be_read_emptied_and_written_anew(client):
+def test_a_full_quota_still_allows_overwrites_and_deletes(client):
     for number in (2, 3):
         client.put(b"north/%d" % number, bytes(10))
     client.put(b"north/1", bytes(10))
@@ -51,14 +51,14 @@ def test_a_full_quota_can_be_read_emptied_and_written_anew(client):
     client.value(kv.encode_txn([], [kv.Delete(b"north/1"), kv.Put(b"north/4", b""), kv.Put(b"north/5", b"")]))
 
 
-def test_puts_that_come_together_are_taken_as_far_as_the_quota_goes(client):
+def test_bulk_puts_are_accepted_until_the_quota_is_reached(client):
     operations = [kv.encode_put(b"north/%d" % number, b"") for number in range(2, 6)]
     who = {"client": bytes(32), "client_name": "ada", "seq": 9, "time_ns": client.time_ns + 1, "budget": 1 << 20}
     results, _ = client.state.apply_all([*operations, kv.encode_put(b"south", b"")], **who)
     assert [isinstance(decode_result(result), Ok) for result in results] == [True, True, False, False, True]
 
 
-def test_a_quota_below_the_usage_refuses_only_what_stores_more(client):
+def test_a_quota_below_the_current_usage_refuses_only_growth(client):
     set_quota(client, b"", 0, 0)
     client.put(b"north/1", b"")
     assert client.code(kv.encode_put(b"north/1", b"x")) == client.code(kv.encode_put(b"a", b"")) == "quota_exceeded"
@@ -67,7 +67,7 @@ def test_a_quota_below_the_usage_refuses_only_what_stores_more(client):
     client.put(b"a", b"")
 
 
-def test_keys_that_expire_free_space(client):
+def test_expired_keys_free_space(client):
     for number in (2, 3):
         client.put(b"north/%d" % number, b"", ttl=5)
     assert client.code(kv.encode_put(b"north/4", b"")) == "quota_exceeded"
@@ -76,7 +76,7 @@ def test_keys_that_expire_free_space(client):
     client.put(b"north/5", b"")
 
 
-def test_a_key_that_is_a_prefix_itself_counts_once(client):
+def test_a_key_equal_to_a_quota_prefix_is_counted_once(client):
     set_quota(client, b"north/1/", None, 1)
     set_quota(client, b"north/1/more/", None, 1)
     client.put(b"north/1/", b"")
@@ -84,7 +84,7 @@ def test_a_key_that_is_a_prefix_itself_counts_once(client):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
+def test_quota_usage_is_the_same_after_a_state_transfer(seed):
     """This also holds after operations that were refused and rolled back."""
     chance = random.Random(seed)
     client = Client()

@@ -67,7 +67,7 @@ def changes(found: list[AuditLine | Gap]) -> list[bytes | Gap]:
     return [line if isinstance(line, Gap) else line.change for line in found]
 
 
-def test_all_lines_of_all_receipts_are_proven_together(saved):
+def test_saved_receipts_together_prove_the_whole_audit_trail(saved):
     found, until_ns, _ = verified(saved, CLUSTER)
     assert changes(found) == [b"a", b"b", b"c", b"d", b"e"]
     assert until_ns == 5 * 10**9
@@ -115,14 +115,14 @@ def rewritten(trail: Trail, saved: list[Receipt]) -> list[Receipt]:
     ],
     ids=["invented", "changed", "rewritten", "left out", "in another order", "twice"],
 )
-def test_no_line_can_be_invented_changed_or_left_out(
+def test_forged_changed_or_omitted_audit_lines_fail_verification(
     trail, saved, lie: Callable[[Trail, list[Receipt]], list[Receipt]]
 ):
     with pytest.raises(VerificationFailed):
         verified(lie(trail, saved), CLUSTER)
 
 
-def test_lines_that_the_cluster_gave_up_before_they_were_saved_are_a_gap_and_no_lie(trail, saved, monkeypatch):
+def test_audit_lines_dropped_before_being_saved_are_reported_as_a_gap(trail, saved, monkeypatch):
     monkeypatch.setattr(audit_trail, "AUDIT_TRAIL_BYTES_MAX", 200)
     trail.change(*[b"%d" % number for number in range(10)])
     found, *_ = verified([*saved, trail.save(5)], CLUSTER)
@@ -131,7 +131,7 @@ def test_lines_that_the_cluster_gave_up_before_they_were_saved_are_a_gap_and_no_
         verified([*saved[:2], trail.save(5)], CLUSTER)
 
 
-def test_the_receipt_of_another_question_proves_no_line(saved):
+def test_audit_receipts_and_ordinary_receipts_are_not_interchangeable(saved):
     with pytest.raises(VerificationFailed, match="not about the audit trail"):
         verified([receipt_of()], CLUSTER)
     with pytest.raises(VerificationFailed, match="of kind AUDIT, not APPLICATION"):

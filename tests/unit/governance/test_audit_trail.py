@@ -12,16 +12,16 @@ from bft.proofs.changes import MemberChange
 from bft.protocol.messages import RequestKind
 from bft.rules.versions import NEWEST
 from bft.state.system_records import SystemRecord
-from tests.unit.governance.consortium import Cluster, code, revocations
+from tests.unit.governance.consortium import GovernedCluster, code, revocations
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster.of_one()
+def cluster() -> GovernedCluster:
+    return GovernedCluster.of_one()
 
 
-def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothing_is_not():
-    cluster = Cluster()
+def test_the_audit_trail_lists_only_effective_changes_with_proposer_and_approvers():
+    cluster = GovernedCluster()
     cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     cluster.change_policy(("role", "orders"), ("permit", "orders", "readwrite", b"order/", b"order0"))
     cluster.agree(CommandKind.UPGRADE, b"%d.2" % NEWEST)
@@ -46,13 +46,13 @@ def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothi
     ]
 
 
-def test_an_admin_certificate_shows_the_trail_and_no_role_does(cluster):
+def test_reading_the_audit_trail_requires_an_admin_certificate(cluster):
     cluster.change_policy(("access-control",), ("grant", "alice", "root"))
     assert code(cluster.call("alice", bytes(8), kind=RequestKind.AUDIT)) == "permission_denied"
     assert len(cluster.trail().lines) == 1
 
 
-def test_a_long_trail_is_told_in_parts_that_leave_nothing_out(cluster, monkeypatch):
+def test_a_long_audit_trail_is_paginated_without_gaps(cluster, monkeypatch):
     monkeypatch.setattr(audit_trail, "AUDIT_ANSWER_BYTES_MAX", 300)
     for number in range(10):
         cluster.change_policy(("role", f"role-{number}"))
@@ -65,7 +65,7 @@ def test_a_long_trail_is_told_in_parts_that_leave_nothing_out(cluster, monkeypat
     assert cluster.trail(2**64 - 1).lines == ()
 
 
-def test_the_oldest_lines_go_when_the_trail_is_full_and_leave_nothing_in_the_state(cluster, monkeypatch):
+def test_a_full_audit_trail_deletes_its_oldest_lines_from_the_state(cluster, monkeypatch):
     monkeypatch.setattr(audit_trail, "AUDIT_TRAIL_BYTES_MAX", 300)
     for number in range(10):
         cluster.change_policy(("role", f"role-{number}"))
@@ -75,7 +75,7 @@ def test_the_oldest_lines_go_when_the_trail_is_full_and_leave_nothing_in_the_sta
 
 
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
-def test_the_trail_goes_on_where_it_was(cluster, way):
+def test_the_audit_trail_continues_after_a_restart_or_restore(cluster, way):
     cluster.change_policy(("role", "before"))
     cluster.restart(from_backup=way == "restore")
     cluster.change_policy(("role", "after"))

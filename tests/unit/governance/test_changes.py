@@ -35,7 +35,7 @@ def previous(change: MemberChange, config: ClusterConfig) -> tuple[int | None, .
 # --- numbering
 
 
-def test_the_next_epoch_has_the_changes_members_threshold_and_beginning(four):
+def test_a_member_change_determines_the_configuration_of_the_next_epoch(four):
     after = MemberChange(4, view=2, card=card("centre", "new")).apply(
         replace(four, genesis_root=b"g"), seq=16, root=b"r"
     )
@@ -50,13 +50,13 @@ def test_a_new_replica_takes_the_number_of_the_replica_that_it_replaces(four):
     assert previous(MemberChange(3, leaves="south", card=card("centre", "new")), four) == (0, None, 2, 3)
 
 
-def test_the_last_replica_takes_a_number_that_stays_free():
+def test_the_last_replica_is_renumbered_to_fill_a_gap():
     assert previous(MemberChange(3, leaves="south"), founded(*FOUR, "centre")) == (0, 4, 2, 3)
     assert previous(MemberChange(3, leaves="centre"), founded(*FOUR, "centre")) == (0, 1, 2, 3)
     assert previous(MemberChange(3, leaves="south"), founded(*FOUR, "east", "west", "south")) == (0, 5, 2, 3, 4)
 
 
-def test_a_replica_that_moves_keeps_its_number_and_needs_no_new_proof(four):
+def test_a_replica_keeps_its_number_and_key_when_its_address_changes(four):
     after = MemberChange(3, card=card("south", offer("south", "r1", "elsewhere")._replace(proof=b""))).apply(four)
     assert (after.replica_keys, after.replicas[1].peer) == (four.replica_keys, Address("elsewhere", 1))
 
@@ -72,7 +72,7 @@ def test_a_member_may_have_a_vote_and_no_replica(four):
     kept=st.sets(st.integers(0, 9)),
     new=st.integers(0, 2),
 )
-def test_after_any_possible_change_the_numbers_have_no_gap_and_the_state_is_safe(operators, leaves, kept, new):
+def test_every_valid_change_keeps_replica_numbers_contiguous_and_retains_a_quorum(operators, leaves, kept, new):
     before = founded("north", *operators)
     own = [f"r{entry.id}" for entry in before.replicas if entry.member == "north" and entry.id in {0, *kept}]
     labels = [*own, *[f"new{number}" for number in range(new)]]
@@ -135,12 +135,12 @@ def test_the_last_member_cannot_leave():
     ],
     ids=["no proof", "for another member", "by the old key", "another member's replica", "twice"],
 )
-def test_a_replicas_key_counts_only_with_a_proof_that_this_member_holds_it(four, replicas):
+def test_a_new_replica_key_requires_proof_of_possession_by_its_member(four, replicas):
     with pytest.raises(InvalidMessage, match="nothing proves that south holds"):
         MemberChange(3, card=card("south", *replicas())).apply(four)
 
 
-def test_a_new_administrators_key_has_to_sign_the_card_itself():
+def test_a_card_must_be_signed_by_its_new_administrator_key():
     with pytest.raises(ValueError, match="did not sign"):
         Card.signed(card("south", administrator="south 2").member, (), key_of("south"), made_ns=1)
 
@@ -151,7 +151,7 @@ def test_a_card_that_the_proposer_changed_is_refused():
         MemberChange.decode(MemberChange(3, card=changed).encode())
 
 
-def test_a_member_that_joins_does_not_take_over_the_ca_of_a_member_that_leaves(four):
+def test_a_joining_member_cannot_reuse_the_ca_of_a_leaving_member(four):
     """Sessions end with their CA's key, so the sessions of west would go on, with west's grants."""
     renamed = read_authority(_self_signed(authority("west")._key, "centre").public_bytes(Encoding.DER))
     key = key_of("centre")
@@ -160,7 +160,7 @@ def test_a_member_that_joins_does_not_take_over_the_ca_of_a_member_that_leaves(f
         MemberChange(3, leaves="west", card=heir).apply(four)
 
 
-def test_a_replica_that_knows_its_peers_by_proxies_reaches_the_same_verdict(four):
+def test_proxy_addresses_do_not_affect_the_validation_of_a_change(four):
     proxy = Address("proxy", 1)
     behind = replace(four, replicas=tuple([replace(entry, peer=proxy, client=proxy) for entry in four.replicas]))
     change = MemberChange(3, card=card("centre", CardReplica.new(key_of("new"), "centre", proxy, proxy, proxy)))
@@ -175,18 +175,18 @@ def test_a_replica_that_knows_its_peers_by_proxies_reaches_the_same_verdict(four
     [b"", b"\x94\xcc\x03" + MemberChange(3).encode()[2:], pack((True, 0, "", b"")), pack((3, 0, "No name\n", b""))],
     ids=["empty", "a longer form", "no number", "no name"],
 )
-def test_a_change_has_one_encoding(command):
+def test_a_malformed_or_non_canonical_member_change_is_rejected(command):
     with pytest.raises(InvalidMessage, match=r"^this is no change of the members$"):
         MemberChange.decode(command)
 
 
-def test_the_signatures_of_the_threshold_prove_a_change(four):
+def test_a_threshold_of_signatures_proves_a_member_change(four):
     change = MemberChange(2, 1, "west", card("centre", "new"))
     assert approved_change(approved(change.encode(), four.domain, *FOUR[1:]).signed_record(), four) == change
 
 
 @pytest.mark.parametrize("third", ["north", "centre", "east"], ids=["twice", "a stranger", "by another's key"])
-def test_only_each_members_own_signature_counts_and_the_old_threshold(four, third):
+def test_duplicate_or_foreign_signatures_do_not_count_towards_the_threshold(four, third):
     proposal = approved(MemberChange(1).encode(), four.domain, "north", "south")
     approvals = [
         *proposal.approvals.items(),
@@ -197,12 +197,12 @@ def test_only_each_members_own_signature_counts_and_the_old_threshold(four, thir
 
 
 @pytest.mark.parametrize("domain", [Domain("other", 0), Domain("trade", 1)], ids=["cluster", "epoch"])
-def test_signatures_from_elsewhere_prove_no_change(four, domain):
+def test_signatures_from_another_cluster_or_epoch_do_not_prove_a_change(four, domain):
     with pytest.raises(InvalidMessage, match="0 members approved"):
         approved_change(approved(MemberChange(3).encode(), domain, *FOUR).signed_record(), four)
 
 
-def test_signatures_of_another_command_or_kind_prove_no_change(four):
+def test_signatures_on_another_command_or_kind_do_not_prove_a_change(four):
     with pytest.raises(InvalidMessage, match="0 members approved"):
         approved_change(
             replace(

@@ -22,7 +22,7 @@ from bft_crypto.signatures import Domain
 from tests.unit.governance.consortium import (
     DAY_NS,
     FOUR,
-    Cluster,
+    GovernedCluster,
     approval,
     authority,
     card,
@@ -40,13 +40,13 @@ NOTHING_NEW = MemberChange(3)  # still ends the epoch
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    cluster = Cluster()
+def cluster() -> GovernedCluster:
+    cluster = GovernedCluster()
     cluster.take_in()
     return cluster
 
 
-def listed(cluster: Cluster) -> list[bytes]:
+def listed(cluster: GovernedCluster) -> list[bytes]:
     answer = cluster.call("west/admin", encode_decision("list"), kind=RequestKind.PROPOSAL)
     assert isinstance(answer, Ok)
     return list(unpack(answer.value)[1:])
@@ -64,8 +64,8 @@ def test_a_command_is_applied_with_the_approval_that_reaches_the_threshold(clust
     assert code(cluster.approve("west", proposal)) == "proposal_over"
 
 
-def test_with_a_threshold_of_one_a_proposal_is_applied_at_once():
-    cluster = Cluster.of_one()
+def test_with_a_threshold_of_one_a_proposal_is_applied_immediately():
+    cluster = GovernedCluster.of_one()
     assert code(cluster.propose("owner", POLICY, ADD_ROLE)) == ""
     assert "clerk" in cluster.state.in_force.policy.roles
 
@@ -81,25 +81,25 @@ def test_a_member_has_one_vote_however_often_it_approves(cluster, kind, command)
         assert code(cluster.approve(member, proposal)) == "open"
 
 
-def test_a_member_cannot_vote_for_another_member_with_its_own_key_or_with_the_others_signature(cluster):
+def test_a_member_cannot_vote_on_behalf_of_another_member(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     assert code(cluster.approve("south", proposal, key="north")) == "not_signed"
     assert code(cluster.approve("north", proposal, key="south")) == "not_signed"
 
 
-def test_a_members_ca_opens_no_session_in_the_name_of_another_member(cluster):
+def test_a_ca_cannot_certify_clients_of_another_member(cluster):
     impostor = replace(authority("north"), public=replace(authority("north").public, member="south"))
     pem = impostor.issue_client("admin", key_of("south/admin").public, Role.ADMIN)
     assert not cluster.register("south/admin", der_of_pem(pem))
 
 
-def test_no_session_opens_with_a_strangers_certificate_a_replicas_or_one_of_another_key(cluster):
+def test_registration_rejects_foreign_replica_and_mismatched_certificates(cluster):
     assert not cluster.register("centre/admin")
     assert not cluster.register("north/r", der_of_pem(authority("north").issue_replica(key_of("north/r").public)))
     assert not cluster.register("north/alice", certificate("north/admin"))
 
 
-def test_a_thief_of_a_ca_neither_proposes_nor_approves(cluster):
+def test_a_stolen_ca_key_cannot_propose_or_approve(cluster):
     """The thief has an admin certificate, and signs with that certificate's key."""
     proposal = cluster.propose("south", POLICY, ADD_ROLE)
     assert code(cluster.approve("north", proposal, key="north/admin")) == "not_signed"
@@ -107,7 +107,7 @@ def test_a_thief_of_a_ca_neither_proposes_nor_approves(cluster):
     assert listed(cluster) == [proposal.digest]
 
 
-def test_a_plain_client_is_refused_even_with_the_administrators_signature(cluster):
+def test_a_non_admin_client_cannot_vote_even_with_an_administrator_signature(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     for words in (
         ("list",),
@@ -120,7 +120,7 @@ def test_a_plain_client_is_refused_even_with_the_administrators_signature(cluste
         assert code(refusal) == "permission_denied"
 
 
-def test_administrators_need_no_role_to_decide_and_reach_no_key_without_a_role(cluster):
+def test_administrators_need_a_role_to_access_keys_but_not_to_vote(cluster):
     cluster.change_policy(("access-control",))
     for operation in (encode_get(b"k"), encode_put(b"k", b"")):
         assert code(cluster.call("north/admin", operation)) == "permission_denied"
@@ -133,12 +133,12 @@ def test_administrators_need_no_role_to_decide_and_reach_no_key_without_a_role(c
 @pytest.mark.parametrize(
     ("since_ns", "until_ns"), [(DAY_NS, 2 * DAY_NS), (-2, -1), (0, VALID_NS_MAX + 1)], ids=["early", "late", "long"]
 )
-def test_a_proposal_has_begun_is_not_over_and_is_open_for_30_days_at_most(cluster, since_ns, until_ns):
+def test_a_proposal_with_an_invalid_validity_period_is_rejected(cluster, since_ns, until_ns):
     draft = PendingCommand("north", cluster.now_ns + since_ns, cluster.now_ns + until_ns, POLICY, ADD_ROLE)
     assert code(cluster.submit(draft)) == "bad_operation"
 
 
-def test_true_is_no_time(cluster):
+def test_a_boolean_is_rejected_as_a_proposal_timestamp(cluster):
     """A replica could not load the proposal's record again."""
     cluster.register("north/admin")
     for executor in (cluster.executor, cluster.twin):
@@ -154,14 +154,14 @@ def test_a_late_approval_does_not_count(cluster):
     assert code(cluster.approve("east", proposal)) == "proposal_over"
 
 
-def test_only_the_proposer_withdraws(cluster):
+def test_only_the_proposer_can_withdraw_a_proposal(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     assert code(cluster.withdraw("south", proposal)) == "open"
     assert code(cluster.withdraw("north", proposal)) == "withdrawn"
     assert code(cluster.approve("south", proposal)) == "proposal_over"
 
 
-def test_votes_against_are_no_veto(cluster):
+def test_one_member_cannot_veto_by_voting_against_repeatedly(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     assert [code(cluster.withdraw(member, proposal)) for member in ("west", "west", "west")] == ["open"] * 3
     cluster.take_in()
@@ -173,7 +173,7 @@ def test_a_proposal_ends_when_too_few_members_are_left_to_approve_it(cluster):
     assert [code(cluster.withdraw(member, proposal)) for member in ("west", "south")] == ["open", "rejected"]
 
 
-def test_an_approval_that_was_taken_back_neither_counts_nor_returns_by_a_replay(cluster):
+def test_a_withdrawn_approval_does_not_count_and_cannot_be_replayed(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     cluster.approve("south", proposal)
     for _ in range(2):
@@ -182,7 +182,7 @@ def test_an_approval_that_was_taken_back_neither_counts_nor_returns_by_a_replay(
     assert code(cluster.approve("south", proposal)) == "voted_against"
 
 
-def test_an_approval_that_the_primary_has_held_back_until_after_a_vote_against_does_not_count(cluster):
+def test_a_delayed_approval_does_not_override_a_later_vote_against(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     words = "approve", proposal.digest, approval("south", proposal, cluster.config.domain)
     held = cluster.request("south/admin", encode_decision(*words), kind=RequestKind.PROPOSAL)
@@ -191,7 +191,7 @@ def test_an_approval_that_the_primary_has_held_back_until_after_a_vote_against_d
     assert code(cluster.approve("east", proposal)) == "open"
 
 
-def test_a_member_cannot_veto_a_command_by_proposing_it_first_and_withdrawing_it(cluster):
+def test_a_seconded_proposal_stays_open_when_its_proposer_withdraws(cluster):
     proposal = cluster.propose("west", POLICY, ADD_ROLE)
     cluster.decide("north", "second", proposal.digest, approval("north", proposal, cluster.config.domain))
     cluster.take_in()
@@ -213,12 +213,12 @@ def test_a_member_cannot_veto_a_command_by_proposing_it_first_and_withdrawing_it
     ],
     ids=["long reason", "two policies", "long policy", "wrong policy"],
 )
-def test_a_wrong_part_beside_the_command_is_refused_at_once(cluster, kind, parts, refusal):
+def test_a_proposal_with_an_invalid_reason_or_policy_is_rejected_immediately(cluster, kind, parts, refusal):
     draft = cluster.draft("north", kind, ADD_ROLE if kind is POLICY else NOTHING_NEW.encode())
     assert code(cluster.submit(replace(draft, **parts))) == refusal
 
 
-def test_a_thief_of_a_ca_does_not_withdraw_the_proposal_that_replaces_the_ca(cluster):
+def test_a_stolen_ca_key_cannot_withdraw_the_proposal_to_replace_it(cluster):
     """The thief has an admin certificate, and has seen north's approval and the withdrawal of another proposal."""
     other = cluster.propose("north", POLICY, ADD_ROLE)
     proposal = cluster.propose("north", MEMBERS, MemberChange(3, card=card("north", "r0", generations=[1])).encode())
@@ -232,7 +232,7 @@ def test_a_thief_of_a_ca_does_not_withdraw_the_proposal_that_replaces_the_ca(clu
     assert code(cluster.approve("south", proposal)) == "open"
 
 
-def test_a_withdrawn_proposal_does_not_come_back_by_a_replay_even_after_its_eviction(cluster):
+def test_a_withdrawn_proposal_cannot_be_replayed_even_after_its_eviction(cluster):
     """Otherwise the approvals that the proposal had could be replayed too."""
     withdrawn = cluster.propose("north", POLICY, ADD_ROLE)
     cluster.withdraw("north", withdrawn)
@@ -252,14 +252,14 @@ def test_an_approval_does_not_count_for_the_same_command_in_another_proposal(clu
 
 
 @pytest.mark.parametrize("domain", [Domain("other", 0), Domain("trade", 1)], ids=["cluster", "epoch"])
-def test_an_approval_counts_in_one_epoch_of_one_cluster(cluster, domain):
+def test_an_approval_is_valid_only_for_its_cluster_and_epoch(cluster, domain):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     assert (
         code(cluster.decide("south", "approve", proposal.digest, approval("south", proposal, domain))) == "not_signed"
     )
 
 
-def test_a_proposal_that_the_end_of_its_epoch_removed_does_not_come_back_by_a_replay(cluster):
+def test_a_proposal_dropped_at_an_epoch_change_cannot_be_replayed(cluster):
     withdrawn = cluster.propose("west", POLICY, ADD_ROLE)
     replay = cluster.proposing(withdrawn)
     cluster.withdraw("west", withdrawn)
@@ -275,7 +275,7 @@ def test_a_proposal_that_the_end_of_its_epoch_removed_does_not_come_back_by_a_re
     assert code(cluster.decide("west", *replay)) == "not_signed"
 
 
-def test_an_id_that_somebody_reviewed_does_not_return_in_a_later_epoch_with_other_effects(cluster):
+def test_a_proposal_id_cannot_be_reused_in_a_later_epoch(cluster):
     """At the time of its review, west's proposal would not have changed the threshold."""
     reviewed = cluster.propose("west", MEMBERS, NOTHING_NEW.encode())
     cluster.withdraw("west", reviewed)
@@ -284,7 +284,7 @@ def test_an_id_that_somebody_reviewed_does_not_return_in_a_later_epoch_with_othe
         assert code(cluster.submit(reviewed)) == "overtaken"
 
 
-def test_the_end_of_an_epoch_forgets_the_proposals_that_are_too_old_to_return(cluster):
+def test_an_epoch_change_drops_proposals_too_old_to_be_replayed(cluster):
     old = cluster.withdraw("west", cluster.propose("west", POLICY, ADD_ROLE))
     cluster.now_ns += VALID_NS_MAX
     cluster.execute()
@@ -295,13 +295,13 @@ def test_the_end_of_an_epoch_forgets_the_proposals_that_are_too_old_to_return(cl
 # --- changes of members
 
 
-def test_no_member_brings_back_the_stolen_ca_of_another_member_with_an_old_card(cluster):
+def test_an_old_card_cannot_reinstate_a_replaced_ca(cluster):
     cluster.change_members(MemberChange(3, card=card("south", "r1", generations=[1])), by="south")
     refusal = cluster.submit(cluster.draft("west", MEMBERS, MemberChange(3, card=card("south", "r1")).encode()))
     assert (code(refusal), "old card of south" in refusal.message) == ("bad_change", True)
 
 
-def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cluster):
+def test_lowering_the_threshold_voids_pending_proposals(cluster):
     waiting = cluster.propose("west", POLICY, ADD_ROLE)
     cluster.change_members(MemberChange(2))
     assert code(cluster.decide("west", "show", waiting.digest)) == "void"
@@ -309,7 +309,7 @@ def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cl
     assert code(cluster.approve("south", cluster.propose("west", POLICY, ADD_ROLE))) == ""
 
 
-def test_of_two_changes_that_wait_only_one_ends_the_epoch(cluster):
+def test_only_one_of_two_pending_member_changes_takes_effect(cluster):
     first, second = (cluster.propose("north", MEMBERS, MemberChange(threshold).encode()) for threshold in (2, 4))
     for proposal in (first, second):
         cluster.approve("south", proposal)
@@ -317,7 +317,7 @@ def test_of_two_changes_that_wait_only_one_ends_the_epoch(cluster):
     assert [code(cluster.all_ready(cluster.approve("west", each))) for each in (first, second)] == ["", "proposal_over"]
 
 
-def test_the_others_replace_a_member_that_lost_everything(cluster):
+def test_the_other_members_can_replace_the_lost_keys_of_a_member(cluster):
     cluster.register("west/admin")
     cluster.change_members(MemberChange(3, card=card("west", "new", generations=[1], administrator="west 2")))
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
@@ -328,7 +328,7 @@ def test_the_others_replace_a_member_that_lost_everything(cluster):
     assert list(cluster.approve("west", proposal, key="west 2").approvals) == ["north", "west"]
 
 
-def test_a_member_that_left_has_no_session_and_a_member_that_joined_has_a_vote(cluster):
+def test_a_departed_member_loses_its_sessions_and_a_new_member_can_vote(cluster):
     for name in ("west/admin", "south/alice"):
         cluster.register(name)
     cluster.change_members(MemberChange(3, leaves="west", card=card("centre", "new")))
@@ -340,7 +340,7 @@ def test_a_member_that_left_has_no_session_and_a_member_that_joined_has_a_vote(c
     cluster.take_in()
 
 
-def test_while_a_member_has_two_cas_both_count_and_then_only_the_sessions_of_the_old_ca_end(cluster):
+def test_ca_rotation_accepts_both_cas_until_the_old_ca_is_removed(cluster):
     cluster.register("west/old")
     cluster.change_members(MemberChange(3, card=card("west", "r3", generations=[0, 1])), by="west")
     assert cluster.register("west/new", certificate("west/new", 1))
@@ -349,7 +349,7 @@ def test_while_a_member_has_two_cas_both_count_and_then_only_the_sessions_of_the
     assert [code(cluster.call(name, encode_get(b"k"))) for name in ("west/old", "west/new")] == ["UNKNOWN_SESSION", ""]
 
 
-def test_an_impossible_change_is_refused_at_once_with_the_reason(cluster):
+def test_an_impossible_member_change_is_rejected_immediately_with_a_reason(cluster):
     refusal = cluster.submit(cluster.draft("north", MEMBERS, MemberChange(3, leaves="centre").encode()))
     assert (refusal.code, refusal.message) == ("bad_change", "centre is not a member")
     assert listed(cluster) == []
@@ -359,7 +359,7 @@ def test_an_impossible_change_is_refused_at_once_with_the_reason(cluster):
 
 
 @pytest.mark.parametrize(("command", "most"), [(ADD_ROLE, PROPOSALS_PER_MEMBER_MAX), (LARGE, 2)], ids=["many", "large"])
-def test_a_member_fills_only_its_own_capacity(cluster, command, most):
+def test_each_member_has_its_own_limit_on_open_proposals(cluster, command, most):
     first, *_ = [cluster.propose("north", POLICY, command) for _ in range(most)]
     assert code(cluster.submit(cluster.draft("north", POLICY, command))) == "too_many_proposals"
     cluster.propose("south", POLICY, command)
@@ -368,7 +368,7 @@ def test_a_member_fills_only_its_own_capacity(cluster, command, most):
     assert len(list(cluster.state.records.items(SystemRecord.PENDING_COMMAND))) == most + 1
 
 
-def test_proposals_that_were_not_approved_in_time_take_no_capacity(cluster):
+def test_expired_proposals_do_not_count_towards_the_limit(cluster):
     for _ in range(2):
         cluster.propose("north", POLICY, LARGE)
     cluster.now_ns += DAY_NS
@@ -376,12 +376,12 @@ def test_proposals_that_were_not_approved_in_time_take_no_capacity(cluster):
 
 
 @pytest.mark.parametrize(("kind", "size"), [(POLICY, COMMAND_BYTES_MAX + 1), (CommandKind.REVOKE, 1)])
-def test_nobody_proposes_a_command_that_is_too_long_or_a_revocation(cluster, kind, size):
+def test_oversized_commands_and_revocations_cannot_be_proposed(cluster, kind, size):
     assert code(cluster.submit(cluster.draft("north", kind, bytes(size)))) == "bad_operation"
 
 
 @pytest.mark.parametrize("kind", [POLICY, MEMBERS])
-def test_a_long_command_is_charged_to_its_member_even_if_it_is_refused(cluster, kind):
+def test_a_refused_long_command_is_still_charged_to_its_member(cluster, kind):
     words = cluster.proposing(cluster.draft("north", kind, bytes(20_000)))
     request = cluster.request("north/admin", encode_decision(*words), kind=RequestKind.PROPOSAL)
     ((tenant, surplus),) = cluster.execute(request).surpluses
@@ -389,19 +389,19 @@ def test_a_long_command_is_charged_to_its_member_even_if_it_is_refused(cluster, 
     assert surplus > SMALL
 
 
-def test_a_batch_executes_only_one_of_the_longest_lists(cluster):
+def test_a_batch_executes_only_one_maximum_size_revocation_list(cluster):
     lists = [cluster.request("north/alice", bytes(100 << 10), kind=RequestKind.REVOKE) for _ in range(2)]
     assert len(cluster.execute(*lists).outcomes) == 1
 
 
-def test_a_batch_executes_only_two_of_the_longest_cards(cluster):
+def test_a_batch_executes_at_most_two_maximum_size_cards(cluster):
     """Each card has hundreds of keys to check."""
     decision = encode_decision(*cluster.proposing(cluster.draft("north", MEMBERS, bytes(24 << 10))))
     cards = [cluster.request("north/admin", decision, kind=RequestKind.PROPOSAL) for _ in range(3)]
     assert len(cluster.execute(*cards).outcomes) <= 2
 
 
-def test_a_small_change_of_a_long_policy_is_charged_for_the_policy(cluster):
+def test_changing_a_large_policy_is_charged_by_the_size_of_the_policy(cluster):
     cluster.agree(POLICY, LARGE)
     proposal = cluster.propose("north", POLICY, cluster.policy_change(("role", "clerk")))
     cluster.approve("south", proposal)
@@ -410,7 +410,7 @@ def test_a_small_change_of_a_long_policy_is_charged_for_the_policy(cluster):
     assert surplus > SMALL
 
 
-def test_a_flood_of_long_lists_keeps_no_small_request_of_another_member_out_of_a_batch(cluster):
+def test_a_flood_of_revocation_lists_does_not_starve_other_members(cluster):
     other = cluster.request("south/admin", encode_decision("list"), kind=RequestKind.PROPOSAL)
     flood = [cluster.request("north/alice", bytes(1 << 20), kind=RequestKind.REVOKE) for _ in range(4)]
     assert [outcome.name for outcome in cluster.execute(*flood, other).outcomes] == ["north/alice", "south/admin"]
@@ -419,7 +419,7 @@ def test_a_flood_of_long_lists_keeps_no_small_request_of_another_member_out_of_a
 # --- other replicas
 
 
-def test_a_replica_that_loaded_the_state_has_the_approvals_so_far(cluster):
+def test_pending_approvals_survive_a_restart(cluster):
     proposal = cluster.propose("west", POLICY, ADD_ROLE)
     cluster.approve("south", proposal)
     cluster.restart()
@@ -439,7 +439,7 @@ def test_a_restored_cluster_has_no_proposal_and_keeps_the_revocations(cluster):
 # --- upgrades
 
 
-def verdict(cluster: Cluster, name: str, *words: str | bytes | int) -> Upgrade | None:
+def verdict(cluster: GovernedCluster, name: str, *words: str | bytes | int) -> Upgrade | None:
     return cluster.executor.upgrade_in(
         cluster.request(name, encode_decision(*words), kind=RequestKind.PROPOSAL).message
     )
@@ -455,14 +455,12 @@ def verdict(cluster: Cluster, name: str, *words: str | bytes | int) -> Upgrade |
         ("centre/admin", b"%d.2" % NEWEST, Upgrade.NOT_PERMITTED),
     ],
 )
-def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
-    cluster, name, versions, expected
-):
+def test_an_upgrade_proposal_requires_an_administrator_and_a_known_version(cluster, name, versions, expected):
     cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     assert verdict(cluster, name, *cluster.proposing(cluster.draft("north", UPGRADE, versions))) is expected
 
 
-def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster):
+def test_a_downgraded_replica_refuses_approvals_of_an_unknown_version(cluster):
     """After the replicas were rolled back to the old code, such an approval used to stop all of them."""
     cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     words = "approve", cluster.propose("north", UPGRADE, b"%d.2" % NEWEST).digest, b""
@@ -471,7 +469,7 @@ def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(c
     assert verdict(cluster, "south/admin", *words) is Upgrade.UNKNOWN_VERSION
 
 
-def test_other_requests_get_no_verdict(cluster):
+def test_unrelated_requests_are_not_classified_as_upgrades(cluster):
     assert verdict(cluster, "south/admin", "approve", cluster.propose("north", POLICY, ADD_ROLE).digest, b"") is None
     operation = encode_decision(*cluster.proposing(cluster.draft("north", UPGRADE, b"%d.2" % NEWEST)))
     assert cluster.executor.upgrade_in(Request(bytes(32), 7, 1, 0, RequestKind.APPLICATION, (operation,))) is None

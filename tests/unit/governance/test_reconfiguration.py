@@ -63,7 +63,7 @@ def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) ->
     return then
 
 
-def test_an_epoch_ends_with_the_checkpoint_after_the_command_and_nothing_waits_for_that(stage: Stage) -> None:
+def test_requests_keep_executing_until_the_next_checkpoint_ends_the_epoch(stage: Stage) -> None:
     stage.order(2, put(1), change(2))
     assert [outcome.status for outcome in outcomes(stage.order(3, put(3)))] == [ReplyStatus.EXECUTED]
     assert not stage.replica.is_over
@@ -72,7 +72,7 @@ def test_an_epoch_ends_with_the_checkpoint_after_the_command_and_nothing_waits_f
     assert recorded(stage) == (4, CHANGE)
 
 
-def test_nothing_is_executed_after_the_last_batch_even_if_it_committed(stage: Stage) -> None:
+def test_batches_committed_beyond_the_end_of_the_epoch_are_not_executed(stage: Stage) -> None:
     """Replicas in the next epoch execute a different batch at that sequence number."""
     over(stage)
     assert not executed(stage.order(5, put(5)))
@@ -80,12 +80,12 @@ def test_nothing_is_executed_after_the_last_batch_even_if_it_committed(stage: St
     assert stage.replica.last_executed == 4
 
 
-def test_a_batch_that_committed_before_the_command_was_known_is_not_executed_either(stage: Stage) -> None:
+def test_a_batch_committed_early_is_not_executed_beyond_the_epoch_end(stage: Stage) -> None:
     stage.order(5, put(5))
     assert executed(over(stage).effects) == [1, 2, 3, 4]
 
 
-def test_a_replica_at_the_end_answers_no_fast_read(stage: Stage) -> None:
+def test_a_replica_serves_no_fast_reads_after_its_epoch_ends(stage: Stage) -> None:
     """Replicas in the next epoch may have executed writes that this replica will never see."""
     stage.order(2, change())
     assert stage.replica.readable
@@ -94,7 +94,7 @@ def test_a_replica_at_the_end_answers_no_fast_read(stage: Stage) -> None:
     assert not stage.replica.readable
 
 
-def test_an_epoch_has_one_successor(stage: Stage) -> None:
+def test_a_second_member_change_in_the_same_epoch_is_refused(stage: Stage) -> None:
     stage.order(2, change())
     (again,) = outcomes(stage.order(3, change(2, CHANGE + b"another")))
     refused = decode_result(again.results[0])
@@ -120,7 +120,7 @@ def test_an_impossible_change_does_not_end_the_epoch(stage: Stage) -> None:
     assert not stage.replica.is_over
 
 
-def test_an_idle_primary_brings_the_end_about(stage: Stage) -> None:
+def test_an_idle_primary_proposes_batches_to_finish_the_epoch(stage: Stage) -> None:
     primary = Stage(n=4, me=0)
     happened: list[Any] = []
     for seq, request in ((1, register()), (2, change())):
@@ -129,7 +129,7 @@ def test_an_idle_primary_brings_the_end_about(stage: Stage) -> None:
     assert [p.header.message.seq for p in sent(happened, Proposal)] == [3, 4]
 
 
-def test_the_next_epoch_has_the_state_the_sessions_and_its_own_first_view(stage: Stage) -> None:
+def test_the_next_epoch_keeps_the_sessions_and_starts_in_the_chosen_view(stage: Stage) -> None:
     then = following(over(stage), view=2)
     assert (then.replica.view, then.replica.primary, then.replica.last_executed) == (2, 2, 4)
     assert not then.replica.is_over
@@ -142,7 +142,7 @@ def test_the_next_epoch_has_the_state_the_sessions_and_its_own_first_view(stage:
 @pytest.mark.parametrize(
     ("previous", "expected"), [((0, 1, None, 3), {3: 2}), ((0, 1, 2, None), {}), ((0, 1, 3, None), {2: 2})]
 )
-def test_the_next_epoch_convicts_the_same_replica_under_any_number(stage: Stage, previous: Any, expected: Any) -> None:
+def test_a_conviction_survives_renumbering_in_the_next_epoch(stage: Stage, previous: Any, expected: Any) -> None:
     first, second = (stage.commit(3, seq=9, digest=digest * 32) for digest in (b"x", b"y"))
     stage.order(2, change(), evidence=(Evidence(first, second),))
     stage.order(3, put(2))
@@ -151,7 +151,7 @@ def test_the_next_epoch_convicts_the_same_replica_under_any_number(stage: Stage,
     assert following(stage, previous=previous).replica.convictions == expected
 
 
-def test_a_new_replica_fetches_the_state_with_which_its_first_epoch_begins(stage: Stage) -> None:
+def test_a_new_replica_fetches_the_initial_state_of_its_epoch(stage: Stage) -> None:
     over(stage)
     peer, joined = following(stage), following(stage, me=3, state=ReplicatedState(KeyValue()))
     assert joined.replica.last_executed == 0

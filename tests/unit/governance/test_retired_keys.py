@@ -107,41 +107,41 @@ def forger(tmp_path: Path) -> Forger:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("epoch", "end"), [(0, 128), (1, 256)])
-def test_keys_prove_nothing_beyond_the_end_of_their_epoch(forger, capsys, kind, epoch, end):
+def test_signatures_are_invalid_beyond_the_end_of_their_epoch(forger, capsys, kind, epoch, end):
     assert forger.verdict(kind, epoch, end + 1) == ExitCode(8)
     assert f"that epoch ended at {end}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("kind", ["proof", "backup"])
-def test_keys_certify_no_checkpoint_before_their_epoch(forger, capsys, kind):
+def test_keys_cannot_certify_a_checkpoint_from_before_their_epoch(forger, capsys, kind):
     assert forger.verdict(kind, 2, 128) == ExitCode(8)
     assert "that epoch began at 256" in capsys.readouterr().err
 
 
-def test_a_result_from_the_reply_cache_may_be_older_than_the_epoch_that_signs_it(forger):
+def test_a_receipt_may_cover_a_cached_result_from_an_earlier_epoch(forger):
     assert forger.verdict("receipt", 2, 5) == ExitCode.OK
 
 
 @pytest.mark.parametrize("kind", [*KINDS, "evidence"])
-def test_the_last_number_of_an_epoch_is_valid_with_a_warning_of_the_retired_signers(forger, capsys, kind):
+def test_signatures_at_the_epoch_end_verify_with_a_retired_key_warning(forger, capsys, kind):
     assert forger.verdict(kind, 1, 256) == ExitCode.OK
     assert "retired keys (replicas 0):" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_present_keys_bring_no_warning(forger, capsys, kind):
+def test_current_keys_verify_without_a_warning(forger, capsys, kind):
     assert forger.verdict(kind, 2, 1024) == ExitCode.OK
     assert not capsys.readouterr().err
 
 
 @pytest.mark.parametrize("kind", ["receipt", "proof", "backup"])
-def test_json_names_the_retired_signers(forger, capsys, kind):
+def test_json_output_lists_the_retired_signers(forger, capsys, kind):
     forger.verdict(kind, 0, 128, "--json")
     assert json.loads(capsys.readouterr().out)["retired"] == [0, 1]
 
 
 @pytest.mark.parametrize("kind", [*KINDS, "evidence"])
-def test_a_file_carries_the_proofs_that_lead_from_the_first_replicas_to_its_signers(forger, kind):
+def test_a_signed_file_includes_the_epoch_proofs_needed_to_verify_it(forger, kind):
     (forger.directory / "cluster.epochs").unlink()
     assert forger.verdict(kind, 2, 1024) == ExitCode.OK
 
@@ -152,7 +152,7 @@ def test_a_file_whose_epochs_conflict_with_the_known_epochs_is_refused(forger, c
     assert "conflicts with the known epoch 1" in capsys.readouterr().err
 
 
-def test_another_quorums_proof_of_a_known_change_is_no_conflict(forger):
+def test_epoch_proofs_of_the_same_change_by_different_quorums_do_not_conflict(forger):
     known = forger.epochs
     forger.epochs = replaced(forger.first, 1, signers=4)
     assert forger.epochs.proofs[0] != known.proofs[0]

@@ -88,7 +88,7 @@ def results(found: list[Outcome]) -> list[Ok | NotOk]:
     return [decode_result(outcome.results[0]) for outcome in found]
 
 
-def test_an_admin_command_counts_from_the_next_batch_on(old: Stage) -> None:
+def test_an_upgrade_takes_effect_in_the_next_batch(old: Stage) -> None:
     before, upgraded, after = outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))
     assert (results([before, after]), codes([upgraded])) == ([Ok(b"1")] * 2, [""])
     assert results(outcomes(old.order(3, operation(4)))) == [Ok(b"2")]
@@ -96,7 +96,7 @@ def test_an_admin_command_counts_from_the_next_batch_on(old: Stage) -> None:
 
 
 @pytest.mark.parametrize("second", [NEXT, Versions(2, 1)], ids=str)
-def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Stage, second: Versions) -> None:
+def test_a_second_upgrade_cannot_undo_the_first(old: Stage, second: Versions) -> None:
     state_of(old).in_force.known_versions = Versions(9, 9)
     assert codes(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, second)))) == ["", "wrong_version"]
     assert codes(outcomes(old.order(3, upgrade(3, second)))) == ["wrong_version"]
@@ -108,7 +108,7 @@ def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Sta
     [FIRST, Versions(4, 2), Versions(2, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"],
     ids=str,
 )
-def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
+def test_an_upgrade_cannot_lower_or_skip_a_version(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
     state_of(stage).in_force.known_versions = Versions(9, 9)
     assert codes(outcomes(stage.order(2, upgrade(1, wanted)))) in (["wrong_version"], ["bad_version"])
@@ -116,7 +116,7 @@ def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) ->
 
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
-def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on(beyond: Versions) -> None:
+def test_a_replica_stops_when_an_unknown_version_is_committed(beyond: Versions) -> None:
     """The replica did not vote for the upgrade, but a quorum did, and a peer sends it the certified batch."""
     stage = stage_at(KNOWN)
     batch = Batch(stage.now.wall_ns, (upgrade(1, beyond),))
@@ -131,14 +131,14 @@ def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on
 
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
-def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -> None:
+def test_a_replica_does_not_vote_for_an_unknown_version(beyond: Versions) -> None:
     stage = stage_at(KNOWN)
     assert rejections(stage.step(ClientRequest(upgrade(1, beyond), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 
 
 @pytest.mark.parametrize("versions", [FIRST, NEXT, BEYOND], ids=["in force", "next", "unknown"])
-def test_no_upgrade_costs_a_view_while_all_replicas_have_the_same_code(versions: Versions) -> None:
+def test_an_upgrade_causes_no_view_change_if_replicas_run_the_same_code(versions: Versions) -> None:
     """A backup waits only for requests that the primary accepts and that the backup itself votes for."""
     backup = stage_at(FIRST)
     state_of(backup).in_force.known_versions = NEXT
@@ -148,7 +148,7 @@ def test_no_upgrade_costs_a_view_while_all_replicas_have_the_same_code(versions:
     assert sent(backup.effects, ViewChange) == []
 
 
-def test_an_admin_command_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
+def test_an_upgrade_without_a_quorum_causes_only_one_view_change(old: Stage) -> None:
     old.step(ClientRequest(upgrade(1, NEXT), TENANT))
     old.wait(2 * old.parameters.request_timeout_ns)
     assert [change.view for change in sent(old.effects, ViewChange)][:1] == [1]
@@ -162,7 +162,7 @@ def test_an_admin_command_that_no_quorum_votes_for_costs_one_change_of_the_view(
 
 
 @pytest.mark.parametrize("versions", [FIRST, NEXT], ids=str)
-def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versions) -> None:
+def test_versions_survive_a_state_transfer_and_a_restore(versions: Versions) -> None:
     stage = stage_at(versions)
     stage.order(2, operation(1))
     state = state_of(stage)
@@ -176,7 +176,7 @@ def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versio
     assert other.checkpoints.restore(8, blocks) == root == other.root()
 
 
-def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() -> None:
+def test_loading_a_state_with_an_unknown_version_raises() -> None:
     ahead = ReplicatedState(Teller())
     ahead.in_force.versions = BEYOND
     ahead.checkpoints.take(8)
@@ -184,7 +184,7 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
         ReplicatedState(Teller()).checkpoints.restore(8, blocks_at(ahead, 8))
 
 
-def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:
+def test_a_lagging_backup_votes_for_an_upgrade_from_an_unseen_session() -> None:
     """Sessions and rights are checked at execution. Otherwise one administrator could depose correct primaries."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8, is_first_batch_alone=False)
     state_of(stage).in_force.versions = FIRST
@@ -193,7 +193,7 @@ def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_a
 
 
 @pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(NEWEST, 3))], ids=str)
-def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_next_version(
+def test_an_upgrade_request_from_a_non_administrator_is_rejected_before_ordering(
     versions: Versions, following: Versions
 ) -> None:
     """Otherwise any client could force repeated view changes during a rolling upgrade."""
@@ -210,7 +210,7 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
 
 @pytest.mark.parametrize("versions", [Versions(1, 2), NEXT], ids=["of the service alone", "of bft too"])
 @pytest.mark.parametrize("named", [OTHER_CODE, ""])
-def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, named: str, versions: Versions) -> None:
+def test_a_replica_does_not_vote_for_an_upgrade_to_different_code(old: Stage, named: str, versions: Versions) -> None:
     state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
     assert rejections(old.step(ClientRequest(with_code(1, versions, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(old.order(2, with_code(1, versions, named)), Prepare) == []
@@ -225,14 +225,14 @@ def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
     assert other.in_force.approved_code == CODE
 
 
-def test_other_code_is_approved_for_the_versions_in_force_once(old: Stage) -> None:
+def test_a_patch_for_the_current_version_can_be_approved_only_once(old: Stage) -> None:
     state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
     found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
     assert found == [[""], ["wrong_version"]]
     assert (state_of(old).in_force.versions, state_of(old).in_force.approved_code) == (FIRST, CODE)
 
 
-def test_a_patch_lowers_no_version() -> None:
+def test_a_patch_cannot_lower_the_version() -> None:
     stage = stage_at(NEXT)
     state_of(stage).in_force.use_release(OwnRelease(CODE, CODE))
     assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
@@ -244,7 +244,7 @@ def test_an_upgrade_with_a_malformed_digest_is_refused(old: Stage, digest: str) 
 
 
 @pytest.mark.parametrize("version", RULES)
-def test_a_version_refuses_an_operation_of_a_later_version_as_older_code_does(version):
+def test_an_opcode_from_a_later_version_is_refused_like_an_unknown_opcode(version):
     rules = structs.replace(RULES[version], opcodes=RULES[version].opcodes - {kv.Opcode.STATUS})
     assert operations.decode(kv.encode_status(), RULES[version]) == operations.Status()
     with pytest.raises(ApplicationError) as refused:
@@ -254,6 +254,6 @@ def test_a_version_refuses_an_operation_of_a_later_version_as_older_code_does(ve
     assert encode_refusal(refused.value, rules) == encode_refusal(unknown.value, rules)
 
 
-def test_the_newest_version_has_every_operation_and_every_command_that_can_be_proposed():
+def test_the_newest_version_supports_every_opcode_and_proposable_command():
     assert RULES[NEWEST].opcodes == set(kv.Opcode)
     assert RULES[NEWEST].proposed_commands == set(CommandKind) - {CommandKind.REVOKE, CommandKind.RESTORE}

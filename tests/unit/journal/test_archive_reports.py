@@ -3,7 +3,7 @@
 from bft.journal.archived import ARCHIVES_MAX, Archived, ArchiveReports
 
 
-def test_a_member_with_many_archives_displaces_only_its_own():
+def test_a_member_with_many_archive_reports_evicts_only_its_own():
     reports = ArchiveReports(b"")
     reports.add(Archived("north/archive", 1, 0))
     for number in range(2 * ARCHIVES_MAX):

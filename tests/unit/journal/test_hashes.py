@@ -59,7 +59,7 @@ def forging(size: int) -> bytes:
 
 
 @pytest.mark.parametrize("interval", [5, 8, 12, 40])
-def test_any_two_checkpoints_are_proven_consistent_without_a_segment(interval):
+def test_consistency_between_checkpoints_is_provable_without_any_segments(interval):
     kept = executed(interval)
     assert not kept.files.firsts
     for old, new in combinations(range(interval, len(LEAVES) + 1, interval), 2):
@@ -67,7 +67,7 @@ def test_any_two_checkpoints_are_proven_consistent_without_a_segment(interval):
         assert merkle.verify_consistency(old, merkle.root(LEAVES[:old]), new, merkle.root(LEAVES[:new]), proof)
 
 
-def test_hashes_beyond_the_certified_tree_are_not_given_out():
+def test_hashes_beyond_the_certified_tree_are_not_served():
     kept = executed()
     kept.certified = kept.hashes.edge_at(60)
     with pytest.raises(NotKept):

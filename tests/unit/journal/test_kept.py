@@ -20,7 +20,7 @@ def reopened(written: Written) -> KeptJournal:
     return kept
 
 
-def test_nothing_can_be_read_before_a_stable_checkpoint_certifies_it():
+def test_a_segment_is_sealed_only_after_a_stable_checkpoint_certifies_it():
     written = Written()
     written.is_stable = False
     written.until(9)
@@ -29,14 +29,14 @@ def test_nothing_can_be_read_before_a_stable_checkpoint_certifies_it():
     assert written.files.firsts == [1, 5]
 
 
-def test_a_segment_of_a_wrong_execution_is_never_sealed():
+def test_a_segment_from_a_diverged_execution_is_never_sealed():
     wrong = Written()
     wrong.is_stable = False
     wrong.until(4, b"wrong").kept.on_certified(Written().until(4).kept.certified)
     assert (wrong.files.sealed, wrong.kept.bytes) == ({}, 0)
 
 
-def test_a_segment_that_a_repair_executes_again_replaces_the_open_one():
+def test_reexecution_after_a_repair_replaces_the_open_segment():
     repaired, right = Written(), Written().until(4)
     repaired.until(3, b"wrong")
     head = right.kept.segments.head(1)
@@ -46,7 +46,7 @@ def test_a_segment_that_a_repair_executes_again_replaces_the_open_one():
     assert repaired.files.sealed == right.files.sealed
 
 
-def test_the_oldest_segments_go_first():
+def test_the_oldest_segments_are_deleted_first():
     written = Written(bytes_max=3 * BLOCK).until(40)
     assert written.files.firsts == [29, 33, 37]
     assert written.kept.bytes == 3 * BLOCK
@@ -58,20 +58,20 @@ def test_a_segment_that_is_larger_than_the_limit_is_not_written(bytes_max):
     assert (written.files.sealed, written.kept.bytes) == ({}, 0)
 
 
-def test_the_journal_shrinks_when_the_disk_has_less_than_the_headroom_and_a_copy_of_the_state():
+def test_the_journal_shrinks_when_free_disk_space_is_low():
     written = Written().until(40)
     written.kept.on_measured(DiskUse(free=HEADROOM_BYTES + 10 * BLOCK, gaps=0, used=16 * BLOCK, unsaved=2 * BLOCK))
     assert written.files.firsts == [33, 37]
 
 
-def test_the_journal_leaves_inodes_free_however_much_space_there_is():
+def test_the_journal_shrinks_when_free_inodes_are_low():
     written = Written().until(40)
     written.kept.on_measured(DiskUse(free=1 << 40, gaps=0, used=0, unsaved=0, free_files=HEADROOM_FILES - 8))
     assert written.files.firsts == [33, 37]
     assert written.until(48).files.firsts == [41, 45]
 
 
-def test_a_failed_write_costs_only_its_segment():
+def test_a_failed_write_loses_only_the_affected_segment():
     class Failing(MemoryJournal):
         def append(self, first, data):
             if first == 5:
@@ -83,7 +83,7 @@ def test_a_failed_write_costs_only_its_segment():
     assert written.kept.newest_gap(12) == written.kept.segments.head(9).before
 
 
-def test_every_kept_entry_is_proven_without_the_segments_that_are_gone():
+def test_retained_entries_stay_provable_after_old_segments_are_deleted():
     written = Written(bytes_max=7 * BLOCK).until(44)
     for size in (32, 44):
         root = merkle.root(written.leaves[:size])
@@ -94,7 +94,7 @@ def test_every_kept_entry_is_proven_without_the_segments_that_are_gone():
         written.kept.segments.inclusion_proof(16, 44)
 
 
-def test_the_scrub_finds_every_changed_byte_and_every_cut():
+def test_the_scrub_detects_every_changed_byte_and_truncation():
     written = Written().until(8)
     sound = written.files.sealed[1]
     changed = [sound[:at] + bytes([sound[at] ^ 1]) + sound[at + 1 :] for at in range(len(sound))]
@@ -107,7 +107,7 @@ def test_the_scrub_finds_every_changed_byte_and_every_cut():
 
 
 @pytest.mark.parametrize("first", [1, 5, 9])
-def test_the_scrub_finds_a_sound_segment_of_another_journal(first):
+def test_the_scrub_detects_a_valid_segment_from_another_journal(first):
     written = Written().until(12)
     written.files.sealed[first] = Written().until(12, b"other").files.sealed[first]
     kept = reopened(written)
@@ -115,7 +115,7 @@ def test_the_scrub_finds_a_sound_segment_of_another_journal(first):
     assert kept.segments.damaged == {first}
 
 
-def test_a_segment_stays_if_it_cannot_be_read_for_lack_of_descriptors(monkeypatch):
+def test_running_out_of_file_descriptors_is_not_treated_as_damage(monkeypatch):
     def fail(*_):
         raise OSError(errno.EMFILE, "too many")
 
@@ -136,7 +136,7 @@ def test_gaps_are_found_from_the_newest_to_the_oldest():
     assert found == [24, 16, 4]
 
 
-def test_large_records_push_out_as_many_small_segments_as_they_take():
+def test_large_records_evict_enough_small_segments_to_stay_within_the_limit():
     written = Written(bytes_max=200 * BLOCK).until(200 * INTERVAL)
     for _ in range(3):
         written.execute(written.request(*[b"emit topic=" + b"x" * 60_000] * 2))
@@ -144,7 +144,7 @@ def test_large_records_push_out_as_many_small_segments_as_they_take():
 
 
 @pytest.mark.parametrize("step", ["append", "finish"])
-def test_the_journal_gives_up_old_segments_when_it_exceeds_a_quota(monkeypatch, step):
+def test_the_journal_deletes_old_segments_when_the_disk_quota_is_exceeded(monkeypatch, step):
     def fail(*_):
         raise OSError(errno.EDQUOT, "quota exceeded")
 
@@ -153,7 +153,7 @@ def test_the_journal_gives_up_old_segments_when_it_exceeds_a_quota(monkeypatch, 
     assert 1 not in written.until(12).files.firsts
 
 
-def test_an_archives_lag_stays_exact_while_segments_are_added_and_dropped():
+def test_archive_lag_stays_exact_while_segments_are_added_and_dropped():
     written = Written(bytes_max=40_000)
     sizes = [0, 8, 30]
     for seq in range(INTERVAL, 30 * INTERVAL, INTERVAL):

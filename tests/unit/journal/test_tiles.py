@@ -23,13 +23,13 @@ def tiles(size: int) -> Iterator[Content]:
         yield known_hashes(tile, tree)
 
 
-def test_paths_are_those_of_the_specification():
+def test_tile_paths_match_the_specification():
     assert [index_path(number) for number in (0, 999, 1000, 1234067)] == ["000", "999", "x001/000", "x001/x234/067"]
     assert Tile(1, 1, 17).path == "tile/1/001.p/17"
     assert Tile(BUNDLES, 1000).path == "tile/entries/x001/000"
 
 
-def test_a_tree_of_70000_leaves_has_the_tiles_of_the_specifications_example():
+def test_the_tiles_for_70000_leaves_match_the_example_in_the_specification():
     made = {tile: tile.join(items) for tile, items in tiles(70_000)}
     full = [Tile(level, number) for level in (BUNDLES, 0) for number in range(273)]
     assert set(made) == {*full, Tile(BUNDLES, 273, 112), Tile(0, 273, 112), Tile(1, 0), Tile(1, 1, 17), Tile(2, 0, 1)}
@@ -40,7 +40,7 @@ def test_a_tree_of_70000_leaves_has_the_tiles_of_the_specifications_example():
 
 @pytest.mark.parametrize("interval", [8, 100, 128, 768])
 @pytest.mark.parametrize("tile", [Tile(0, 3, 255), Tile(1, 0, 40)])
-def test_a_partial_tile_has_the_width_of_every_checkpoint_and_no_other(interval, tile):
+def test_partial_tile_widths_correspond_exactly_to_checkpoints(interval, tile):
     at_checkpoints = [Tile.last(tile.level, size) for size in range(0, 20_000, interval)]
     widths = {each.width for each in at_checkpoints if each.number == tile.number and 0 < each.width <= tile.width}
     assert tile.widths_at_checkpoints(interval) == sorted(widths)

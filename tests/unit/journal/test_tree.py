@@ -27,29 +27,29 @@ def continued(written: Written, snapshot, seq: int) -> tuple[BatchExecutor, list
     return executor, leaves
 
 
-def test_the_state_has_the_root_of_all_entries():
+def test_the_state_contains_the_merkle_root_of_all_journal_entries():
     written = Written().until(12)
     edge = edge_in(written.states[12])
     assert (edge.size, edge.root) == (12, merkle.root(written.leaves))
 
 
-def test_an_entry_has_the_root_that_the_replies_sign():
+def test_a_journal_entry_contains_the_merkle_root_of_its_outcomes():
     written = Written()
     executed = written.execute(written.request(b"emit"), written.request(b"refuse"))
     assert written.entries[-1].outcomes == merkle.root([outcome.leaf for outcome in executed.outcomes])
 
 
-def test_only_the_entry_after_a_checkpoint_has_the_states_root():
+def test_only_the_entry_after_a_checkpoint_contains_the_state_root():
     written = Written().until(10)
     found = {entry.seq: entry.state for entry in written.entries if entry.state}
     assert found == {5: written.states[4].root, 9: written.states[8].root}
 
 
-def test_an_entry_names_its_epoch():
+def test_a_journal_entry_records_its_epoch():
     assert Written(begins=Beginning(epoch=3)).entries[0].epoch == 3
 
 
-def test_a_replica_that_has_fetched_the_state_writes_the_same_next_entry():
+def test_the_next_journal_entry_is_the_same_after_a_state_transfer():
     written = Written().until(8)
     executor, leaves = continued(written, written.states[8], 8)
     written.execute(request := written.request(b"emit a=b"))
@@ -57,7 +57,7 @@ def test_a_replica_that_has_fetched_the_state_writes_the_same_next_entry():
     assert leaves == written.leaves[-1:]
 
 
-def test_a_restored_cluster_begins_a_new_journal_that_names_the_end_of_the_old_one():
+def test_a_restored_cluster_starts_a_new_journal_linked_to_the_old_journal():
     written = Written().until(8)
     genesis = restored_state(written.states[8], now_ns=0)
     executor, leaves = continued(written, genesis, 0)
@@ -69,7 +69,7 @@ def test_a_restored_cluster_begins_a_new_journal_that_names_the_end_of_the_old_o
     assert executor.journal.edge.root == merkle.root(leaves)
 
 
-def test_a_request_that_is_ordered_again_leaves_only_the_leaf_of_its_outcome():
+def test_a_duplicate_request_is_journaled_only_as_its_outcome_leaf():
     written = Written()
     request = written.request(b"emit")
     first, _ = written.execute(request, request).outcomes
@@ -80,13 +80,13 @@ def test_a_request_that_is_ordered_again_leaves_only_the_leaf_of_its_outcome():
     ]
 
 
-def test_a_request_that_the_batch_left_out_has_no_outcome():
+def test_a_skipped_request_has_no_outcome_in_the_journal():
     written = Written(batch_cost_max=1)
     written.execute(written.request(b"emit"), written.request(bytes(100_000)))
     assert written.records[-1].outcomes[1] is None
 
 
-def test_an_event_names_its_request_and_operation_and_a_failed_operation_has_none():
+def test_events_are_journaled_with_their_origin_unless_the_operation_failed():
     written = Written()
     written.execute(written.request(b"remind 1"), written.request(b"refuse a=1", b"emit b=2 c=3"))
     written.execute()
@@ -102,7 +102,7 @@ def test_a_dry_run_leaves_no_event_in_the_journal():
     assert not written.records[-1].events
 
 
-def test_the_salts_differ_from_event_to_event_and_depend_on_what_others_signed_earlier():
+def test_event_salts_are_unique_and_depend_on_earlier_requests():
     salts = []
     for other in (b"\1", b"\2"):
         written = Written()
@@ -112,7 +112,7 @@ def test_the_salts_differ_from_event_to_event_and_depend_on_what_others_signed_e
     assert len(set(salts)) == 4
 
 
-def test_a_checkpoint_is_due_a_minute_after_the_last_one_and_only_after_a_request():
+def test_a_request_makes_a_journal_checkpoint_due_a_minute_after_the_last():
     written = Written().until(4)
     written.execute()
     assert written.executor.journal_due_ns is None

@@ -17,12 +17,12 @@ def client() -> Client:
     return Client()
 
 
-def test_a_value_that_was_put_is_read(client):
+def test_get_returns_the_value_that_was_put(client):
     revision = client.put(b"k", b"value")
     assert client.get(b"k") == kv.Entry(b"value", mod_revision=revision, create_revision=revision, version=1)
 
 
-def test_an_empty_store_is_at_revision_1_and_only_a_change_takes_the_next_offset(client):
+def test_the_revision_starts_at_1_and_only_key_changes_advance_it(client):
     assert client.status().revision == 1
     assert client.put(b"a") == 2
     client.get(b"a")
@@ -35,21 +35,21 @@ def test_a_key_that_was_never_put_is_absent(client):
     assert client.get(b"k") is None
 
 
-def test_a_second_write_keeps_the_create_revision_and_counts_the_version(client):
+def test_an_overwrite_keeps_the_create_revision_and_increments_the_version(client):
     first = client.put(b"k", b"1")
     second = client.put(b"k", b"2")
     assert second > first
     assert client.get(b"k") == kv.Entry(b"2", mod_revision=second, create_revision=first, version=2)
 
 
-def test_a_key_written_anew_after_its_deletion_starts_over(client):
+def test_a_recreated_key_starts_again_at_version_1(client):
     client.put(b"k")
     client.delete(b"k")
     revision = client.put(b"k")
     assert client.get(b"k") == kv.Entry(b"v", revision, revision, 1)
 
 
-def test_a_delete_says_whether_there_was_something(client):
+def test_a_delete_reports_whether_the_key_existed(client):
     revision = client.put(b"k")
     result = client.delete(b"k")
     assert result.deleted
@@ -58,7 +58,7 @@ def test_a_delete_says_whether_there_was_something(client):
     assert client.get(b"k") is None
 
 
-def test_an_empty_value_is_a_value(client):
+def test_an_empty_value_can_be_stored_and_read(client):
     client.put(b"k", b"")
     entry = client.get(b"k")
     assert entry is not None
@@ -78,20 +78,20 @@ def test_a_range_is_ordered_and_half_open(client):
     assert keys_of(client.range(b"d", b"a")) == []
 
 
-def test_a_range_carries_entries(client):
+def test_a_range_returns_entries_with_their_revisions(client):
     revision = client.put(b"k", b"value")
     items = ((b"k", kv.Entry(b"value", revision, revision, 1)),)
     assert client.range() == kv.RangeResult(items, next=None, revision=revision, position=last_position(revision))
 
 
-def test_a_range_cut_by_its_limit_says_so(client):
+def test_a_range_truncated_by_its_limit_sets_the_more_flag(client):
     for key in (b"a", b"b", b"c"):
         client.put(key)
     assert (keys_of(client.range(b"", None, 2)), client.range(b"", None, 2).more) == ([b"a", b"b"], True)
     assert (keys_of(client.range(b"", None, 3)), client.range(b"", None, 3).more) == ([b"a", b"b", b"c"], False)
 
 
-def test_the_pages_of_a_range_are_the_whole_of_it(client):
+def test_paging_through_a_range_returns_every_key(client):
     keys = [b"%d" % number for number in range(10)]
     for key in keys:
         client.put(key)
@@ -103,7 +103,7 @@ def test_the_pages_of_a_range_are_the_whole_of_it(client):
     assert found == keys
 
 
-def test_a_range_exceeds_its_size_only_if_one_entry_does(client):
+def test_only_a_single_large_entry_can_exceed_the_range_size_limit(client):
     for key in (b"a", b"b", b"c", b"d"):
         client.put(key, bytes(400_000))
     client.put(b"e" * kv.KEY_BYTES_MAX, bytes(kv.VALUE_BYTES_MAX))
@@ -120,7 +120,7 @@ def test_a_range_with_a_limit_out_of_bounds_is_refused(client, limit):
     assert client.code(msgpack.packb([4, b"", None, limit])) == "bad_operation"
 
 
-def test_a_swap_happens_only_where_the_expected_value_is(client):
+def test_cas_swaps_only_if_the_expected_value_matches(client):
     first = client.put(b"k", b"1")
     held = kv.Entry(b"1", first, first, 1)
     assert client.cas(b"k", b"other", b"2") == kv.CasResult(swapped=False, revision=first, previous=held)
@@ -129,28 +129,28 @@ def test_a_swap_happens_only_where_the_expected_value_is(client):
     assert client.get(b"k") == kv.Entry(b"2", result.revision, first, 2)
 
 
-def test_an_empty_value_is_not_taken_for_none(client):
+def test_cas_distinguishes_an_empty_value_from_a_missing_key(client):
     assert not client.cas(b"k", b"", b"1").swapped
     client.put(b"k", b"")
     assert not client.cas(b"k", None, b"1").swapped
 
 
-def test_a_swap_from_absence_creates_once(client):
+def test_cas_expecting_a_missing_key_succeeds_only_once(client):
     assert client.cas(b"k", None, b"1").swapped
     assert not client.cas(b"k", None, b"2").swapped
 
 
-def test_a_swap_to_absence_deletes(client):
+def test_cas_to_none_deletes_the_key(client):
     client.put(b"k", b"1")
     assert client.cas(b"k", b"1", None).swapped
     assert client.get(b"k") is None
 
 
-def test_a_swap_from_absence_to_absence_writes_nothing(client):
+def test_cas_from_none_to_none_writes_nothing(client):
     assert client.cas(b"k", None, None) == kv.CasResult(swapped=True, revision=1, previous=None)
 
 
-def test_an_empty_value_is_not_absence_to_a_swap(client):
+def test_cas_matches_an_empty_value_only_against_an_empty_value(client):
     client.put(b"k", b"")
     assert not client.cas(b"k", None, b"1").swapped
     assert client.cas(b"k", b"", b"1").swapped
@@ -161,7 +161,7 @@ def test_an_empty_value_is_not_absence_to_a_swap(client):
     [kv.encode_get(b"k"), kv.encode_range(), kv.encode_txn([], [kv.Txn([], [kv.Get(b"k")])])],
     ids=["get", "range", "transaction"],
 )
-def test_a_query_answers_as_the_ordered_read_does(client, operation):
+def test_a_query_returns_the_same_result_as_an_ordered_read(client, operation):
     client.put(b"k")
     assert client.query(operation) == client.call(operation)
 
@@ -178,7 +178,7 @@ def test_a_query_answers_as_the_ordered_read_does(client, operation):
         kv.encode_import_begin(5),
     ],
 )
-def test_a_write_is_no_query(client, operation):
+def test_a_write_sent_as_a_query_is_rejected(client, operation):
     result = client.query(operation)
     assert isinstance(result, NotOk)
     assert result.code == "bad_operation"
@@ -300,7 +300,7 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
         lambda text: kv.encode_txn([], [kv.Put(text, text), kv.Get(text)], [kv.Txn(then=[kv.DeleteRange(text, text)])]),
     ],
 )
-def test_a_string_stands_for_its_utf8(encode):
+def test_strings_are_encoded_as_utf8(encode):
     assert encode("é") == encode("é".encode())
 
 
@@ -315,7 +315,7 @@ def test_a_value_over_the_limit_is_refused(client):
     assert client.put(b"k", bytes(kv.VALUE_BYTES_MAX))
 
 
-def test_the_longest_key_of_the_longest_name_may_have_a_ttl_or_a_lease(client):
+def test_ttls_and_leases_work_with_the_longest_key_and_client_name(client):
     client.name, key = "n" * 64, bytes(kv.KEY_BYTES_MAX)
     client.grant(7, 5)
     client.put(key, lease=7)
@@ -328,7 +328,7 @@ def test_a_stored_entry_can_be_read_from_a_proven_value(client):
     assert kv.decode_entry(client.records()[kv.stored_key(b"k")]) == kv.Entry(b"value", revision, revision, 1)
 
 
-def test_an_entry_with_a_long_value_is_read_only_with_the_record_of_that_value(client):
+def test_decoding_an_entry_with_a_long_value_requires_the_matching_value_record(client):
     old, new = (letter * (SHORT_VALUE_BYTES_MAX + 1) for letter in (b"o", b"n"))
     client.put(b"k", old)
     client.put(b"k", new)
@@ -347,7 +347,7 @@ def test_an_entry_with_a_long_value_is_read_only_with_the_record_of_that_value(c
     [kv.encode_put(b"k", b"v"), kv.encode_delete(b"k"), kv.encode_range(keys_only=True)],
     ids=["put", "delete", "keys only"],
 )
-def test_an_operation_that_needs_no_long_value_neither_reads_nor_copies_the_value(operation):
+def test_long_values_are_not_read_or_copied_unnecessarily(operation):
     def cost(size: int) -> tuple[int, int]:
         client = Client()
         client.put(b"k", bytes(size))
@@ -358,14 +358,14 @@ def test_an_operation_that_needs_no_long_value_neither_reads_nor_copies_the_valu
 
 
 @pytest.mark.parametrize("stored", [b"", b"\x01" * 24, b"\x02" + bytes(31), b"\x03" + bytes(40), bytes(64)])
-def test_bytes_that_are_no_stored_entry_do_not_decode(stored):
+def test_decoding_a_malformed_stored_entry_raises_value_error(stored):
     with pytest.raises(ValueError, match="not a stored entry"):
         kv.decode_entry(stored)
 
 
 @pytest.mark.parametrize("decode", [kv.decode_put, kv.decode_get, kv.decode_delete, kv.decode_range, kv.decode_cas])
 @pytest.mark.parametrize("result", [b"", b"\xc3", b"\x91\x01", b"\x92\x91\x01\xc2", b"\xc1", b"\x92\x01"])
-def test_the_result_of_another_operation_does_not_decode(decode, result):
+def test_decoding_a_result_of_the_wrong_shape_raises_value_error(decode, result):
     with pytest.raises(ValueError, match=r"^not "):
         decode(result)
 
@@ -377,7 +377,7 @@ def alarm(client: Client, number: int, *, is_set: bool) -> bool:
     return kv.decode_alarm(client.value(kv.encode_alarm(number, is_set=is_set)))
 
 
-def test_the_store_takes_no_put_and_no_lease_until_the_last_alarm_is_cleared(client):
+def test_puts_and_lease_grants_are_refused_until_all_alarms_are_cleared(client):
     growing = [
         kv.encode_put(b"k", b"v"),
         kv.encode_put(b"k", b"v", 5),
@@ -393,7 +393,7 @@ def test_the_store_takes_no_put_and_no_lease_until_the_last_alarm_is_cleared(cli
     client.work(growing)
 
 
-def test_an_alarm_stops_no_read_no_delete_and_no_renewal(client):
+def test_an_alarm_does_not_block_reads_deletes_or_renewals(client):
     client.grant(7, 5)
     client.put(b"k")
     alarm(client, 1, is_set=True)
@@ -414,7 +414,7 @@ def test_only_root_sets_or_clears_an_alarm(client, is_set):
     client.work([kv.encode_alarm(1, is_set=is_set)], "admin")
 
 
-def test_the_store_is_full_from_a_refused_write_until_there_is_more_space(client):
+def test_status_reports_a_full_store_until_space_is_freed(client):
     client.put(b"k")
     client.limit_store(client.state.reads.store_bytes)
     assert not client.status().is_full

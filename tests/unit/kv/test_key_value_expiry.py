@@ -17,7 +17,7 @@ def keys(client: Client) -> list[bytes]:
     return [key for key, _ in client.range().items]
 
 
-def test_a_key_is_there_until_its_time_has_come(client):
+def test_a_key_exists_until_its_ttl_expires(client):
     client.put(b"k", b"v", 5)
     expires_ns = client.time_ns + 5 * SECOND + CLOCK_ERROR_NS
     client.pass_time(4.9)
@@ -30,7 +30,7 @@ def test_a_key_is_there_until_its_time_has_come(client):
 
 
 @pytest.mark.parametrize("with_lease", [False, True])
-def test_nothing_expires_early_even_if_the_agreed_clock_lagged_at_the_write(client, with_lease):
+def test_nothing_expires_before_the_ttl_plus_the_clock_error(client, with_lease):
     client.work([kv.encode_lease_grant(7, 5), kv.encode_put(b"k", b"", *([None, 7] if with_lease else [5]))])
     end_ns = client.time_ns + 5 * SECOND + CLOCK_ERROR_NS
     client.time_ns = end_ns - 2
@@ -39,14 +39,14 @@ def test_nothing_expires_early_even_if_the_agreed_clock_lagged_at_the_write(clie
     assert client.get(b"k") is None
 
 
-def test_a_query_sees_no_key_that_has_expired_by_the_last_agreed_time(client):
+def test_a_query_does_not_see_an_expired_key(client):
     client.put(b"k", b"v", 1)
     client.pass_time(1 - 1e-9)  # the next call comes exactly at the expiry time
     client.call(b"not an operation")
     assert client.query(kv.encode_get(b"k")) == client.query(kv.encode_get(b"none"))
 
 
-def test_a_write_without_a_ttl_makes_a_key_last(client):
+def test_a_write_without_a_ttl_clears_the_previous_ttl(client):
     client.put(b"k", b"1", 1)
     client.put(b"k", b"2")
     client.pass_time(5)
@@ -55,7 +55,7 @@ def test_a_write_without_a_ttl_makes_a_key_last(client):
     assert (entry.value, entry.expires_ns, entry.version) == (b"2", None, 2)
 
 
-def test_a_write_with_a_ttl_begins_it_anew(client):
+def test_a_write_with_a_ttl_restarts_the_expiry_timer(client):
     client.put(b"k", b"1", 3)
     client.pass_time(2)
     assert client.cas(b"k", b"1", b"1", 3).swapped
@@ -65,7 +65,7 @@ def test_a_write_with_a_ttl_begins_it_anew(client):
     assert client.get(b"k") is None
 
 
-def test_a_key_written_after_it_expired_starts_over(client):
+def test_a_key_rewritten_after_expiry_starts_again_at_version_1(client):
     client.put(b"k", b"1", 1)
     client.pass_time(2)
     revision = client.put(b"k", b"2")
@@ -80,7 +80,7 @@ def test_an_expired_key_can_be_neither_deleted_nor_swapped(client):
     assert client.cas(b"b", b"1", b"2") == kv.CasResult(swapped=False, revision=4, previous=None)
 
 
-def test_keys_are_removed_when_they_expire_in_whatever_order_they_were_written(client):
+def test_keys_expire_in_deadline_order_regardless_of_write_order(client):
     client.put(b"late", b"v", 5)
     client.put(b"soon", b"v", 1)
     client.pass_time(2)
@@ -89,7 +89,7 @@ def test_keys_are_removed_when_they_expire_in_whatever_order_they_were_written(c
     assert client.status().expiring == 0
 
 
-def test_reads_alone_let_the_clock_go_on(client):
+def test_ordered_reads_alone_advance_the_expiry_clock(client):
     client.put(b"k", b"v", 40)
     for _ in range(3):
         client.pass_time(10)
@@ -98,7 +98,7 @@ def test_reads_alone_let_the_clock_go_on(client):
     assert client.get(b"k") is None
 
 
-def test_a_batch_removes_a_bounded_number_and_the_others_are_there_until_a_revision_removes_them(client):
+def test_each_batch_removes_a_limited_number_of_expired_keys(client):
     count = 3 * EXPIRED_A_BATCH
     client.work([kv.encode_put(b"%04d" % number, b"v", 1) for number in range(count)])
     client.pass_time(2)
@@ -109,7 +109,7 @@ def test_a_batch_removes_a_bounded_number_and_the_others_are_there_until_a_revis
         assert [event.key for event in client.events(page.revision + 1)] == [key for key, _ in page.items]
 
 
-def test_the_removal_of_an_expired_key_is_an_event(client):
+def test_removing_an_expired_key_produces_an_expire_event(client):
     put = client.put(b"k", b"v", 1)
     client.pass_time(2)
     client.get(b"other")
@@ -118,7 +118,7 @@ def test_the_removal_of_an_expired_key_is_an_event(client):
     assert (second.kind, second.key, second.entry) == (kv.EventKind.EXPIRE, b"k", None)
 
 
-def test_a_key_that_is_written_again_before_its_removal_stays(client):
+def test_an_expired_key_survives_if_it_is_rewritten_before_removal(client):
     client.work([kv.encode_put(b"%04d" % number, b"v", 1) for number in range(EXPIRED_A_BATCH + 1)])
     last = b"%04d" % EXPIRED_A_BATCH
     client.pass_time(2)
@@ -127,7 +127,7 @@ def test_a_key_that_is_written_again_before_its_removal_stays(client):
     assert keys(client) == [last]
 
 
-def test_keys_that_expire_have_a_revision_apart_from_the_write_in_their_batch(client):
+def test_an_expiry_and_a_write_in_one_batch_have_separate_revisions(client):
     first = client.put(b"k", b"v", 1)
     client.pass_time(2)
     client.put(b"other")
@@ -137,7 +137,7 @@ def test_keys_that_expire_have_a_revision_apart_from_the_write_in_their_batch(cl
     ]
 
 
-def test_where_nothing_expires_any_more_nothing_is_due_or_stored_for_expiry():
+def test_deleting_the_last_expiring_key_leaves_no_timer_or_expiry_record():
     client = Client(history_seconds=300)
     client.put(b"a")
     client.put(b"k", b"v", 1000)
@@ -148,18 +148,18 @@ def test_where_nothing_expires_any_more_nothing_is_due_or_stored_for_expiry():
 
 
 @pytest.mark.parametrize("ttl", [0, -1, float("nan"), float("inf"), 1e10])
-def test_a_ttl_that_makes_no_sense_is_refused_before_it_is_sent(ttl):
+def test_an_invalid_ttl_is_rejected_by_the_client(ttl):
     with pytest.raises(ValueError, match="seconds"):
         kv.encode_put(b"k", b"v", ttl)
 
 
 @pytest.mark.parametrize("ttl", [b"\x00", b"\xff", b"\xcf\x7f" + b"\xff" * 7])
-def test_a_ttl_that_makes_no_sense_is_refused(client, ttl):
+def test_an_invalid_ttl_is_rejected_by_the_service(client, ttl):
     assert client.code(b"\x94\x01\xc4\x01k\xc4\x01v" + ttl) == "bad_ttl"
     assert client.code(b"\x95\x05\xc4\x01k\xc0\xc4\x01v" + ttl) == "bad_ttl"
 
 
-def test_a_batch_without_operations_removes_what_has_expired(client):
+def test_an_empty_batch_removes_expired_keys(client):
     client.put(b"lock", b"dead", 20)
     due_ns = client.state.timers.due_ns
     assert due_ns is not None

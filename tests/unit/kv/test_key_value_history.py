@@ -17,7 +17,7 @@ def client() -> Client:
     return Client()
 
 
-def test_every_change_is_an_event_in_its_order(client):
+def test_every_change_produces_an_event_in_revision_order(client):
     first = client.put(b"a", b"1")
     second = client.put(b"a", b"2")
     third = client.delete(b"a").revision
@@ -29,7 +29,7 @@ def test_every_change_is_an_event_in_its_order(client):
     assert (client.status().revision, client.status().oldest) == (third, 1)
 
 
-def test_an_operation_that_changes_nothing_is_no_event(client):
+def test_an_operation_that_changes_nothing_produces_no_event(client):
     client.put(b"a")
     before = client.events()
     client.get(b"a")
@@ -39,7 +39,7 @@ def test_an_operation_that_changes_nothing_is_no_event(client):
     assert client.events() == before
 
 
-def test_events_can_be_had_of_a_range_and_since_a_revision(client):
+def test_events_can_be_filtered_by_key_range_and_start_revision(client):
     revisions = [client.put(key) for key in (b"a", b"b", b"c", b"b")]
     assert [event.key for event in client.events(1, b"b", b"c")] == [b"b", b"b"]
     assert [event.revision for event in client.events(revisions[1])] == revisions[1:]
@@ -47,14 +47,14 @@ def test_events_can_be_had_of_a_range_and_since_a_revision(client):
     assert client.events(10**18) == []
 
 
-def test_events_can_be_had_up_to_a_revision(client):
+def test_events_can_be_limited_to_an_end_revision(client):
     revisions = [client.put(b"k") for _ in range(4)]
     answer = kv.decode_events(client.answer(kv.encode_events(1, until=revisions[1])))
     assert isinstance(answer, kv.Events)
     assert ([event.revision for event in answer.events], answer.next) == (revisions[:2], revisions[2])
 
 
-def test_the_history_of_many_writes_is_the_whole_of_them(client):
+def test_the_history_is_complete_after_many_writes(client):
     for first in range(0, 2000, 100):
         client.work([kv.encode_put(b"%d" % (n % 7), bytes(n % 300)) for n in range(first, first + 100)])
     revisions = list(range(2, 2002))
@@ -63,7 +63,7 @@ def test_the_history_of_many_writes_is_the_whole_of_them(client):
         assert [event.revision for event in client.events(since)] == revisions[since - 2 :]
 
 
-def test_a_revision_stays_readable_for_the_retention_time_after_the_next_revision_was_written():
+def test_a_superseded_revision_stays_readable_for_the_retention_time():
     client = Client(history_seconds=100)
     old = client.put(b"k", bytes(1000))
     client.wait(98)
@@ -75,14 +75,14 @@ def test_a_revision_stays_readable_for_the_retention_time_after_the_next_revisio
     assert client.code(kv.encode_range(revision=old)) == "compacted"
 
 
-def test_the_present_revision_stays_readable_however_old(client):
+def test_the_current_revision_stays_readable_regardless_of_its_age(client):
     revision = client.put(b"k")
     client.wait(10_000)
     client.put(b"k", b"new")
     assert client.range(revision=revision).items == ((b"k", kv.Entry(b"v", revision, revision, 1)),)
 
 
-def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store():
+def test_expired_events_are_deleted_and_reported_as_gone():
     client = Client(history_seconds=300)
     for number in range(200):
         client.put(b"%d" % (number % 7), bytes(number * 5))
@@ -95,7 +95,7 @@ def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store():
     assert client.state.timers.due_ns is None
 
 
-def test_history_does_not_go_by_age_unless_the_operator_asks(client):
+def test_history_has_no_age_limit_by_default(client):
     client.put(b"k")
     assert client.state.timers.due_ns is None
     client.wait(10**8)
@@ -111,7 +111,7 @@ def test_a_batch_removes_a_bounded_part_of_the_old_history(client):
     assert 10 < kv.decode_events(client.answer(kv.encode_events(1))) < last // 2  # type: ignore[operator]
 
 
-def test_a_batch_writes_one_record_for_all_kinds_of_writes_of_all_clients(client):
+def test_all_writes_in_a_batch_share_one_history_record(client):
     client.put(b"old")
     before = client.records()
     with client.open_batch():
@@ -124,7 +124,7 @@ def test_a_batch_writes_one_record_for_all_kinds_of_writes_of_all_clients(client
 
 
 @pytest.mark.parametrize("prefix", [b"", bytes(100)], ids=["short keys", "long keys"])
-def test_a_reader_of_old_revisions_skips_the_changes_of_the_keys_around_its_own(prefix):
+def test_a_historical_read_skips_changes_to_unrelated_keys(prefix):
     client = Client()
 
     def work(own: bytes) -> int:
@@ -139,14 +139,14 @@ def test_a_reader_of_old_revisions_skips_the_changes_of_the_keys_around_its_own(
     assert 10 * work(b"m") < work(b"a")
 
 
-def test_a_bounded_number_of_bytes_is_kept():
+def test_the_history_is_limited_in_bytes():
     client = Client(history_bytes=100_000)
     for _ in range(20):
         client.put(b"k", bytes(30_000))
     assert 0 < len(client.events(client.status().oldest)) <= 3
 
 
-def test_the_events_of_one_operation_are_never_parted(client):
+def test_the_events_of_one_operation_are_never_split_across_pages(client):
     parts = [Put(b"%d" % number, bytes(8000)) for number in range(100)]
     wide = Client()
     revisions = [wide.txn([], parts).revision for _ in range(3)]
@@ -160,7 +160,7 @@ def test_the_events_of_one_operation_are_never_parted(client):
         since = events.next
 
 
-def test_the_largest_value_is_taken_while_long_keys_expire(client):
+def test_the_largest_value_is_accepted_while_long_keys_are_expiring(client):
     keys = [b"%04d" % number + bytes(3996) for number in range(EXPIRED_A_BATCH + 50)]
     client.work([kv.encode_put(key, b"", 1) for key in keys])
     client.pass_time(2)
@@ -169,7 +169,7 @@ def test_the_largest_value_is_taken_while_long_keys_expire(client):
     assert sorted(event.key for event in client.events(len(keys) + 2)) == [*keys, b"large"]
 
 
-def test_the_largest_transaction_is_taken_and_its_events_are_never_parted(client):
+def test_the_events_of_the_largest_transaction_arrive_in_one_page(client):
     before = client.put(b"a", bytes(3000))
     then = [Put(b"%d" % number, bytes(8179)) for number in range(128)]
     written = client.txn([], then).revision
@@ -179,7 +179,7 @@ def test_the_largest_transaction_is_taken_and_its_events_are_never_parted(client
     assert answer.next == written + 1
 
 
-def test_a_revision_of_which_some_events_were_removed_is_not_given_in_part():
+def test_a_partly_removed_revision_is_reported_as_gone():
     client = Client(history_bytes=20_000)
     revision = client.txn([], [Put(b"%d" % number, bytes(100)) for number in range(200)]).revision
     client.wait(0)
@@ -187,7 +187,7 @@ def test_a_revision_of_which_some_events_were_removed_is_not_given_in_part():
     assert kv.decode_events(client.answer(kv.encode_events(revision))) == revision + 1
 
 
-def test_a_question_to_be_asked_later_does_not_look_at_the_same_events_again(client):
+def test_a_waiting_watch_does_not_rescan_old_events(client):
     last = [client.put(b"a") for _ in range(50)][-1]
     answer, quiet = client.state.reads.poll(kv.encode_events(1, b"b"), client=bytes(32), client_name="ada")
     assert quiet == (b"b", None, last + 1)
@@ -201,7 +201,7 @@ def test_a_question_to_be_asked_later_does_not_look_at_the_same_events_again(cli
     assert [event.key for event in events.events] == [b"b"]
 
 
-def test_only_a_question_for_events_is_ever_asked_later(client):
+def test_only_event_queries_can_be_long_polled(client):
     for operation in (kv.encode_get(b"k"), kv.encode_range(), kv.encode_status(), b"nonsense"):
         answer, later = client.state.reads.poll(operation, client=bytes(32), client_name="ada")
         assert later is None
@@ -213,19 +213,19 @@ def test_only_a_question_for_events_is_ever_asked_later(client):
     [[0, b"", None], [-1, b"", None], [1, b""], [1, None, None], [b"", b"", b""], [True, b"", None],
      [1, bytes(4002), None], [1, b"", bytes(4002)]],
 )  # fmt: skip
-def test_a_question_for_events_that_makes_no_sense_is_refused(client, arguments):
+def test_a_malformed_event_query_is_rejected(client, arguments):
     assert client.code(msgpack.packb([7, *arguments])) == "bad_operation"
 
 
 @pytest.mark.parametrize("event", [[1, EventKind.DELETE, b"", None], [], {}])
-def test_an_answer_with_more_events_than_any_has_is_refused_early(event):
+def test_a_reply_with_too_many_events_is_rejected_early(event):
     """4 MiB of events from a faulty replica used to stall a watching client for seconds at a time."""
     with pytest.raises(ValueError, match="not events") as refused:
         kv.decode_events(msgpack.packb([[event] * 100_000, 2]))
     assert "length <=" in str(refused.value.__cause__)
 
 
-def test_the_longest_answers_are_taken(client):
+def test_the_largest_valid_event_replies_can_be_decoded(client):
     client.state.set_initial_versions(Versions(1, 1))  # the version that allows the most writes per operation
     count = 3 * REVISION_EVENTS_MAX // 4
     for first in range(3):
@@ -244,7 +244,7 @@ def test_the_longest_answers_are_taken(client):
 # --- what was there before --------------------------------------------------------------------------------------------
 
 
-def test_an_event_has_what_its_key_had_before_if_that_is_asked_for(client):
+def test_an_event_includes_the_previous_entry_on_request(client):
     client.put(b"a", b"1")
     first = client.get(b"a")
     client.put(b"a", b"2", ttl=1)
@@ -257,7 +257,7 @@ def test_an_event_has_what_its_key_had_before_if_that_is_asked_for(client):
     assert {event.previous for event in client.events()} == {None}
 
 
-def test_every_event_can_be_undone_however_little_is_left_of_the_history(client):
+def test_an_event_keeps_its_previous_entry_after_a_compaction(client):
     client.put(b"cold", b"long ago")
     for number in range(100):
         client.put(b"hot", b"%d" % number)
@@ -269,7 +269,7 @@ def test_every_event_can_be_undone_however_little_is_left_of_the_history(client)
     assert event.previous.value == b"long ago"
 
 
-def test_an_operation_that_replaces_more_than_an_answer_holds_says_that_it_does_not_know(client):
+def test_previous_entries_are_omitted_if_they_do_not_fit_in_the_reply(client):
     """The events must still arrive. A version above 1 shows that the key existed before."""
     large = bytes(kv.VALUE_BYTES_MAX)
     client.put(b"a", large)
@@ -285,7 +285,7 @@ def test_an_operation_that_replaces_more_than_an_answer_holds_says_that_it_does_
 # --- compaction -------------------------------------------------------------------------------------------------------
 
 
-def test_a_compaction_refuses_reads_of_earlier_revisions_at_once(client):
+def test_compacted_revisions_become_unreadable_immediately(client):
     *_, before, kept, last = [client.put(b"k") for _ in range(4)]
     assert client.compact(kept) == last
     assert (client.status().oldest, client.status().compacted) == (kept, kept)
@@ -293,7 +293,7 @@ def test_a_compaction_refuses_reads_of_earlier_revisions_at_once(client):
     assert client.range(revision=kept).items == ((b"k", kv.Entry(b"v", kept, 2, 3)),)
 
 
-def test_a_running_watch_gets_compacted_events_for_some_seconds_and_then_the_events_go(client):
+def test_watches_can_read_compacted_events_for_a_short_grace_period(client):
     revisions = [client.put(b"k") for _ in range(4)]
     client.compact(revisions[2])
     client.wait(9)
@@ -303,7 +303,7 @@ def test_a_running_watch_gets_compacted_events_for_some_seconds_and_then_the_eve
     assert [event.revision for event in client.events(revisions[2])] == revisions[2:]
 
 
-def test_a_compaction_is_never_taken_back(client):
+def test_the_compaction_revision_cannot_move_backwards(client):
     last = [client.put(b"k") for _ in range(4)][-1]
     client.compact(last)
     assert {client.code(kv.encode_compact(revision)) for revision in (last, last - 1, 0, -1)} == {"compacted"}

@@ -46,7 +46,7 @@ def test_the_history_begins_with_the_imported_revision(imported):
     assert kv.decode_events(imported.answer(kv.encode_events(REVISION))) == REVISION + 1
 
 
-def test_imported_keys_count_as_written_keys_do_and_leave_nothing_when_removed(imported):
+def test_imported_keys_have_the_usual_size_and_leave_nothing_when_deleted(imported):
     written = Client()
     written.work([kv.encode_put(key, entry.value) for key, entry in ITEMS])
     assert imported.status().size == written.status().size
@@ -102,7 +102,7 @@ def test_an_operation_imports_a_thousand_long_values_of_one_revision(client):
     assert list(client.range().items) == items[:1000]
 
 
-def test_an_interrupted_import_leaves_nothing_when_another_begins(imported):
+def test_a_new_import_clears_the_remains_of_an_interrupted_import(imported):
     again = Client()
     many = [(b"%04d" % number + bytes(3990), kv.Entry(bytes(500), 5, 5, 1, None, 8)) for number in range(1600)]
     parts = [kv.encode_import(1000, many[first : first + 400], [], holder="bob") for first in range(0, 1600, 400)]
@@ -122,12 +122,12 @@ def test_an_interrupted_import_leaves_nothing_when_another_begins(imported):
     [[kv.encode_put(b"k", b""), kv.encode_delete(b"k")], [kv.encode_lease_grant(8, 5)], [BEGIN, END]],
     ids=["a write", "a lease", "an import"],
 )
-def test_a_store_that_was_used_takes_no_import(client, before):
+def test_an_import_into_a_used_store_is_refused(client, before):
     client.work(before)
     assert [client.code(operation) for operation in (BEGIN, KEYS, END)] == ["not_empty", *["bad_operation"] * 2]
 
 
-def test_a_part_of_another_import_is_refused(client):
+def test_import_data_for_a_different_revision_is_refused(client):
     client.value(kv.encode_import_begin(REVISION + 1))
     assert {client.code(operation) for operation in (KEYS, END)} == {"bad_operation"}
 
@@ -137,25 +137,25 @@ def test_a_part_of_another_import_is_refused(client):
     [ITEMS[0], (b"k", kv.Entry(b"", REVISION + 1, 5, 1)), (b"k", kv.Entry(b"", 5, 6, 1)), (b"", ITEMS[0][1])],
     ids=["twice", "from the future", "created after its write", "no key"],
 )
-def test_an_impossible_key_is_not_imported(client, item):
+def test_an_invalid_entry_is_not_imported(client, item):
     client.work([BEGIN, KEYS])
     assert client.code(kv.encode_import(REVISION, [item], [], holder="ada")) == "bad_operation"
 
 
-def test_an_import_does_not_end_while_the_lease_of_a_key_is_missing(client):
+def test_an_import_cannot_finish_while_a_referenced_lease_is_missing(client):
     client.work([BEGIN, KEYS])
     assert client.code(END) == "no_lease"
     client.work([LEASES, END])
 
 
-def test_only_root_imports(client):
+def test_an_import_requires_the_root_role(client):
     client.admit(ada=b"")
     for operation in (BEGIN, KEYS, LEASES, END):
         assert client.code(operation) == "permission_denied"
         client.work([operation], "admin")
 
 
-def test_the_end_of_an_import_does_not_cost_more_with_many_leases():
+def test_the_cost_of_finishing_an_import_is_independent_of_the_lease_count():
     class Counting(kv.KeyValue):
         work = 0
 

@@ -22,7 +22,7 @@ def keys(client: Client) -> list[bytes]:
     return [key for key, _ in client.range().items]
 
 
-def test_the_keys_of_a_lease_are_gone_when_it_is_over_and_not_before(client):
+def test_leased_keys_are_deleted_together_when_the_lease_expires(client):
     for key in (b"a", b"b"):
         client.put(key, lease=7)
     client.put(b"c")
@@ -38,7 +38,7 @@ def test_the_keys_of_a_lease_are_gone_when_it_is_over_and_not_before(client):
     assert len({event.revision for event in removed}) == 1
 
 
-def test_a_lease_that_is_kept_alive_lasts_its_whole_time_again(client):
+def test_a_keep_alive_resets_a_lease_to_its_full_ttl(client):
     client.put(b"a", lease=7)
     for _ in range(4):
         client.pass_time(7)
@@ -48,7 +48,7 @@ def test_a_lease_that_is_kept_alive_lasts_its_whole_time_again(client):
     assert client.get(b"a") is None
 
 
-def test_a_revoked_lease_takes_its_keys_with_it_in_one_revision(client):
+def test_revoking_a_lease_deletes_its_keys_in_one_revision(client):
     for key in (b"a", b"b", b"c"):
         client.put(key, lease=7)
     client.put(b"b", b"lasts")
@@ -58,7 +58,7 @@ def test_a_revoked_lease_takes_its_keys_with_it_in_one_revision(client):
     assert [event.key for event in client.events(revoked.revision)] == [b"a", b"c"]
 
 
-def test_a_key_belongs_to_the_lease_or_ttl_of_its_latest_write_only(client):
+def test_the_latest_write_determines_the_lease_or_ttl_of_a_key(client):
     client.grant(8, 30)
     for key in (b"a", b"b", b"c"):
         client.put(key, lease=7)
@@ -74,7 +74,7 @@ def test_a_key_belongs_to_the_lease_or_ttl_of_its_latest_write_only(client):
 
 
 @pytest.mark.parametrize("number", [8, 9])
-def test_a_lease_that_is_not_there_or_is_over_holds_no_key(client, number):
+def test_operations_on_a_missing_or_expired_lease_are_refused(client, number):
     client.grant(9, 1)
     client.pass_time(2)
     for operation in (
@@ -87,7 +87,7 @@ def test_a_lease_that_is_not_there_or_is_over_holds_no_key(client, number):
         assert client.code(operation) == "no_lease"
 
 
-def test_a_number_is_given_to_one_lease_at_a_time(client):
+def test_a_lease_id_can_be_reused_only_after_its_lease_ends(client):
     assert client.code(kv.encode_lease_grant(7, 5)) == "lease_exists"
     client.revoke(7)
     client.grant(7, 5)
@@ -95,7 +95,7 @@ def test_a_number_is_given_to_one_lease_at_a_time(client):
     client.grant(7, 5)
 
 
-def test_a_lease_says_how_long_it_lasts_and_which_keys_it_has(client):
+def test_lease_status_reports_the_remaining_time_and_the_keys(client):
     for number in range(5):
         client.put(b"%d" % number, lease=7)
     client.time_ns += 4 * SECOND
@@ -106,7 +106,7 @@ def test_a_lease_says_how_long_it_lasts_and_which_keys_it_has(client):
     assert (status.keys, status.next) == ((b"3", b"4"), None)
 
 
-def test_leases_are_listed_in_pages_without_those_that_are_over(client):
+def test_the_lease_list_is_paginated_and_omits_expired_leases(client):
     for number in (3, -kv.LEASE_MAX - 1, -1, kv.LEASE_MAX, 1):
         client.grant(number, 30)
     client.grant(5, 1)
@@ -117,7 +117,7 @@ def test_leases_are_listed_in_pages_without_those_that_are_over(client):
     assert (rest.leases, rest.next) == ((7, kv.LEASE_MAX, -kv.LEASE_MAX - 1, -1), None)
 
 
-def test_many_keys_of_a_lease_that_is_over_are_removed_little_by_little(client):
+def test_the_keys_of_a_large_expired_lease_are_removed_incrementally(client):
     count = 4 * EXPIRED_A_BATCH + 1
     client.work([kv.encode_put(b"%04d" % number, b"", lease=7) for number in range(count)])
     last = client.put(b"x")
@@ -132,7 +132,7 @@ def test_many_keys_of_a_lease_that_is_over_are_removed_little_by_little(client):
 
 
 @pytest.mark.parametrize("is_repeated", [False, True])
-def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_once(client, is_repeated):
+def test_a_large_lease_is_revoked_immediately_and_its_keys_removed_incrementally(client, is_repeated):
     """The remaining keys are removed whether or not the client repeats the revocation."""
     count = 700
     client.work([kv.encode_put(b"%04d" % number + bytes(3990), b"", lease=7) for number in range(count)])
@@ -160,7 +160,7 @@ def test_leases_can_be_kept_alive_and_revoked_while_the_store_is_full(client):
     assert client.state.reads.store_bytes == 0
 
 
-def test_numbers_and_times_that_make_no_sense_are_refused(client):
+def test_invalid_lease_ids_and_ttls_are_rejected(client):
     for lease in (0, kv.LEASE_MAX + 1):
         assert client.code(kv.encode_lease_grant(lease, 5)) == "bad_operation"
     assert client.code(kv.encode_leases(kv.LEASE_MAX + 1)) == "bad_operation"
@@ -172,7 +172,7 @@ def test_numbers_and_times_that_make_no_sense_are_refused(client):
         kv.encode_lease_grant(8, TTL_NS_MAX)
 
 
-def test_where_no_lease_is_left_nothing_of_it_is_stored():
+def test_revoked_and_expired_leases_leave_no_records_behind():
     client = Client(history_seconds=300)
     client.grant(7, 5)
     client.grant(8, 5)

@@ -32,26 +32,26 @@ def history_bytes(client: Client) -> int:
     return sum(len(key) + len(value) for key, value in client.records().items() if key.startswith(UNCOUNTED))
 
 
-def test_a_member_with_many_names_has_the_leases_of_one_tenant_and_takes_none_from_another_member(client):
+def test_all_clients_of_a_member_share_one_lease_limit(client):
     results = [client.batch([kv.encode_lease_grant(1 + at, 60)], name)[0][0] for at, name in enumerate(NORTH)]
     assert set(results[3:]) == {NotOk("too_many_leases", "north/ has 3 leases, and the limit is 3: revoke some")}
     assert client.state.reads.nearly_full == [("north/", "leases", 3, 3)]
     client.grant(100, 60)
 
 
-def test_a_lease_that_one_name_revokes_is_free_for_another_name_of_the_member(client):
+def test_revoking_a_lease_frees_capacity_for_other_clients_of_the_member(client):
     client.work([kv.encode_lease_grant(lease, 60) for lease in (1, 2, 3)] + [kv.encode_lease_revoke(1)], NORTH[0])
     client.work([kv.encode_lease_grant(4, 60)], NORTH[1])
 
 
-def test_a_lease_belongs_to_its_name_and_not_to_the_member(client):
+def test_a_lease_belongs_to_its_client_rather_than_the_whole_member(client):
     client.work([kv.encode_lease_grant(7, 60)], NORTH[0])
     client.name = NORTH[1]
     for operation in (kv.encode_lease_keep_alive(7), kv.encode_put(key_of(NORTH[1]), b"", lease=7)):
         assert client.code(operation) == "permission_denied"
 
 
-def test_the_backlog_of_a_member_with_many_names_does_not_delay_the_expiry_of_another_member(client):
+def test_the_expiry_backlog_of_one_member_does_not_delay_another_member(client):
     for name in NORTH:
         client.work([kv.encode_put(key_of(name) + b"%d" % i, b"", 1) for i in range(EXPIRED_A_BATCH // 16)], name)
     client.put(key_of(SOUTH), ttl=2)
@@ -59,7 +59,7 @@ def test_the_backlog_of_a_member_with_many_names_does_not_delay_the_expiry_of_an
     assert client.get(key_of(SOUTH)) is None
 
 
-def test_a_write_removes_as_many_expired_keys_of_the_member_as_the_write_adds(client):
+def test_adding_an_expiring_key_removes_an_expired_key_of_the_same_member(client):
     client.work([kv.encode_put(key_of(NORTH[0]) + b"%d" % i, b"", 1) for i in range(EXPIRED_A_BATCH + 1)], NORTH[0])
     client.pass_time(2)
     client.work([kv.encode_put(key_of(NORTH[1]), b"", 1)], NORTH[1])
@@ -67,7 +67,7 @@ def test_a_write_removes_as_many_expired_keys_of_the_member_as_the_write_adds(cl
 
 
 @pytest.mark.parametrize("end", ["delete", "ttl", "lease"])
-def test_a_member_with_many_names_holds_the_history_of_one_tenant_and_shortens_no_other(client, end):
+def test_all_clients_of_a_member_share_one_history_limit(client, end):
     client.put(key_of(SOUTH))
     for lease, name in enumerate(NORTH, start=1):
         key, value = key_of(name), bytes(HISTORY_BYTES // 4)
@@ -84,7 +84,7 @@ def test_a_member_with_many_names_holds_the_history_of_one_tenant_and_shortens_n
 
 
 @pytest.mark.parametrize("with_lease", [False, True], ids=["ttl", "lease"])
-def test_an_expiry_is_logged_under_the_name_that_asked_for_it(client, with_lease):
+def test_an_expiry_is_logged_under_the_client_that_wrote_the_key(client, with_lease):
     for lease, name in enumerate(NORTH[:2], start=1):
         if with_lease:
             client.work([kv.encode_lease_grant(lease, 1), kv.encode_put(key_of(name), b"", lease=lease)], name)
@@ -96,7 +96,7 @@ def test_an_expiry_is_logged_under_the_name_that_asked_for_it(client, with_lease
     assert sorted(logged) == [(name, key_of(name)) for name in NORTH[:2] for _event in ("put", "expire")]
 
 
-def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another_member_is_not(client, monkeypatch):
+def test_a_full_history_blocks_all_clients_of_that_member_only(client, monkeypatch):
     monkeypatch.setattr(history_writer, "HISTORY_OVERSHOOT_BYTES_MAX", 0)
     monkeypatch.setattr(history_writer, "HISTORY_EXCESS_WORK", -1)  # removal does not keep up
     client.work([kv.encode_txn([], [kv.Put(key_of(NORTH[0]), bytes(2 * HISTORY_BYTES))])] * 2, NORTH[0])
@@ -104,7 +104,7 @@ def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another
     assert [getattr(result, "code", "") for result in results] == ["history_full", ""]
 
 
-def test_the_compactions_of_many_names_leave_one_record_and_refuse_no_read_of_another_member(client):
+def test_compactions_share_one_record_per_member_and_do_not_affect_other_members(client):
     """Trimming the history reads all compaction records, so one record per client could stall expiry for everyone."""
     first = client.put(key_of(SOUTH))
     revisions = [client.put(key_of(SOUTH)) for _ in NORTH]
@@ -116,7 +116,7 @@ def test_the_compactions_of_many_names_leave_one_record_and_refuse_no_read_of_an
 
 
 @pytest.mark.parametrize("taken", [1, 2, 255, 1024])
-def test_a_member_that_foresees_the_number_of_a_lease_does_not_keep_another_member_from_a_cheap_lease(taken):
+def test_squatting_on_predicted_lease_ids_does_not_make_grants_expensive(taken):
     def granted_after(numbers: range) -> tuple[int, int]:
         client = Client()
         client.work([kv.encode_lease_grant(number, 60) for number in numbers], NORTH[0])
@@ -130,14 +130,14 @@ def test_a_member_that_foresees_the_number_of_a_lease_does_not_keep_another_memb
     assert work < SMALL // 2
 
 
-def test_the_service_does_not_choose_the_number_of_a_revoked_lease_again(client):
+def test_the_service_does_not_reassign_the_id_of_a_revoked_lease(client):
     """Otherwise the first holder would renew the second holder's lease, and believe that a lock is still held."""
     first = kv.decode_lease_new(client.value(kv.encode_lease_new(60))).lease
     (_, second), _ = client.batch([kv.encode_lease_revoke(first), kv.encode_lease_new(60)])
     assert kv.decode_lease_new(second.value).lease != first
 
 
-def test_a_name_of_a_member_holds_imported_leases():
+def test_imported_leases_count_towards_the_lease_limit_of_the_member():
     client = Client(leases_per_tenant=1)
     imported = kv.encode_import(9, [], [(7, 60)], holder=NORTH[0])
     client.work([kv.encode_import_begin(9), imported, kv.encode_import_end(9)])

@@ -35,7 +35,7 @@ def test_a_range_is_removed_in_one_revision(client):
     assert client.delete_range().deleted == 2
 
 
-def test_a_range_that_is_too_large_for_one_operation_is_removed_in_several(client):
+def test_a_very_large_range_is_deleted_in_several_operations(client):
     client.work([kv.encode_put(b"e%04d" % number, b"") for number in range(REVISION_EVENTS_MAX * 7 // 8)])
     assert client.code(kv.encode_txn([], [DeleteRange(b"e")])) == "too_much_work"
     removed = client.delete_range(b"b")
@@ -58,7 +58,7 @@ def test_the_events_of_a_removed_range_fit_in_an_answer(client):
     assert client.events()
 
 
-def test_a_transaction_removes_a_range_as_it_stands_at_that_place(client):
+def test_a_range_delete_in_a_transaction_applies_only_to_earlier_writes(client):
     done = client.txn([Compare.exists(b"a")], [Put(b"bb", b""), DeleteRange(b"b", b"d"), Put(b"c", b"new")])
     assert done.results == (done.revision, kv.DeleteRangeResult(3, done.revision, None), done.revision)
     assert keys(client) == [b"a", b"c", b"d"]
@@ -70,7 +70,7 @@ def test_a_transaction_removes_a_range_as_it_stands_at_that_place(client):
 # --- old revisions ----------------------------------------------------------------------------------------------------
 
 
-def test_a_range_at_a_revision_has_the_keys_as_they_were(client):
+def test_a_range_at_an_old_revision_returns_the_historical_entries(client):
     then = client.range()
     client.put(b"a", b"new")
     client.delete(b"b")
@@ -87,7 +87,7 @@ def test_a_revision_that_was_not_written_yet_cannot_be_read(client):
     assert client.code(kv.encode_txn([], [Put(b"a", b""), Range(revision=following)])) == "future_revision"
 
 
-def test_a_key_that_was_written_thousands_of_times_is_read_at_an_old_revision_with_bounded_work():
+def test_reading_an_old_revision_of_a_hot_key_takes_bounded_work():
     client, count = Client(), 9000
     for first in range(0, count, 1000):
         client.work([kv.encode_put(b"k", b"%d" % number) for number in range(first, first + 1000)])
@@ -98,7 +98,7 @@ def test_a_key_that_was_written_thousands_of_times_is_read_at_an_old_revision_wi
         assert client.work([kv.encode_range(revision=number + 2)]) < 50 * one_step  # the log has 144 records
 
 
-def test_a_page_at_a_revision_passes_over_a_bounded_number_of_newer_keys_and_says_where_to_go_on(client):
+def test_a_historical_range_is_paginated_when_it_skips_many_newer_keys(client):
     then = client.range()
     for first in range(0, 8000, 1000):
         client.work([kv.encode_put(b"b%04d" % number, bytes(100)) for number in range(first, first + 1000)])
@@ -114,13 +114,13 @@ def test_a_page_at_a_revision_passes_over_a_bounded_number_of_newer_keys_and_say
 # --- counts -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_count_is_of_the_whole_range_whatever_the_limit(client):
+def test_a_count_covers_the_whole_range_regardless_of_the_limit(client):
     assert [client.range(b"b", None, limit, count=True).count for limit in (0, 1, 3, 9)] == [3] * 4
     assert client.range(b"b", None, 1).count is None
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_the_work_of_a_page_with_a_count_does_not_grow_with_the_range(is_old):
+def test_the_cost_of_a_count_is_independent_of_the_range_size(is_old):
     def work(count: int) -> int:
         client = Client()
         client.work([kv.encode_put(b"%04d" % number, b"v") for number in range(count)])
@@ -132,7 +132,7 @@ def test_the_work_of_a_page_with_a_count_does_not_grow_with_the_range(is_old):
     assert work(2000) == pytest.approx(work(50), abs=10)  # larger numbers take more bytes
 
 
-def test_a_count_that_has_too_many_changes_to_undo_adds_up_in_several_operations(client):
+def test_an_expensive_historical_count_is_split_over_several_operations(client):
     then = client.range()
     filler = [kv.encode_put(b"a" * kv.KEY_BYTES_MAX, bytes(400))] * 700
     for number in range(10):

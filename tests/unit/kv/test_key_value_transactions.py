@@ -15,7 +15,7 @@ def client() -> Client:
     return Client()
 
 
-def test_the_compares_decide_the_branch(client):
+def test_the_comparisons_select_the_branch_of_a_transaction(client):
     client.put(b"a", b"1")
     then, otherwise = [Put(b"b", b"then")], [Put(b"b", b"else")]
     for compare, branch in ((Compare.value(b"a", "==", b"1"), b"then"), (Compare.value(b"a", "==", b"2"), b"else")):
@@ -25,7 +25,7 @@ def test_the_compares_decide_the_branch(client):
         assert (entry.value, result.succeeded, result.revision) == (branch, branch == b"then", entry.mod_revision)
 
 
-def test_all_operations_of_a_transaction_have_one_revision_and_see_one_another(client):
+def test_operations_in_a_transaction_share_a_revision_and_see_earlier_writes(client):
     client.put(b"gone")
     then = [Put(b"a", b"1"), Get(b"a"), Put(b"a", b"2"), Delete(b"gone"), Delete(b"gone"), Range(b"", None, 10)]
     result = client.txn([], then)
@@ -63,7 +63,7 @@ def test_all_operations_of_a_transaction_have_one_revision_and_see_one_another(c
         (Compare.value(b"m", "!=", b"x").as_prefix(), False), (Compare.value(b"m", "==", None).as_prefix(), False),
     ],
 )  # fmt: skip
-def test_a_condition_holds_where_it_should(client, compare, holds):
+def test_each_kind_of_comparison_evaluates_correctly(client, compare, holds):
     client.grant(-7, 5)
     client.put(b"k", b"l")
     client.put(b"k", b"m", lease=-7)
@@ -76,17 +76,17 @@ def test_all_conditions_must_hold(client):
     assert not client.txn([Compare.absent(b"a"), Compare.exists(b"b")]).succeeded
 
 
-def test_a_transaction_that_only_reads_takes_no_revision(client):
+def test_a_read_only_transaction_does_not_advance_the_revision(client):
     revision = client.put(b"k")
     assert client.txn([], [Get(b"k")]).revision == revision
 
 
-def test_the_conditions_of_a_nested_transaction_are_about_the_store_before_the_first_write(client):
+def test_nested_conditions_see_the_store_as_it_was_before_the_transaction(client):
     result = client.txn([], [Put(b"k", b"v"), Txn([Compare.exists(b"k")], [Delete(b"k")], [Get(b"k")])])
     assert result.results == (2, kv.TxnResult(succeeded=False, results=(kv.Entry(b"v", 2, 2, 1),), revision=2))
 
 
-def test_a_put_may_keep_the_value_or_the_lease_of_a_key_that_exists(client):
+def test_a_put_can_keep_the_existing_value_or_lease(client):
     client.grant(7, 5)
     client.put(b"k", bytes(1000))
     client.txn([], [Put(b"k", b"", lease=7, keep_value=True)])
@@ -98,7 +98,7 @@ def test_a_put_may_keep_the_value_or_the_lease_of_a_key_that_exists(client):
         assert client.code(kv.encode_txn([], [both])) == "bad_operation"
 
 
-def test_transactions_are_nested_so_deep_and_no_deeper(client):
+def test_transaction_nesting_is_limited(client):
     parts: list[kv.TxnOperation] = [Put(b"k", b"v")]
     for _ in range(TXN_DEPTH_MAX):
         parts = [Txn([], parts)]
@@ -112,13 +112,13 @@ def test_transactions_are_nested_so_deep_and_no_deeper(client):
     "hidden",
     [Txn([Compare.exists(b"b")]), Txn([Compare.exists(b"a").up_to(None)]), Txn([], [], [Get(b"b")]), Put(b"b", b"")],
 )
-def test_a_part_that_the_client_has_no_right_to_is_refused_even_in_the_branch_that_is_not_taken(client, hidden):
+def test_permissions_are_checked_even_in_the_branch_not_taken(client, hidden):
     client.admit(ada=b"a")
     assert client.txn([Compare.absent(b"a").as_prefix()], [Put(b"a", b"")]).succeeded
     assert client.code(kv.encode_txn([], [], [hidden])) == "permission_denied"
 
 
-def test_of_a_transaction_of_which_one_operation_is_refused_nothing_remains(client):
+def test_one_refused_operation_rolls_back_the_whole_transaction(client):
     client.put(b"a", b"before")
     before = client.events()
     assert client.code(kv.encode_txn([], [Put(b"a", b"after"), Delete(b"a"), Put(b"", b"")])) == "bad_key"
@@ -140,7 +140,7 @@ def test_a_transaction_that_reads_too_much_is_refused(client):
     assert client.code(kv.encode_txn([], [Get(b"k")] * 3)) == "result_too_large"
 
 
-def test_the_ranges_of_a_transaction_that_reads_too_much_end_early_and_can_be_read_on_as_they_were(client):
+def test_oversized_ranges_in_a_transaction_are_truncated_and_can_be_resumed(client):
     client.put(b"k", bytes(800_000))
     parts: list[kv.TxnOperation] = [Put(b"k", b"1" * 800_000), Range(), Range(), Range(), Delete(b"k")]
     result = client.value(kv.encode_txn([], parts))
@@ -167,7 +167,7 @@ def test_a_transaction_that_is_too_long_is_refused(client):
             kv.encode_txn(compares, then, otherwise)
 
 
-def test_a_number_beyond_64_bits_is_the_callers_mistake():
+def test_encoding_a_number_over_64_bits_raises_value_error():
     with pytest.raises(ValueError, match="64 bits"):
         kv.encode_txn([Compare.version(b"k", "==", 1 << 64)], [Get(b"k")])
 
@@ -214,6 +214,6 @@ def test_a_hostile_transaction_is_refused_and_changes_nothing(client, operation)
     assert client.get(b"k") is None
 
 
-def test_a_relation_that_does_not_exist_is_refused():
+def test_an_unknown_comparison_operator_is_rejected():
     with pytest.raises(ValueError, match="<="):
         Compare.version(b"k", "<=", 1)

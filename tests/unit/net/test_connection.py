@@ -103,7 +103,7 @@ async def refused(node: Node, port: str) -> dict[str, int]:
 # --- between replicas
 
 
-async def test_a_connection_comes_back_after_it_broke(directory, node):
+async def test_a_broken_connection_is_reestablished(directory, node):
     async with running(replica_config(directory, 1)) as peer:
         await until(lambda: node.rounds.connections.is_connected(1))
         before = node.rounds.connections.outbound[1]
@@ -112,7 +112,7 @@ async def test_a_connection_comes_back_after_it_broke(directory, node):
         await until(lambda: node.rounds.connections.outbound.get(1) not in (None, before))
 
 
-async def test_a_call_that_a_member_forwards_to_another_replica_cuts_no_connection(directory, node):
+async def test_a_connection_forwarded_to_the_wrong_replica_does_not_displace_existing_ones(directory, node):
     """Regression: one member of four stopped the cluster this way; a misconfigured load balancer could have too."""
     async with running(replica_config(directory, 2)) as south:
         await until(lambda: south.rounds.connections.is_connected(0))
@@ -123,7 +123,7 @@ async def test_a_call_that_a_member_forwards_to_another_replica_cuts_no_connecti
 
 
 @pytest.mark.parametrize("is_pinned", [False, True], ids=["a new key", "the pinned key under another member's name"])
-async def test_a_replica_counts_only_with_the_pinned_key_and_a_certificate_of_its_own_member(tmp_path, is_pinned):
+async def test_a_peer_needs_its_pinned_key_certified_by_its_own_member(tmp_path, is_pinned):
     """A CA may certify any key as a replica of its member."""
     make_cluster(tmp_path, members=("north", "south"))
     if is_pinned:
@@ -138,7 +138,7 @@ async def test_a_replica_counts_only_with_the_pinned_key_and_a_certificate_of_it
         assert await refused(node, "peer") == {"identity": 1}
 
 
-async def test_a_large_frame_is_sent_once_while_its_copy_is_in_transit(directory, node):
+async def test_a_large_frame_is_not_resent_while_still_in_transit(directory, node):
     async with running(replica_config(directory, 1)) as peer:
         await until(lambda: node.rounds.connections.is_connected(1))
         for message in (*[Bodies((Batch(1, (), ()),) * 8000)] * 50, FetchBatches(0)):
@@ -152,7 +152,7 @@ async def test_a_large_frame_is_sent_once_while_its_copy_is_in_transit(directory
 
 
 @pytest.mark.parametrize(("forger", "victim"), [("north", "south"), ("owner", "north"), ("north", "owner")])
-async def test_no_member_connects_under_a_name_of_another_member(tmp_path, forger, victim):
+async def test_a_member_cannot_impersonate_a_client_of_another_member(tmp_path, forger, victim):
     """TLS alone accepts a certificate of any member's CA."""
     make_cluster(tmp_path, n=1, members=(forger, victim))
     own, other = (CertificateAuthority.load(home_of(tmp_path, name) / "ca") for name in (forger, victim))
@@ -184,7 +184,7 @@ async def test_no_member_connects_under_a_name_of_another_member(tmp_path, forge
     ],
     ids=["an answer", "proofs in the same epoch", "proofs of another cluster", "an answer first", "proofs first"],
 )
-async def test_a_listener_of_an_unknown_ca_is_greeted_and_heard_only_for_the_proofs_of_a_later_epoch(
+async def test_only_later_epoch_proofs_are_accepted_from_an_untrusted_server(
     directory, cluster, epoch, frames, followed
 ):
     config, own = load_replica(directory / "replica-0", {}).cluster, identity_of(directory, "test")
@@ -206,7 +206,7 @@ async def test_a_listener_of_an_unknown_ca_is_greeted_and_heard_only_for_the_pro
     assert (handler.mock_calls, proofs) == ([], followed)
 
 
-async def test_a_listener_that_claims_a_later_epoch_may_send_no_more_than_its_proofs_need(directory):
+async def test_a_server_claiming_a_later_epoch_cannot_send_oversized_frames(directory):
     """Anybody can make that claim, and the largest frame between replicas is eleven megabytes."""
     config, own = replica_config(directory, 0).cluster, replica_identity(directory, 0)
     limits, held = Limits.of(config.parameters), list[int]()
@@ -231,20 +231,20 @@ async def test_a_listener_that_claims_a_later_epoch_may_send_no_more_than_its_pr
     assert STRANGER_BYTES < max(held) < 2 << 20
 
 
-async def test_a_client_is_refused_on_the_replicas_port(directory, node):
+async def test_a_client_is_rejected_on_the_peer_port(directory, node):
     frames = hello_of(directory, 1) + encode_frame(FetchBatches(0))
     assert await answer_to(node.config.listen_peer, client_context(directory), frames) == b""
     assert await refused(node, "peer") == {"identity": 1}
 
 
-async def test_a_replica_is_refused_on_the_clients_port(directory, node):
+async def test_a_replica_is_rejected_on_the_client_port(directory, node):
     context = replica_identity(directory, 1).client_contexts()[0]
     assert await answer_to(node.config.listen_client, context, HELLO + QUERY) == b""
     assert await refused(node, "client") == {"identity": 1}
 
 
 @pytest.mark.parametrize("has_certificate", [False, True], ids=["none", "of another CA"])
-async def test_no_byte_reaches_a_client_without_a_members_certificate(directory, node, has_certificate):
+async def test_a_client_without_a_trusted_certificate_receives_no_data(directory, node, has_certificate):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if has_certificate:
@@ -254,7 +254,7 @@ async def test_no_byte_reaches_a_client_without_a_members_certificate(directory,
     assert await refused(node, "client") == {"TLS handshake": 1}
 
 
-async def test_a_certificate_of_the_ca_with_a_further_extension_gets_no_connection(directory, node):
+async def test_a_certificate_with_an_unknown_extension_cannot_connect(directory, node):
     """TLS accepts the certificate; a registration would not."""
     authority = CertificateAuthority.load(directory / "ca")
     path = directory / "clients" / "test" / "client.crt"
@@ -284,13 +284,13 @@ GARBAGE = {
     [*GARBAGE.values(), QUERY, encode_frame(Hello(CLUSTER, 0, Role.CLIENT, "somebody")) + QUERY],
     ids=[*GARBAGE, "no HELLO", "another name"],
 )
-async def test_a_connection_that_begins_with_anything_but_its_own_hello_is_refused(directory, node, data):
+async def test_a_connection_must_begin_with_a_hello_matching_its_certificate(directory, node, data):
     await answer_to(node.config.listen_client, client_context(directory), data)
     assert await refused(node, "client") == {"identity": 1}
 
 
 @pytest.mark.parametrize("garbage", GARBAGE.values(), ids=list(GARBAGE))
-async def test_garbage_ends_its_connection_and_no_other(directory, node, garbage):
+async def test_garbage_input_closes_only_the_offending_connection(directory, node, garbage):
     async with sending(node.config.listen_client, client_context(directory), HELLO):
         await until(lambda: node.rounds.connections.of_clients)
         (good,) = node.rounds.connections.of_clients
@@ -300,7 +300,7 @@ async def test_garbage_ends_its_connection_and_no_other(directory, node, garbage
 
 
 @pytest.mark.parametrize("step", ["peer_certificate", "decode_body"])
-async def test_an_unexpected_exception_while_a_connection_opens_ends_only_that_connection(directory, node, step):
+async def test_an_unexpected_exception_during_the_handshake_closes_only_that_connection(directory, node, step):
     with pytest.MonkeyPatch.context() as patch, suppress(ConnectionError):
         patch.setattr(connections, step, Mock(side_effect=KeyError(1)))
         await answer_to(node.config.listen_client, client_context(directory), HELLO)
@@ -311,7 +311,7 @@ async def test_an_unexpected_exception_while_a_connection_opens_ends_only_that_c
 # --- unauthenticated connections
 
 
-async def test_a_connection_that_is_not_open_may_send_little(directory, node):
+async def test_input_is_limited_until_the_handshake_completes(directory, node):
     """Otherwise each connection could buffer the largest frame, which is ten megabytes."""
     bounds = Limits.of(node.config.cluster.parameters).peer
     longest = max(bounds, key=bounds.__getitem__)
@@ -321,7 +321,7 @@ async def test_a_connection_that_is_not_open_may_send_little(directory, node):
 
 
 @pytest.mark.parametrize("trickles", [False, True])
-async def test_a_handshake_that_does_not_end_is_cut_off(node, monkeypatch, trickles):
+async def test_an_unfinished_handshake_times_out(node, monkeypatch, trickles):
     monkeypatch.setattr(connections, "TICK_S", 0.02)
     reader, writer = await asyncio.open_connection(node.config.listen_client.host, node.config.listen_client.port)
     writer.write(b"\x16\x03\x01\x3f\xff" * trickles)
@@ -334,7 +334,7 @@ async def test_a_handshake_that_does_not_end_is_cut_off(node, monkeypatch, trick
 
 
 @pytest.mark.parametrize("port", ["peer", "client"])
-async def test_silent_sockets_from_many_addresses_keep_no_client_out(directory, node, port):
+async def test_idle_sockets_from_many_addresses_do_not_lock_out_clients(directory, node, port):
     """Regression: 128 addresses, all available in one IPv6 network, blocked a port for five seconds."""
     address, places = getattr(node.config, f"listen_{port}"), STRANGERS_BYTES_MAX // STRANGER_BYTES
     async with AsyncExitStack() as stack:
@@ -346,7 +346,7 @@ async def test_silent_sockets_from_many_addresses_keep_no_client_out(directory, 
             await until(lambda: node.rounds.gate.received)
 
 
-async def test_a_stranger_can_be_evicted_just_after_the_other_end_has_reset_the_connection(directory):
+async def test_an_unauthenticated_connection_can_be_evicted_right_after_a_reset(directory):
     """Closing writes a TLS alert, and the failed write reports input.  That used to raise and stop the replica."""
     identity = replica_identity(directory, 0)
     config = replica_config(directory, 0).cluster
@@ -371,7 +371,7 @@ async def test_a_stranger_can_be_evicted_just_after_the_other_end_has_reset_the_
     assert connection.lost.done()
 
 
-async def test_a_port_in_use_is_said_with_what_to_do(directory):
+async def test_a_port_conflict_error_mentions_the_setting_to_change(directory):
     config = replica_config(directory, 0)
     with socket.create_server((config.listen_peer.host, config.listen_peer.port)):
         node = Node(config)
@@ -404,7 +404,7 @@ async def accepted(directory: Path) -> AsyncIterator[tuple[TlsConnection, RawTls
         client.close()
 
 
-async def test_one_read_decrypts_one_piece_however_many_tiny_records_have_arrived(directory):
+async def test_one_read_decrypts_a_bounded_number_of_tiny_tls_records(directory):
     async with accepted(directory) as (connection, client):
         before = connection._settings.traffic.received
         await client.write(client.unfinished_frame(1 << 20) + client.records(2000))
@@ -454,7 +454,7 @@ async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending
         assert len(frames) == (last_frames == QUERY)
 
 
-async def test_what_the_kernel_does_not_take_stays_unencrypted_and_counted(directory):
+async def test_output_backlog_is_counted_and_stays_unencrypted_until_sent(directory):
     async with accepted(directory) as (connection, _):
         for number in range(16):
             connection.send(encode_frame(Heartbeat()).ljust(1 << 20, bytes([number])))
@@ -464,7 +464,7 @@ async def test_what_the_kernel_does_not_take_stays_unencrypted_and_counted(direc
         assert connection.unsent_bytes >= (16 << 20) - connection._settings.traffic.sent > 0
 
 
-async def test_a_connection_with_unread_input_is_given_up_if_the_other_end_takes_nothing(directory, monkeypatch):
+async def test_a_peer_that_stops_reading_is_disconnected_despite_pending_input(directory, monkeypatch):
     """The replica stops reading when it cannot answer, so a suspended client would hold its tenant's share forever."""
     monkeypatch.setattr(connections, "TICK_S", 0.02)
     async with accepted(directory) as (connection, client):
@@ -477,7 +477,7 @@ async def test_a_connection_with_unread_input_is_given_up_if_the_other_end_takes
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_a_reset_that_came_with_the_last_bytes_is_found_by_the_next_heartbeat(new_loop: Any):
+def test_the_next_heartbeat_detects_a_reset_that_followed_the_last_data(new_loop: Any):
     """uvloop 0.23 calls a reader once after a reset, where asyncio calls it until it is removed."""
 
     async def scene() -> tuple[bytes, bool]:

@@ -23,7 +23,7 @@ def dialer_of(directory: Path) -> Dialer:
     return Dialer(1, cluster.replicas[1].peer, own.client_contexts, settings, handler, WarningLog())
 
 
-async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(tmp_path):
+async def test_the_dialer_keeps_retrying_a_peer_that_resets_after_the_handshake(tmp_path):
     cluster = make_cluster(tmp_path)
     context = replica_identity(tmp_path, 1).server_context()
     dialer = dialer_of(tmp_path)
@@ -40,7 +40,7 @@ async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(
             await asyncio.gather(dialling, return_exceptions=True)
 
 
-async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer_dials_us(tmp_path):
+async def test_cancelling_the_dialer_works_even_when_it_is_woken_simultaneously(tmp_path):
     """`asyncio.wait_for` of Python 3.11 swallowed this cancellation, and the replica never stopped."""
     make_cluster(tmp_path)
     dialer = dialer_of(tmp_path)
@@ -53,7 +53,7 @@ async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer
     assert done == {dialling}
 
 
-async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(tmp_path):
+async def test_the_dialer_backs_off_from_a_peer_that_disconnects_after_hello(tmp_path):
     """Each connection costs a handshake and a line in the log."""
     cluster = make_cluster(tmp_path)
     context = replica_identity(tmp_path, 1).server_context()
@@ -78,7 +78,7 @@ async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(
         await asyncio.gather(dialling, return_exceptions=True)
 
 
-async def test_a_host_that_the_resolver_cannot_encode_does_not_end_the_dialling(tmp_path):
+async def test_an_unencodable_host_name_does_not_crash_the_dialer(tmp_path):
     """A reconfiguration can specify such a host, and every replica would dial it."""
     make_cluster(tmp_path)
     dialer = dialer_of(tmp_path)

@@ -60,26 +60,26 @@ async def ask(address: Address, path: str, method: str = "GET") -> Answer:
     return await asyncio.to_thread(exchange)
 
 
-async def test_a_page_is_made_on_the_event_loop():
+async def test_page_handlers_run_on_the_event_loop():
     async with served() as address:
         assert await ask(address, "/?x=1") == (200, "application/json; charset=utf-8", b'{"loop": true}')
         assert await ask(address, "/", "HEAD") == (200, "application/json; charset=utf-8", b"")
 
 
-async def test_what_is_not_served_is_refused():
+async def test_unknown_paths_and_methods_are_rejected():
     async with served() as address:
         assert (await ask(address, "/../etc/passwd")).status == 404
         assert (await ask(address, "/", "POST")).status == 501
 
 
-async def test_a_bug_in_a_page_costs_one_answer_and_is_logged(caplog):
+async def test_a_handler_exception_is_logged_and_fails_only_that_request(caplog):
     async with served() as address:
         assert (await ask(address, "/bug")).status == 500
         assert (await ask(address, "/")).status == 200
     assert "KeyError: 'missing'" in caplog.text
 
 
-async def test_strangers_that_say_nothing_do_not_keep_monitoring_out():
+async def test_idle_connections_do_not_lock_out_monitoring():
     async with served() as address:
         silent = [
             await asyncio.to_thread(socket.create_connection, (address.host, address.port))
@@ -94,7 +94,7 @@ async def test_strangers_that_say_nothing_do_not_keep_monitoring_out():
                 connection.close()
 
 
-async def test_a_connection_that_sends_byte_by_byte_ends_at_its_deadline(monkeypatch):
+async def test_a_trickling_connection_is_closed_at_its_deadline(monkeypatch):
     monkeypatch.setattr(http, "DEADLINE_S", 0.2)
 
     def trickle(address: Address) -> None:
@@ -108,7 +108,7 @@ async def test_a_connection_that_sends_byte_by_byte_ends_at_its_deadline(monkeyp
             await asyncio.to_thread(trickle, address)
 
 
-async def test_a_thread_says_why_the_event_loop_does_not_answer(monkeypatch):
+async def test_a_fallback_thread_reports_why_the_event_loop_is_blocked(monkeypatch):
     monkeypatch.setattr(http, "WAIT_MAX_S", 0.01)
     async with served(obstacle="waits for its disk") as address:
         with pytest.raises(OSError, match="waits for its disk"):
@@ -124,7 +124,7 @@ async def test_a_request_with_long_headers_is_refused_after_a_few_kilobytes():
         writer.close()
 
 
-async def test_a_caller_whose_late_answer_exceeds_the_strangers_memory_is_evicted():
+async def test_a_connection_is_evicted_if_its_response_exceeds_the_memory_budget():
     async def huge() -> Document:
         return Document("text/plain", bytes(2 * STRANGERS_BYTES_MAX))
 
@@ -135,7 +135,7 @@ async def test_a_caller_whose_late_answer_exceeds_the_strangers_memory_is_evicte
         writer.close()
 
 
-async def test_callers_that_wait_together_share_a_page_and_a_later_caller_gets_a_new_one():
+async def test_concurrent_requests_share_one_response_but_later_requests_get_a_fresh_one():
     numbers = count()
     async with served({"/": lambda: Document.of(next(numbers))}) as address:
         crowd = [await asyncio.open_connection(address.host, address.port) for _ in range(20)]

@@ -47,7 +47,7 @@ async def test_the_password_reaches_the_proxy_but_not_the_error_message(proxied)
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.2:81", "[::1]", "id.inner.example"])
-def test_loopback_addresses_and_hosts_in_no_proxy_are_reached_directly(monkeypatch, host):
+def test_loopback_addresses_and_excluded_hosts_bypass_the_proxy(monkeypatch, host):
     monkeypatch.setenv("HTTP_PROXY", "http://proxy:3128")
     monkeypatch.setenv("NO_PROXY", ".inner.example")
     assert _proxy_for(URL("http://id.example")) == URL("http://proxy:3128")

@@ -14,7 +14,7 @@ from bft.net.tcp import explain, listen
 from bft.node.monitoring.server import MonitoringServer
 
 
-async def test_a_listener_that_is_out_of_descriptors_goes_on_later():
+async def test_a_listener_recovers_after_running_out_of_file_descriptors():
     accepted: asyncio.Queue[socket.socket] = asyncio.Queue()
     with listen(Address("127.0.0.1", 0)) as listening, socket.create_connection(listening.getsockname()):
         outcomes = iter([Mock(side_effect=OSError(errno.EMFILE, ""))])
@@ -26,7 +26,7 @@ async def test_a_listener_that_is_out_of_descriptors_goes_on_later():
     assert listener.refused == {"Too many open files": 1}
 
 
-async def test_a_host_without_an_address_is_told_in_the_words_of_the_resolver():
+async def test_an_unresolvable_host_is_reported_with_the_resolver_error_message():
     """The resolver has its own error numbers, which `os.strerror` does not know."""
     with pytest.raises(socket.gaierror) as unknown:
         socket.getaddrinfo("no.such.host.invalid", 1)

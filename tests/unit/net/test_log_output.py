@@ -21,7 +21,7 @@ def pipe() -> Iterator[tuple[BinaryIO, int]]:
 
 
 @pytest.mark.parametrize("is_blocking", [True, False])
-def test_lines_that_nobody_reads_are_dropped_whole_and_counted(pipe, is_blocking):
+def test_unread_log_lines_are_dropped_whole_and_counted(pipe, is_blocking):
     reader, writer = pipe
     os.set_blocking(writer, is_blocking)
     output, count = LossyOutput(writer), 4 * BACKLOG_BYTES_MAX // len(LINE)
@@ -36,7 +36,7 @@ def test_lines_that_nobody_reads_are_dropped_whole_and_counted(pipe, is_blocking
     assert reader.readline() == b"again\n"
 
 
-def test_a_full_disk_raises_nothing():
+def test_logging_to_a_full_disk_does_not_raise():
     with open("/dev/full", "wb") as full:  # noqa: PTH123
         output = LossyOutput(full.fileno())
         assert output.write(LINE) == len(LINE)

@@ -39,7 +39,7 @@ async def until(rounds: Rounds, count: int) -> None:
             await asyncio.sleep(0)
 
 
-async def test_what_comes_together_is_one_round(rounds):
+async def test_simultaneous_wakeups_are_coalesced_into_one_round(rounds):
     for _ in range(3):
         rounds.schedule.wake()
     for _ in range(5):
@@ -47,7 +47,7 @@ async def test_what_comes_together_is_one_round(rounds):
     assert rounds.count == 2
 
 
-async def test_a_round_that_has_more_to_do_is_followed_by_the_next(rounds):
+async def test_a_round_with_remaining_work_schedules_another_round(rounds):
     rounds.due_ns = [0, 0]
     rounds.schedule.wake()
     await until(rounds, 4)
@@ -62,7 +62,7 @@ async def test_a_round_runs_when_it_is_due(rounds):
 
 
 @pytest.mark.parametrize("error", [KeyError, BaseException])
-async def test_the_error_of_a_round_ends_them_all(error):
+async def test_an_exception_in_a_round_stops_the_scheduler(error):
     def fail() -> int | None:
         raise error("a bug")
 
@@ -72,7 +72,7 @@ async def test_the_error_of_a_round_ends_them_all(error):
     schedule.wake()
 
 
-async def test_nothing_runs_before_it_serves():
+async def test_no_round_runs_before_the_scheduler_starts():
     rounds = Rounds()
     rounds.schedule.wake()
     await asyncio.sleep(0)

@@ -15,7 +15,7 @@ from bft.net.tcp import connect, keep_little_unsent, listen
 _TCP_NOTSENT_LOWAT = 25  # in linux/tcp.h
 
 
-def test_the_unsent_bytes_are_limited_also_under_a_python_that_lacks_the_name_of_the_option(monkeypatch):
+def test_unsent_bytes_are_limited_even_if_python_omits_the_socket_constant(monkeypatch):
     """conda-forge's Python 3.14.8 has no TCP_NOTSENT_LOWAT: findings/conda-python-socket-names.sh."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     with socket.socket() as sock:
@@ -53,7 +53,7 @@ async def test_another_address_is_tried_while_the_first_drops_all_packets(monkey
 
 
 @pytest.mark.usefixtures("two_addresses")
-async def test_an_address_that_accepts_and_is_of_no_use_comes_last_from_then_on():
+async def test_an_address_marked_as_failed_is_tried_last():
     address = Address("useless.invalid", 1)
     try_last(address, "127.0.0.2")
     assert await resolve(address) == ["127.0.0.1", "127.0.0.2"]
@@ -61,12 +61,12 @@ async def test_an_address_that_accepts_and_is_of_no_use_comes_last_from_then_on(
     assert await resolve(address) == ["127.0.0.2", "127.0.0.1"]
 
 
-def test_all_addresses_include_those_of_ipv4():
+def test_the_ipv6_wildcard_address_also_accepts_ipv4_connections():
     with listen(Address("::", 0)) as listening:
         socket.create_connection(("127.0.0.1", listening.getsockname()[1])).close()
 
 
-def test_all_addresses_are_those_of_ipv4_on_a_system_without_ipv6(monkeypatch):
+def test_the_wildcard_address_falls_back_to_ipv4_without_ipv6_support(monkeypatch):
     real = socket.socket
 
     def without_ipv6(family, *more):

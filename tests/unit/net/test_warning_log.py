@@ -13,7 +13,7 @@ def clock(monkeypatch):
     return now
 
 
-def test_the_same_is_said_once_and_again_after_a_while_or_when_it_changes(clock):
+def test_a_duplicate_warning_is_suppressed_until_it_changes_or_time_passes(clock):
     with capture_logs() as lines:
         warning_log = WarningLog()
         for reason in ("a", "a", "b", "b", "a"):
@@ -25,7 +25,7 @@ def test_the_same_is_said_once_and_again_after_a_while_or_when_it_changes(clock)
     assert [line["reason"] for line in lines] == ["a", "b", "a", "a", "a"]
 
 
-def test_a_host_that_fails_in_ever_new_ways_fills_no_disk(clock):
+def test_constantly_changing_warnings_from_one_host_are_rate_limited(clock):
     with capture_logs() as lines:
         warning_log = WarningLog()
         for number in range(1000):
@@ -37,7 +37,7 @@ def test_a_host_that_fails_in_ever_new_ways_fills_no_disk(clock):
     assert lines[-1]["reason"] == "new"
 
 
-def test_ever_new_hosts_fill_no_disk():
+def test_warnings_from_many_different_hosts_are_rate_limited():
     warning_log = WarningLog()
     with capture_logs() as lines:
         for number in range(10_000):

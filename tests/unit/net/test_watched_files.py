@@ -7,7 +7,7 @@ from bft.net import watched_files
 from bft.net.watched_files import WatchedFiles
 
 
-def test_files_are_loaded_again_only_when_a_link_on_the_way_to_them_was_turned(tmp_path):
+def test_files_are_cached_until_a_symlink_in_their_path_is_swapped(tmp_path):
     """This is how Kubernetes replaces the files of a Secret."""
     for version in ("one", "two"):
         (tmp_path / version).mkdir()
@@ -21,7 +21,7 @@ def test_files_are_loaded_again_only_when_a_link_on_the_way_to_them_was_turned(t
     assert files.latest() == ["two"]
 
 
-def test_a_load_during_which_the_file_changed_does_not_count(tmp_path):
+def test_a_load_is_discarded_if_the_file_changes_during_it(tmp_path):
     path: Path = tmp_path / "file"
     path.write_text("first")
 
@@ -34,7 +34,7 @@ def test_a_load_during_which_the_file_changed_does_not_count(tmp_path):
     assert [files.latest(), files.latest()] == ["old", "second"]
 
 
-def test_a_file_that_is_not_valid_yet_is_tried_again_and_reported_once(tmp_path, monkeypatch):
+def test_an_invalid_file_is_retried_and_reported_only_once(tmp_path, monkeypatch):
     monkeypatch.setattr(watched_files, "RETRY_S", 0)
     verdicts = [True, False, False]
     warnings: list[str] = []

@@ -74,7 +74,7 @@ async def test_both_ends_use_the_newest_version_that_both_speak(directory, offer
         await until(lambda: dialler.frames and listener.frames)
 
 
-async def test_replicas_and_administrators_offer_the_newest_version_and_the_status_shows_it(directory):
+async def test_status_shows_that_peers_and_admins_negotiated_the_newest_version(directory):
     async with running(replica_config(directory, 0)) as node, running(replica_config(directory, 1)):
         await until(lambda: node.rounds.connections.is_connected(1))
         async with connected(node.config.cluster, 0, identity_of(directory, "admin")):
@@ -84,7 +84,7 @@ async def test_replicas_and_administrators_offer_the_newest_version_and_the_stat
     assert status["client_wire_versions"] == {"12": 1}
 
 
-async def test_a_peer_with_a_low_offer_affects_only_its_own_connection(directory):
+async def test_a_peer_with_an_older_version_affects_only_its_own_connection(directory):
     listener = End(directory, 1, NEW)
     diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/11",)), End(directory, 2, NEW)]
     async with listener.listening() as address:
@@ -147,7 +147,7 @@ async def man_in_the_middle(target: Address, edit: Callable[[bytes], bytes]) -> 
 
 
 @pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/11")])
-async def test_the_handshake_fails_if_the_offer_is_changed_on_the_way(directory, edit, selected):
+async def test_the_handshake_fails_if_the_offered_versions_are_tampered_with(directory, edit, selected):
     dialler = End(directory, 0, NEW)
     listener = End(directory, 1, NEW)
     async with listener.listening() as target, man_in_the_middle(target, edit) as address:
@@ -168,7 +168,7 @@ async def test_a_proxy_that_changes_nothing_does_not_lower_the_version(directory
     assert dialler.connection.wire_version == 12
 
 
-async def test_a_replica_repeats_its_whole_offer_however_often_the_handshake_fails(directory):
+async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_handshakes(directory):
     config = replica_config(directory, 0)
     offers: list[bytes] = []
 
@@ -185,7 +185,7 @@ async def test_a_replica_repeats_its_whole_offer_however_often_the_handshake_fai
 # --- a newer message type
 
 
-async def test_a_newer_form_of_new_view_passes_between_new_ends_and_verifies(directory):
+async def test_upgraded_peers_can_exchange_and_verify_a_newer_message_type(directory):
     async with pair(directory, NEW, NEW) as (dialler, listener):
         statement = short_new_view(dialler)
         dialler.say(encode_frame(statement))
@@ -196,7 +196,7 @@ async def test_a_newer_form_of_new_view_passes_between_new_ends_and_verifies(dir
     assert authenticator.verifications == 1
 
 
-async def test_a_newer_form_is_never_sent_to_an_old_end(directory):
+async def test_a_newer_message_type_is_never_sent_to_an_older_peer(directory):
     async with pair(directory, NEW, RELEASE_0_2) as (dialler, listener):
         dialler.say(encode_frame(short_new_view(dialler)), OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
@@ -217,7 +217,7 @@ async def test_a_frame_above_the_agreed_version_closes_the_connection(directory)
 
 @pytest.mark.parametrize("port", ["listen_peer", "listen_client"])
 @pytest.mark.parametrize("offered", [RELEASE_0_1, ("bft/10",), ("bft/99",)])
-async def test_a_replica_refuses_an_end_without_a_common_version_and_logs_why(tmp_path, offered, port):
+async def test_a_replica_rejects_and_logs_connections_without_a_common_version(tmp_path, offered, port):
     make_cluster(tmp_path, durability="memory")
     config = replica_config(tmp_path, 1)
     address = getattr(config, port)
@@ -234,7 +234,7 @@ async def test_a_replica_refuses_an_end_without_a_common_version_and_logs_why(tm
 
 
 @pytest.mark.parametrize("known", [RELEASE_0_1, ("bft/99",)])
-async def test_a_dialler_refuses_a_listener_without_a_common_version_and_says_to_upgrade(directory, known):
+async def test_dialling_a_peer_without_a_common_version_fails_and_suggests_upgrading(directory, known):
     async with pair(directory, NEW, known) as (dialler, _):
         assert not dialler.connection.was_open
         assert "no common wire version" in dialler.connection.reason

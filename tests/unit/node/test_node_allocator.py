@@ -48,7 +48,7 @@ print(memory_mb() - before)
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries have no such settings")
-def test_large_blocks_are_used_again_and_returned_once_much_went_through_the_replica():
+def test_large_blocks_are_reused_and_then_released_after_heavy_traffic():
     """When each 900 kB value got a fresh block from the system, page faults took most of the time."""
     measured = subprocess.run([sys.executable, "-c", MEASURE], capture_output=True, text=True, check=True)
     faults, kept_mb, left_mb = map(int, measured.stdout.split())
@@ -57,7 +57,7 @@ def test_large_blocks_are_used_again_and_returned_once_much_went_through_the_rep
     assert left_mb < 10
 
 
-def test_free_pages_are_returned_at_three_truncations_after_heavy_traffic_and_then_no_more(monkeypatch):
+def test_free_pages_are_released_only_three_times_after_heavy_traffic(monkeypatch):
     returned: list[None] = []
     monkeypatch.setattr(allocator, "return_free_pages", lambda: returned.append(None))
     memory = allocator.FreeMemory()

@@ -60,14 +60,14 @@ async def run_once(config: ReplicaConfig) -> Recovered:
     return recovered
 
 
-async def test_a_blank_volume_keeps_its_id_over_restarts(config):
+async def test_a_blank_volume_keeps_its_id_across_restarts(config):
     before = Volume(config.data).blank_id
     assert (await run_once(config)).amnesiac
     await run_once(config)
     assert Volume(config.data).blank_id == before != ""
 
 
-async def test_after_the_order_the_replica_starts_as_if_it_had_its_marker(config):
+async def test_a_first_start_order_has_the_same_effect_as_a_marker(config):
     await run_once(config)
     assert refusal(receiver(config), config, signed(config)) == ""
     recovered = await run_once(config)
@@ -75,7 +75,7 @@ async def test_after_the_order_the_replica_starts_as_if_it_had_its_marker(config
     assert not Volume(config.data).is_begun
 
 
-async def test_an_order_that_is_replayed_after_the_wal_is_lost_has_no_effect(config):
+async def test_a_replayed_first_start_order_has_no_effect_after_wal_loss(config):
     message = signed(config)
     refusal(receiver(config), config, message)
     await run_once(config)
@@ -85,21 +85,21 @@ async def test_an_order_that_is_replayed_after_the_wal_is_lost_has_no_effect(con
     assert "is not signed" in refusal(receiver(config), config, message)
 
 
-async def test_a_replica_that_signs_between_the_order_and_its_restart_keeps_its_wal(config):
+async def test_a_pending_first_start_does_not_erase_newly_signed_wal_records(config):
     await run_once(config)
     receiver(config).mark_used()
     begin_volume(config)
     assert (await run_once(config)).record_count == 1
 
 
-async def test_a_wal_that_release_0_1_wrote_after_the_order_is_kept(config):
+async def test_a_pending_first_start_keeps_a_wal_written_by_0_1(config):
     await run_once(config)
     (config.data / BLANK).rename(config.data / BEGUN)  # 0.1 ignores the file
     assert (await run_once(config)).record_count == 1
     assert not Volume(config.data).is_begun
 
 
-def test_a_replica_that_has_rejoined_refuses_the_order(config):
+def test_a_rejoined_replica_rejects_a_first_start_order(config):
     message = signed(config)
     receiver(config).mark_used()
     assert "in use" in refusal(receiver(config), config, message)
@@ -108,21 +108,21 @@ def test_a_replica_that_has_rejoined_refuses_the_order(config):
 @pytest.mark.parametrize(
     "change", [{"volume": "0" * 32}, {"replica_key": bytes(32)}, {"epoch": 1}, {"state_digest": bytes(32)}], ids=str
 )
-def test_an_order_for_anything_else_is_refused(config, change):
+def test_a_mismatched_first_start_order_is_rejected(config, change):
     assert "is not signed" in refusal(receiver(config), config, signed(config, **change))
     assert Volume(config.data).blank_id
 
 
-def test_a_replica_that_knows_of_a_checkpoint_refuses_the_order(config):
+def test_a_replica_aware_of_a_checkpoint_rejects_a_first_start_order(config):
     assert "too long" in refusal(receiver(config), config, signed(config), may_have_voted=True)
 
 
-def test_a_founder_of_a_restored_cluster_refuses_an_order_without_the_state(config):
+def test_the_first_start_of_a_restored_cluster_requires_its_initial_state(config):
     restored = replace(config, cluster=replace(config.cluster, genesis_root=bytes(32)))
     assert "does not include the state" in refusal(receiver(restored), config, signed(config))
 
 
-def test_the_order_takes_effect_with_the_last_piece_of_the_state_even_after_an_interrupted_attempt(config):
+def test_an_interrupted_first_start_completes_with_the_last_piece_of_state(config):
     first_start, message = receiver(config), signed(config, b"abcdef")
     for offset, piece in [(0, b"abcd"), (0, b"ab"), (2, b"cd")]:
         assert refusal(first_start, config, with_piece(message, offset, piece)) == ""
@@ -134,19 +134,19 @@ def test_the_order_takes_effect_with_the_last_piece_of_the_state_even_after_an_i
 
 
 @pytest.mark.parametrize(("offset", "piece"), [(0, b"abcdeX"), (0, b"abcdefg"), (3, b"def"), (6, b"")])
-def test_a_state_other_than_the_signed_one_begins_nothing(config, offset, piece):
+def test_a_first_start_requires_exactly_the_signed_state(config, offset, piece):
     assert refusal(receiver(config), config, with_piece(signed(config, b"abcdef"), offset, piece))
     assert not Volume(config.data).is_begun
     assert not config.genesis.exists()
 
 
-def test_a_replica_with_its_own_marker_has_no_blank_volume(config):
+def test_a_replica_with_a_marker_does_not_treat_its_volume_as_blank(config):
     other = load_replica(config.data.parents[1] / "replica-1", {})
     prepare_volume(other)
     assert Volume(other.data).blank_id == ""
 
 
-def test_a_marker_is_bound_to_one_volume_and_then_spent(config):
+def test_a_first_start_marker_is_valid_once_and_for_one_volume(config):
     marker = Marker.of(config.data.parents[1] / "replica-1")
     assert marker.bind("a")
     assert (marker.is_unused, marker.bind("a"), marker.bind("b"), marker.allows("b")) == (False, True, False, False)

@@ -7,7 +7,7 @@ from tests.integration.harness import make_cluster, running_cluster
 
 
 @pytest.mark.parametrize(("is_orderly", "view"), [(True, 0), (False, 1)])
-async def test_a_primary_keeps_its_view_only_over_an_orderly_stop(tmp_path, is_orderly, view):
+async def test_a_primary_keeps_its_view_only_after_a_clean_shutdown(tmp_path, is_orderly, view):
     make_cluster(tmp_path, n=1, durability="os")
     views = []
     for _ in range(2):

@@ -65,13 +65,13 @@ def test_a_client_is_admitted_with_its_certified_name_issuer_and_role(member_key
 
 
 @pytest.mark.parametrize(("forger", "victim"), [("north", "south"), ("owner", "north"), ("north", "owner")])
-def test_no_member_registers_a_client_under_a_name_of_another_member(authorities, judge, forger, victim):
+def test_a_member_cannot_register_a_client_under_another_members_name(authorities, judge, forger, victim):
     for claims in CLAIMS:
         assert judge(pem_of(impersonation(authorities[forger], authorities[victim], KEY.public, claims))) is None
     assert judge(pem_of(impersonation(authorities[victim], authorities[victim], KEY.public))) is not None
 
 
-def test_validity_is_judged_at_the_agreed_time_and_by_no_clock(authority, judge, monkeypatch):
+def test_certificate_validity_depends_only_on_the_agreed_time(authority, judge, monkeypatch):
     now_ns = time.time_ns()
     pem = authority.issue_client("ada", KEY.public, days=10)
     monkeypatch.setattr(time, "time", None)
@@ -81,7 +81,7 @@ def test_validity_is_judged_at_the_agreed_time_and_by_no_clock(authority, judge,
     assert judge(pem, at_ns=now_ns - 2 * DAY_NS) is None
 
 
-def test_another_key_role_or_authority_is_not_admitted(authority, judge, tmp_path):
+def test_a_certificate_with_the_wrong_key_role_or_issuer_is_rejected(authority, judge, tmp_path):
     assert judge(authority.issue_client("ada", KEY.public), client=bytes(32)) is None
     assert judge(authority.issue_replica(KEY.public)) is None
     for member in ("owner", "west"):
@@ -90,11 +90,11 @@ def test_another_key_role_or_authority_is_not_admitted(authority, judge, tmp_pat
 
 
 @pytest.mark.parametrize("garbage", [b"", b"garbage", bytes(1000)])
-def test_what_is_no_certificate_is_not_admitted(member_keys, garbage):
+def test_a_malformed_certificate_is_rejected(member_keys, garbage):
     assert member_keys.admit(garbage, client=NAME_OF_KEY, time_ns=time.time_ns()) is None
 
 
-def test_a_list_of_revoked_certificates_counts_only_for_the_member_whose_ca_signed(member_keys, authorities):
+def test_a_revocation_list_applies_only_to_the_member_that_signed_it(member_keys, authorities):
     signed = authorities["north"].revoke([5]).der
     assert member_keys.revoked(signed, "north") == RevokedCertificates(
         authorities["north"].public.public_raw, 1, frozenset({5})

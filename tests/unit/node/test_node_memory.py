@@ -19,19 +19,19 @@ from tests.unit.execution.session_tables import execute, opened, request, table
 PAGE = Path(__file__).parents[3] / "docs/internals/memory.md"
 
 
-def test_the_manual_has_each_part_with_its_size_for_the_defaults() -> None:
+def test_the_manual_lists_the_default_size_of_each_memory_component() -> None:
     rows = dict(re.findall(r"^\| ([a-z ]+) \|.*\| (\d+) \|$", PAGE.read_text(), re.MULTILINE))
     for part, size in memory_bytes(Parameters(n=4)).items():
         assert int(rows[part]) == -(-size >> 20), part
 
 
-def test_a_replica_of_four_needs_at_most_a_gibibyte_with_the_default_settings() -> None:
+def test_each_of_four_replicas_needs_at_most_a_gibibyte_by_default() -> None:
     assert sum(memory_bytes(Parameters(n=4)).values()) <= 1 << 30
 
 
 @pytest.mark.parametrize("n", range(4, 17))
 @pytest.mark.parametrize("times", [1, 4])
-def test_the_short_formula_among_the_guarantees_is_an_upper_bound(n: int, times: int) -> None:
+def test_the_simplified_memory_formula_in_the_guarantees_is_an_upper_bound(n: int, times: int) -> None:
     batches, pending, replies = times * 32 << 20, times * 40 << 20, times * 32 << 20
     limits = Parameters(n=n, batch_memory_bytes_max=batches, pending_bytes_max=pending, reply_bytes_max=replies)
     assert "(625 + 52 n + 5.2 n²) MiB + 1.125 `batch" in (PAGE.parents[1] / "consensus.md").read_text()
@@ -39,7 +39,7 @@ def test_the_short_formula_among_the_guarantees_is_an_upper_bound(n: int, times:
     assert 0.95 * short < sum(memory_bytes(limits).values()) <= short
 
 
-def test_a_session_that_was_full_of_results_is_small_again() -> None:
+def test_a_session_shrinks_again_after_being_full_of_results() -> None:
     limits, records = Parameters(n=4), SystemRecords(Store().system)
     records.put = lambda *_: None  # type: ignore[method-assign]
     with traced() as memory:
@@ -53,7 +53,7 @@ def test_a_session_that_was_full_of_results_is_small_again() -> None:
     assert memory.kept <= len(sessions) * session_bytes_max(limits) + sessions.outcome_bytes
 
 
-def test_an_operation_that_copies_large_values_holds_about_as_many_bytes_as_it_may_work() -> None:
+def test_the_work_limit_bounds_the_memory_used_to_copy_large_values() -> None:
     state, keys = ReplicatedState(KeyValue()), [b"%d" % number for number in range(64)]
     for seq, key in enumerate(keys, start=1):
         state.apply(kv.encode_put(key, bytes(1_000_000)), client=b"", client_name="ada", seq=seq, time_ns=seq)

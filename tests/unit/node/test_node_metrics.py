@@ -20,7 +20,7 @@ def test_only_a_replica_that_votes_is_active():
     assert exported(recovery_state="lost its disk").get_sample_value("bft_active") == 0
 
 
-def test_only_a_tenant_that_waits_longer_than_the_request_timeout_has_a_series():
+def test_only_tenants_waiting_beyond_the_request_timeout_have_a_metric_series():
     registry = exported(waits_ms={"alice": 2500, "bob": 2000})
     assert registry.get_sample_value("bft_longest_wait_seconds") == 2.5
     assert registry.get_sample_value("bft_overdue_wait_seconds", {"tenant": "alice"}) == 2.5
@@ -38,7 +38,7 @@ def test_only_a_tenant_that_waits_longer_than_the_request_timeout_has_a_series()
     ],
     ids=["none by choice", "at its size", "a small disk with room", "a small disk", "an error"],
 )
-def test_a_journal_is_cut_short_only_if_it_loses_batches_that_the_operator_wanted(journal, causes):
+def test_the_cut_short_metric_reports_only_unintended_journal_loss(journal, causes):
     value = exported(journal=JOURNAL | journal).get_sample_value
     assert [each for each in ("disk space", "write error") if value("bft_journal_cut_short", {"cause": each})] == causes
 
@@ -55,7 +55,7 @@ def test_alerts_and_dashboard_ask_for_metrics_that_exist(file):
     assert asked <= all_names()
 
 
-def test_prometheus_sees_the_first_rejection_because_the_count_began_at_zero():
+def test_rejection_counters_start_at_zero_so_prometheus_sees_the_first_increase():
     reason = str(Rejection.CLOCK)
     assert exported().get_sample_value("bft_rejections_total", {"reason": reason}) == 0
     assert exported(rejections={reason: 3}).get_sample_value("bft_rejections_total", {"reason": reason}) == 3
@@ -70,7 +70,7 @@ def test_an_image_is_outdated_once_another_was_applied(wanted, is_outdated):
     assert exported(image={"running": "bft:1", "wanted": wanted}).get_sample_value("bft_image_outdated") == is_outdated
 
 
-def test_each_alert_has_two_samples_to_compare_when_prometheus_asks_once_a_minute():
+def test_each_alert_has_two_samples_at_a_one_minute_scrape_interval():
     ranges = re.findall(r"total\[(\d+)m\]", (MONITORING / "alerts.yml").read_text())
     assert ranges
     assert min(map(int, ranges)) >= 2

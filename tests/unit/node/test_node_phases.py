@@ -33,7 +33,7 @@ def clocked(monkeypatch) -> Clocked:
     return clocked
 
 
-def test_an_answered_batch_tells_how_long_each_phase_took(clocked):
+def test_a_completed_batch_reports_the_duration_of_each_phase(clocked):
     clocked.accept(5, at_us=0)
     for phase, at_us in zip(list(Phase)[1:], (300, 400, 450, 1000), strict=True):
         assert clocked.phases.medians_us() == {}
@@ -42,13 +42,13 @@ def test_an_answered_batch_tells_how_long_each_phase_took(clocked):
     assert clocked.phases.medians_us() == {"prepared": 300, "committed": 100, "executed": 50, "replied": 550}
 
 
-def test_a_batch_passes_the_phases_that_it_skips_at_once(clocked):
+def test_skipped_phases_are_recorded_with_zero_duration(clocked):
     clocked.accept(5, at_us=0)
     clocked.finish(5, at_us=300)
     assert clocked.phases.medians_us() == {"prepared": 300, "committed": 0, "executed": 0, "replied": 0}
 
 
-def test_a_batch_that_follows_a_timed_one_closely_is_not_timed(clocked):
+def test_a_batch_shortly_after_a_timed_batch_is_not_timed(clocked):
     clocked.accept(5, at_us=0)
     clocked.finish(5, at_us=300)
     clocked.accept(6, at_us=400)
@@ -64,14 +64,14 @@ def test_a_slow_batch_is_timed_to_its_end_although_others_follow(clocked):
     assert clocked.phases.medians_us()["prepared"] == 3 * PAUSE_US
 
 
-def test_a_batch_that_a_new_view_proposes_again_is_timed_from_there(clocked):
+def test_timing_restarts_when_a_new_view_proposes_the_batch_again(clocked):
     clocked.accept(5, at_us=0)
     clocked.accept(5, at_us=1000, view=1)
     clocked.finish(5, at_us=1300)
     assert clocked.phases.medians_us()["prepared"] == 300
 
 
-def test_timing_goes_on_when_state_transfer_passes_over_the_timed_batch(clocked):
+def test_timing_continues_when_state_transfer_skips_the_timed_batch(clocked):
     clocked.accept(5, at_us=0)
     clocked.finish(129, at_us=PAUSE_US)
     clocked.accept(130, at_us=PAUSE_US)

@@ -30,7 +30,7 @@ def recover_from(directory: Path, content: dict[bytes, bytes], *, certified: dic
         recover(config, data, Recovered((), 0, store.load()), state, unused)
 
 
-def test_a_sound_state_that_this_version_cannot_read_is_not_called_damaged(tmp_path):
+def test_an_intact_state_in_an_unsupported_format_is_not_reported_as_damaged(tmp_path):
     content = {SystemRecord.POSITION.tree_key(): b"of another version"}
     with pytest.raises(ForeignDataError, match="run the version that wrote it"):
         recover_from(tmp_path, content, certified=content)
@@ -55,7 +55,7 @@ GENESIS = snapshot_of({application_key(b"%d" % number): bytes(300) for number in
     ],
     ids=["a changed block", "a missing block", "no block", "a top block that is no node", "another state"],
 )
-def test_a_wrong_genesis_file_is_one_line_that_says_what_to_do(
+def test_a_wrong_genesis_file_causes_a_one_line_error_with_advice(
     tmp_path: Path, change: Callable[[list[bytes]], list[bytes]], says: str
 ) -> None:
     config: Any = SimpleNamespace(cluster=SimpleNamespace(genesis_root=GENESIS.root), genesis=tmp_path / "genesis")

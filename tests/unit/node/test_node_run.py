@@ -22,7 +22,7 @@ from bft.node.run import collect_in_small_steps
         (resource.RLIM_INFINITY, resource.RLIM_INFINITY, resource.RLIM_INFINITY),
     ],
 )
-def test_a_replica_takes_as_many_open_files_as_its_connections_can_need(monkeypatch, granted, most, taken):
+def test_a_replica_raises_its_open_file_limit_to_fit_its_connections(monkeypatch, granted, most, taken):
     """`ulimit -n 64` in the starting shell must not stop the replica from opening a WAL segment."""
     limits = [(granted, most)]
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
@@ -31,7 +31,7 @@ def test_a_replica_takes_as_many_open_files_as_its_connections_can_need(monkeypa
     assert limits[-1] == (taken, most)
 
 
-def test_the_garbage_collector_never_looks_at_many_objects_at_once():
+def test_the_garbage_collector_scans_only_a_few_objects_at_a_time():
     """It used to scan 50,000 at a time, taking 40 ms of CPU on all replicas together; callers waited up to 0.3 s."""
     looked_at = []
 

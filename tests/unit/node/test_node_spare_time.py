@@ -18,19 +18,19 @@ def clock(monkeypatch):
     return now
 
 
-def test_a_thread_that_used_less_than_half_a_core_may_wait_for_a_slow_disk(clock):
+def test_a_lightly_loaded_thread_may_wait_for_a_slow_disk(clock):
     spare_time = SpareTime()
     clock.update(wall=150 * MS, thread=70 * MS)
     assert spare_time.expected_ns() == SPARE_WHEN_LIGHT_NS
 
 
-def test_a_thread_that_works_most_of_the_time_waits_for_a_fast_disk_only(clock):
+def test_a_busy_thread_waits_only_for_a_fast_disk(clock):
     spare_time = SpareTime()
     clock.update(wall=150 * MS, thread=80 * MS)
     assert spare_time.expected_ns() == SPARE_NS
 
 
-def test_the_past_is_judged_by_the_latest_period_alone(clock):
+def test_spare_time_depends_only_on_the_latest_period(clock):
     spare_time = SpareTime()
     clock.update(wall=1000 * MS, thread=900 * MS)
     assert spare_time.expected_ns() == SPARE_NS

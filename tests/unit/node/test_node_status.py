@@ -4,6 +4,6 @@ from bft.node.monitoring.status import longest_waits_ms
 from bft.protocol.parameters import MS
 
 
-def test_of_many_tenants_the_status_names_the_sixteen_that_have_waited_longest():
+def test_the_status_lists_the_sixteen_longest_waiting_tenants():
     told = longest_waits_ms({f"tenant-{number}": number * MS for number in range(1000)})
     assert list(told.items()) == [(f"tenant-{number}", number) for number in range(999, 983, -1)]

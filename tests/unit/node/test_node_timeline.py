@@ -27,14 +27,14 @@ def sampled(kept: Timeline, clock: SimpleNamespace, *seconds: float) -> list[Sam
     return list(kept.samples)
 
 
-def test_a_sample_sums_up_its_own_interval_only(clock):
+def test_a_sample_covers_only_its_own_interval(clock):
     kept = Timeline()
     kept.on_executed(30, 9 * MS)
     kept.on_executed(10, 1 * MS)
     assert sampled(kept, clock, 2, 4) == [Sample(2, 20, 5000, 9000, *STANDING), Sample(4, 0, 0, 0, *STANDING)]
 
 
-def test_a_timer_that_fires_early_and_again_makes_one_sample(clock):
+def test_a_timer_that_fires_twice_in_one_interval_produces_one_sample(clock):
     assert [sample.time for sample in sampled(Timeline(), clock, 1.999, 2.001, 4.3)] == [2, 4]
 
 
@@ -44,6 +44,6 @@ def test_a_pause_does_not_look_like_a_peak_of_throughput(clock):
     assert [sample.throughput for sample in sampled(kept, clock, 10)] == [10]
 
 
-def test_a_replica_keeps_ten_minutes(clock):
+def test_a_replica_keeps_ten_minutes_of_samples(clock):
     samples = sampled(Timeline(), clock, *range(2, 1002, 2))
     assert [sample.time for sample in samples] == list(range(402, 1002, 2))

@@ -13,7 +13,7 @@ def at(nodes: int, wanted: int, since_ns: int = 5 * SECOND) -> CatchingUp:
     return CatchingUp(64, nodes, 1_000 * nodes, wanted, since_ns)
 
 
-def test_the_status_has_nodes_bytes_and_their_rate() -> None:
+def test_the_transfer_status_reports_nodes_bytes_and_rate() -> None:
     progress = TransferProgress()
     assert progress.document(5 * SECOND) is None
     progress.advanced(at(300, 20), 6 * SECOND)
@@ -27,7 +27,7 @@ def test_the_status_has_nodes_bytes_and_their_rate() -> None:
     }
 
 
-def test_the_log_has_the_first_answer_one_line_a_second_and_the_end() -> None:
+def test_a_transfer_is_logged_at_start_and_end_and_once_per_second() -> None:
     progress = TransferProgress()
     with structlog.testing.capture_logs() as said:
         for tenth in range(1, 26):

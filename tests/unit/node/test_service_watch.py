@@ -68,7 +68,7 @@ def raising(error: BaseException) -> Callable[[], None]:
     return action
 
 
-def test_every_failure_is_counted_and_each_place_is_logged_once(watched: Watched) -> None:
+def test_every_failure_is_counted_and_each_location_is_logged_once(watched: Watched) -> None:
     with capture_logs() as logs:
         for _ in range(3):
             watched.call(raising(KeyError("secret")))
@@ -77,18 +77,18 @@ def test_every_failure_is_counted_and_each_place_is_logged_once(watched: Watched
     assert [line["error"] for line in logs] == ["KeyError: 'secret'"] * 2
 
 
-def test_a_refusal_is_no_failure(watched: Watched) -> None:
+def test_a_refusal_does_not_count_as_a_failure(watched: Watched) -> None:
     watched.call(raising(ApplicationError("no", "no")))
     assert not any(watched.counts().values())
 
 
-def test_the_status_names_the_line_and_the_request_but_no_argument_or_text(watched: Watched) -> None:
+def test_the_status_shows_the_failing_line_and_request_but_no_user_data(watched: Watched) -> None:
     watched.call(raising(KeyError("secret")))
     assert re.fullmatch(f"KeyError {HERE}", watched.watch.failures()[0].latest)
     assert "secret" not in str(watched.watch.failures())
 
 
-def test_a_memory_error_is_blamed_on_the_service_only_if_the_service_runs(watched: Watched) -> None:
+def test_a_memory_error_is_blamed_on_the_service_only_during_a_call(watched: Watched) -> None:
     with pytest.raises(MemoryError), watched.watch.blaming():
         raise MemoryError
     with pytest.raises(ServiceError, match=f"ran out of memory {HERE}"), watched.watch.blaming():
@@ -118,7 +118,7 @@ def recorded(watched: Watched, data: Path, *arguments: bytes, **named: object) -
     return found[0]
 
 
-def test_the_data_directory_names_the_request_only_while_the_service_runs(watched: Watched, tmp_path: Path) -> None:
+def test_the_current_request_is_recorded_on_disk_only_while_it_executes(watched: Watched, tmp_path: Path) -> None:
     last = recorded(watched, tmp_path)
     assert (last.activity.describe(), last.pid) == ("request 7 of ada (pay) in batch 3", os.getpid())
     assert last_activity(tmp_path) is None
@@ -130,7 +130,7 @@ def test_the_longest_request_fits_into_the_record(watched: Watched, tmp_path: Pa
     assert f"of {name} ({1 << 20} bytes)" in last.activity.describe()
 
 
-def test_a_replica_that_stops_with_a_message_leaves_no_request_behind(watched: Watched, tmp_path: Path) -> None:
+def test_a_replica_that_exits_with_a_message_clears_its_recorded_request(watched: Watched, tmp_path: Path) -> None:
     """The process may replace itself, and the doctor's signal would kill it while it starts."""
     with pytest.raises(MemoryError):
         watched.call(raising(MemoryError()))
@@ -139,7 +139,7 @@ def test_a_replica_that_stops_with_a_message_leaves_no_request_behind(watched: W
 
 
 @pytest.mark.parametrize(("seq", "is_repeated"), [(3, True), (4, False)])
-def test_the_record_says_whether_the_process_before_ended_in_the_same_request(
+def test_the_record_shows_whether_the_same_request_crashed_the_previous_process(
     watched: Watched, tmp_path: Path, seq: int, is_repeated: bool
 ) -> None:
     (later := tmp_path / "later").mkdir()

@@ -40,7 +40,7 @@ INTERVAL = CONFIG.parameters.checkpoint_interval
 
 
 def bft(*arguments: object, code: int = 0) -> str:
-    return harness.Cluster(Path()).bft(*map(str, arguments), code=code)
+    return harness.ProcessCluster(Path()).bft(*map(str, arguments), code=code)
 
 
 def shown(archive: Path, *options: object, code: int = 0) -> list[dict[str, Any]]:

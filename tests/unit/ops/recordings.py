@@ -3,12 +3,12 @@
 from bft.protocol import messages as m
 from bft.storage.backup import LaterBatch
 from tests.checkpoints import blocks_at
-from tests.unit.governance.consortium import Cluster
+from tests.unit.governance.consortium import GovernedCluster
 from tests.unit.governance.retired_keys import certified
 from tests.unit.storage.certified_batches import signer
 
 
-class Recording(Cluster):
+class Recording(GovernedCluster):
     """Takes checkpoints as a replica does, and keeps them and the certified batches."""
 
     def __init__(self, *arguments) -> None:

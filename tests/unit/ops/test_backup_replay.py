@@ -48,7 +48,7 @@ def last(*files: Path, until: int | None = None, epochs: Epochs = EPOCHS) -> tup
     return seq, time_ns
 
 
-def test_a_prepared_batch_that_one_survivor_has_is_restored(write: Write):
+def test_a_prepared_batch_held_by_only_one_survivor_is_restored(write: Write):
     assert last(write(committed(1, 10)), write(committed(1, 10), prepared(2, 20))) == (2, 20)
 
 
@@ -60,18 +60,18 @@ def test_a_committed_batch_replaces_one_that_was_only_prepared(write: Write):
     assert last(write(prepared(1, 10)), write(committed(1, 11, view=1))) == (1, 11)
 
 
-def test_prepared_batches_of_one_view_follow_each_other(write: Write):
+def test_consecutive_prepared_batches_from_one_view_are_restored(write: Write):
     assert last(write(committed(1, 10), prepared(2, 20), prepared(3, 30))) == (3, 30)
 
 
 @pytest.mark.parametrize("later", [committed(3, 30, view=1), committed(3, 30), prepared(3, 30, view=1)])
-def test_nothing_that_may_have_followed_another_batch_is_executed_on_a_prepared_one(write: Write, later):
+def test_replay_stops_at_a_prepared_batch_that_may_have_been_superseded(write: Write, later):
     dead = write(committed(1, 10), prepared(2, 20), later)
     assert last(dead) == (2, 20)
     assert last(dead, write(committed(2, 21, view=1))) == (3, 30)
 
 
-def test_a_restore_leaves_the_choice_about_such_batches_to_the_operator(write: Write, tmp_path, capsys):
+def test_a_restore_lets_the_operator_decide_about_uncertain_batches(write: Write, tmp_path, capsys):
     (tmp_path / "cluster.toml").write_text(CONFIG.dump())
     file = write(committed(1, 10), prepared(2, 20), committed(3, 30, view=1))
     restore = ["restore", str(file), "--cluster", str(tmp_path), "--out"]
@@ -82,11 +82,11 @@ def test_a_restore_leaves_the_choice_about_such_batches_to_the_operator(write: W
     assert "after batch 3" in capsys.readouterr().out
 
 
-def test_one_survivors_batches_continue_the_checkpoint_of_another(write: Write):
+def test_batches_from_one_survivor_extend_the_checkpoint_of_another(write: Write):
     assert last(write(checkpoint=16), write(committed(9, 90), committed(17, 170), checkpoint=8)) == (17, 170)
 
 
-def test_the_replay_ends_at_a_gap_and_says_so(write: Write, tmp_path, capsys):
+def test_the_replay_stops_at_a_gap_and_reports_it(write: Write, tmp_path, capsys):
     (tmp_path / "cluster.toml").write_text(CONFIG.dump())
     file = write(committed(1, 86_400 * 10**9), committed(3, 30), prepared(4, 40))
     assert run(["backup", "verify", str(file), "--cluster", str(tmp_path)]) == 0
@@ -95,7 +95,7 @@ def test_the_replay_ends_at_a_gap_and_says_so(write: Write, tmp_path, capsys):
     assert "without 2 later batches, because batch 2 is missing" in said
 
 
-def test_the_replay_ends_where_the_operator_says(write: Write):
+def test_the_replay_stops_at_the_requested_batch(write: Write):
     assert last(write(committed(1, 10), committed(2, 20)), write(checkpoint=8), until=8) == (8, 0)
     assert last(write(committed(1, 10), committed(2, 20)), until=1) == (1, 10)
 
@@ -111,27 +111,27 @@ def test_a_batch_that_was_in_flight_when_its_epoch_ended_is_void(write: Write):
     assert last(write(committed(9, 90), checkpoint=8, proofs=epochs.proofs)) == (8, 0)
 
 
-def test_batches_that_miss_the_certified_end_of_their_epoch_are_refused(write: Write):
+def test_batches_that_contradict_the_certified_end_of_an_epoch_are_rejected(write: Write):
     epochs = replaced(EPOCHS, 1, end=8)
     with pytest.raises(VerificationFailed, match="do not lead to"):
         last(write(*[committed(seq, seq) for seq in range(1, 9)], proofs=epochs.proofs))
 
 
-def test_batches_without_the_state_before_them_restore_nothing(write: Write):
+def test_batches_cannot_be_restored_without_the_preceding_state(write: Write):
     with pytest.raises(VerificationFailed, match="none of the backups contains a state"):
         last(write(committed(9, 90)))
     with pytest.raises(VerificationFailed, match="none of the backups contains a state"):
         last(write(committed(1, 10)), epochs=Epochs((replace(CONFIG, genesis_root=STATE.root),)))
 
 
-def test_only_later_batches_need_the_service(write: Write):
+def test_the_service_is_needed_only_for_batches_after_the_checkpoint(write: Write):
     epochs, file = Epochs((replace(CONFIG, service="absent:Service"),)), write(committed(9, 90), checkpoint=8)
     with pytest.raises(ConfigurationError, match=r"after 8.*install it"):
         last(file, epochs=epochs)
     assert last(file, epochs=epochs, until=8) == (8, 0)
 
 
-def test_the_replay_reaches_the_replicas_state_across_new_settings_a_roll_call_and_the_end_of_an_epoch(tmp_path):
+def test_replay_reproduces_the_state_across_settings_changes_and_a_reconfiguration(tmp_path):
     cluster = Recording()
     cluster.call("north/ada", kv.encode_put(b"k", b"1"))
     bases = [cluster.until_checkpoint()]

@@ -21,11 +21,11 @@ def test_the_id_has_128_bits_that_depend_on_the_cards():
     assert first[-16:] != second[-16:]
 
 
-def test_the_longest_id_is_a_label_of_kubernetes():
+def test_the_longest_id_is_a_valid_kubernetes_label():
     assert len(id_of("n" * 30)) == 63
     with pytest.raises(ConfigurationError, match="1 to 30"):
         id_of("n" * 31)
 
 
-def test_people_read_the_name_and_eight_digits():
+def test_the_short_id_is_the_name_plus_eight_digits():
     assert short_id(id_of("trade")) == id_of("trade")[: len("trade-") + 8]

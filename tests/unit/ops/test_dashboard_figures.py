@@ -61,7 +61,7 @@ def test_f_liars_move_no_figure_outside_the_range_of_the_correct_replicas(f, dea
 
 
 @pytest.mark.parametrize("clock", [0, 1 << 32])
-def test_a_liar_adds_no_point_event_or_proposal_and_its_clock_hides_none(clock):
+def test_a_lying_replica_can_neither_add_nor_hide_dashboard_data(clock):
     correct = [telling(replica, [sample(998), sample(1000)], proposals=[]) for replica in range(4)]
     lies = [sample(at, view=at, epoch=at, disconnected=(1, 1), accused=(2, 2)) for at in range(800, 1200, 2)]
     liar = telling(3, lies, time=clock, proposals=[PROPOSAL] * 2)
@@ -82,7 +82,7 @@ def test_a_running_dashboard_keeps_the_points_of_dead_replicas_for_ten_minutes(m
     assert figures.update(dead)["points"] == []
 
 
-def test_the_events_before_the_dashboard_began_are_told_once_though_the_faulty_replica_denies_them():
+def test_earlier_events_are_shown_once_although_a_faulty_replica_denies_them():
     history = [
         sample(980),
         sample(982, view=None, accused=(0,)),
@@ -102,12 +102,12 @@ def test_the_events_before_the_dashboard_began_are_told_once_though_the_faulty_r
     ]
 
 
-def test_a_dead_replica_that_was_removed_is_not_called_connected():
+def test_a_removed_dead_replica_is_not_shown_as_connected():
     history = [sample(998, disconnected=(4,)), sample(1000, epoch=1)]
     assert events([telling(replica, history) for replica in range(4)]) == [(1000, "epoch 1 begins")]
 
 
-def test_a_proposal_is_shown_once_while_half_of_the_replicas_have_a_new_approval():
+def test_a_proposal_is_shown_once_while_replicas_disagree_on_its_approvals():
     approved = PROPOSAL | {"approvals": ["south", "east"]}
     observations = [telling(replica, proposals=[approved if replica % 2 else PROPOSAL]) for replica in range(4)]
     (shown,) = Figures().update(observations)["proposals"]

@@ -47,7 +47,7 @@ def shown(answers: list[dict[str, Any]]) -> dict[str, Any]:
     return found
 
 
-def test_the_first_answer_draws_the_minutes_before_the_page_was_opened():
+def test_the_chart_includes_the_minutes_before_the_page_was_opened():
     page = shown([answer(241, points=[point(60 * minute) for minute in range(5)])])
     assert (page["from"], page["rate"], page["mean"]) == ("4 minutes ago", "10", "2.5 ms")
     places = {float(point.split(",")[0]) for point in page["points"] if point}
@@ -59,13 +59,13 @@ def test_an_old_point_is_not_shown_as_the_present_throughput_and_latency():
     assert (page["rate"], page["mean"]) == ("\N{EN DASH}", "\N{EN DASH}")
 
 
-def test_unconfirmed_points_are_drawn_apart_and_explained():
+def test_unconfirmed_points_are_drawn_separately_and_explained():
     page = shown([answer(7, points=[point(0), point(2), point(4, confirmed=False), point(6, confirmed=False)])])
     assert list(dict.fromkeys(page["lines"])) == ["throughput", "unconfirmed"]
     assert "unconfirmed" in page["doubt"]
 
 
-def test_labels_of_events_never_cover_each_other_and_the_list_has_all_events():
+def test_event_labels_never_overlap_and_all_events_are_listed():
     events = [{"time": 50, "severity": "warn", "text": f"view {view} begins"} for view in range(5)]
     page = shown([answer(101, points=[point(0), point(100)], events=events)])
     assert [place for _, *place in page["labels"]] == [["50%", "0px"], ["50%", "16px"], ["50%", "32px"]]
@@ -80,7 +80,7 @@ def test_the_page_shows_the_stores_size_and_the_open_proposals():
     assert "Change the policy, proposed by south: 2 of 3 approvals" in page["proposals"]
 
 
-def test_what_goes_on_is_told_once_though_its_numbers_change():
+def test_an_ongoing_problem_is_listed_once_although_its_numbers_change():
     """A new line used to appear every second, which evicted all earlier events within a minute."""
     page = shown(
         [
@@ -102,7 +102,7 @@ def test_what_goes_on_is_told_once_though_its_numbers_change():
     ]
 
 
-def test_a_replica_that_says_it_is_the_primary_is_not_shown_as_one():
+def test_a_false_claim_to_be_the_primary_is_not_displayed():
     now = answer(0)
     now["replicas"][2] |= {"view": 2, "primary": 2}
     assert shown([now])["replicas"].count("primary") == 1
@@ -118,17 +118,17 @@ def test_a_replica_that_says_it_is_the_primary_is_not_shown_as_one():
     ],
     ids=["works", "works, and requests wait too long", "works, and tolerates no further fault", "stands still"],
 )
-def test_the_verdict_has_the_colour_of_the_clusters_condition(condition, colour):
+def test_the_colour_of_the_verdict_reflects_cluster_health(condition, colour):
     assert shown([answer(0) | condition])["colour"] == colour
 
 
-def test_a_replica_against_which_one_other_has_a_proof_is_shown_as_faulty():
+def test_one_proof_suffices_to_show_a_replica_as_faulty():
     now = answer(0)
     now["replicas"][1]["evidence"] = [3]
     assert "proven faulty" in shown([now])["replicas"]
 
 
-def test_a_replicas_card_shows_the_longest_wait_and_no_name_that_the_replica_chose():
+def test_a_replica_card_shows_the_longest_wait_but_no_untrusted_names():
     now = answer(0)
     now["replicas"][1]["waits_ms"] = {"<b>alice</b>": 92_000, "bob": 5}
     cards = shown([now])["replicas"]

@@ -54,24 +54,24 @@ def silence(_: Any) -> Any:
 LIES = [invented_batches, invented_steps, silence, lambda _: [], lambda _: {"batches": [[1, 2, 3]], "value": "x"}]
 
 
-async def test_replicas_that_agree_give_no_finding(explain: Explain) -> None:
+async def test_replicas_that_agree_produce_no_finding(explain: Explain) -> None:
     assert await explain(b"aaaa") == []
 
 
-async def test_the_first_request_and_the_values_of_the_key_that_differs_are_named(explain: Explain) -> None:
+async def test_the_first_diverging_request_and_the_differing_values_are_reported(explain: Explain) -> None:
     first, key = await explain(b"aabb")
     assert "batch 3: request 3 of " in first
     assert f"stamp(key='a') and 1 more operation, has different writes at replicas 0, 1 / 2, 3; {BLAMES}" in first
     assert key == "the key 'stamps/a' differs: 'a' at 0, 1; 'b' at 2, 3"
 
 
-async def test_one_replica_that_differs_is_named_and_the_service_is_not_blamed(explain: Explain) -> None:
+async def test_a_single_diverging_replica_is_blamed_instead_of_the_service(explain: Explain) -> None:
     first, _ = await explain(b"aaab")
     assert first.endswith("has different writes at replicas 0, 1, 2 / 3")
 
 
 @pytest.mark.parametrize("lie", LIES)
-async def test_a_liar_hides_neither_the_request_nor_the_key(explain: Explain, lie: Lie) -> None:
+async def test_a_liar_cannot_hide_the_diverging_request_or_key(explain: Explain, lie: Lie) -> None:
     first, key = await explain(b"abcd", lie)
     assert "stamp(key='a')" in first
     assert BLAMES in first
@@ -79,13 +79,13 @@ async def test_a_liar_hides_neither_the_request_nor_the_key(explain: Explain, li
 
 
 @pytest.mark.parametrize("lie", LIES)
-async def test_a_liar_cannot_have_the_service_blamed_or_write_to_the_terminal(explain: Explain, lie: Lie) -> None:
+async def test_a_liar_cannot_frame_the_service_or_inject_terminal_output(explain: Explain, lie: Lie) -> None:
     told = "".join(await explain(b"aaaa", lie))
     assert BLAMES not in told
     assert told.isprintable()
 
 
-async def test_an_event_that_differs_is_shown_as_topic_and_data_without_the_bookkeeping(explain: Explain) -> None:
+async def test_a_differing_event_is_shown_as_just_its_topic_and_data(explain: Explain) -> None:
     _, event = await explain(b"XXYY")
     assert event == "an event differs: 'stamped X' at 0, 1; 'stamped YY' at 2, 3"
 
@@ -93,7 +93,7 @@ async def test_an_event_that_differs_is_shown_as_topic_and_data_without_the_book
 @pytest.mark.parametrize(
     ("stamps", "after", "differing"), [(b"aaab", 2, [3]), (b"aabb", 2, [2, 3]), (b"abaa", 2, None), (b"aaab", 3, None)]
 )
-async def test_a_restarted_replica_that_differs_from_the_others_since_its_checkpoint_is_found(
+async def test_divergence_since_the_last_checkpoint_is_detected_in_a_restarted_replica(
     explain: Explain, stamps: bytes, after: int, differing: list[int] | None
 ) -> None:
     found = await explain(stamps, by=divergence.find_dissent, suspects=[2, 3], after=after)

@@ -53,26 +53,26 @@ def test_the_doctor_warns_a_month_ahead_until_its_advice_is_followed(command, ho
     assert findings() == []
 
 
-def test_a_revoked_certificate_brings_no_warning():
+def test_a_revoked_certificate_causes_no_expiry_warning():
     bft("ca issue c alice --days 1")
     with CertificateRegistry.open(HOME) as registry:
         registry.revoke(registry.find(["alice"], []))
     assert findings() == []
 
 
-def test_a_connected_client_is_named_by_the_word_of_a_weak_quorum_only():
+def test_a_warning_about_a_connected_client_requires_a_weak_quorum():
     report: list[dict[str, object]] = [{"name": "south/alice", "not_after": int(time.time()) + 86_400}]
     assert findings(report * 2, []) == []
     assert findings(report, report)[0].startswith("the client south/alice uses a certificate that expires at")
 
 
-def test_no_member_hides_the_clients_of_another_in_the_status():
+def test_a_member_cannot_crowd_other_members_clients_out_of_the_status():
     names = [*[f"west/{number}" for number in range(100)], "south/alice"]
     told = first_to_expire([Remote(Subject(Role.CLIENT, name), b"", b"", 0, None, at) for at, name in enumerate(names)])
     assert (len(told), told[-1].name) == (17, "south/alice")
 
 
-def test_the_cas_metrics_and_list_cover_the_holders_that_no_replica_sees(capsys):
+def test_ca_metrics_and_listings_include_certificates_that_no_replica_sees(capsys):
     bft("ca gateway c alice --days 2")
     bft("ca show c --metrics")
     shown = capsys.readouterr().out
@@ -94,7 +94,7 @@ def test_the_cas_metrics_and_list_cover_the_holders_that_no_replica_sees(capsys)
         (x25519.X25519PrivateKey.generate, False),
     ],
 )
-def test_a_caller_brings_its_own_key_if_tls_can_use_it(make, is_taken):
+def test_a_callers_own_key_is_certified_only_if_tls_supports_it(make, is_taken):
     public = make().public_key()
     Path("alice.pub").write_bytes(public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
     code = run(["ca", "gateway", "c", "alice", "--public-key", "alice.pub"])

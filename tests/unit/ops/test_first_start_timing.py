@@ -44,7 +44,7 @@ def epochs(tmp_path_factory: pytest.TempPathFactory) -> Epochs:
         "a hostile member hides the checkpoint",
     ],
 )
-def test_a_founder_needs_a_quorum_that_reports_no_checkpoint(epochs, positions, timing):
+def test_a_founders_first_start_requires_a_quorum_reporting_no_checkpoint(epochs, positions, timing):
     assert judge_timing(epochs, epochs.current.replica_keys[0], positions) is timing
 
 
@@ -57,11 +57,13 @@ def test_a_founder_needs_a_quorum_that_reports_no_checkpoint(epochs, positions, 
         (True, [DENIES, SILENT, SILENT, SILENT], Timing.UNKNOWN),
     ],
 )
-def test_a_newcomer_needs_a_quorum_that_is_still_in_the_epoch_without_it(epochs, is_new_member, positions, timing):
+def test_a_newcomers_first_start_requires_a_quorum_still_in_the_previous_epoch(
+    epochs, is_new_member, positions, timing
+):
     assert judge_timing(epochs, bytes(32), positions, is_new_member=is_new_member) is timing
 
 
-def test_a_replica_of_an_earlier_epoch_is_too_late_although_the_new_epoch_has_no_checkpoint(epochs):
+def test_a_replica_from_an_earlier_epoch_cannot_have_a_first_start(epochs):
     later = Epochs(configs=(epochs.current, replace(epochs.current, epoch=1)), proofs=(b"",))
     assert judge_timing(later, epochs.current.replica_keys[0], [NEW] * 4) is Timing.TOO_LATE
 

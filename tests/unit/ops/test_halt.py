@@ -54,12 +54,14 @@ def halted(roots: str) -> list[Observation]:
 
 
 @pytest.mark.parametrize(("roots", "released"), [("abbb", {"b"}), ("aabb", set()), ("abcd", set())])
-def test_only_the_root_of_a_quorum_is_released(resuming: Resuming, roots: str, released: set[str]) -> None:
+def test_resume_releases_votes_only_for_a_state_root_shared_by_a_quorum(
+    resuming: Resuming, roots: str, released: set[str]
+) -> None:
     assert not resuming.succeeds(*halted(roots))
     assert resuming.released == released
 
 
-def test_one_replica_cannot_make_a_halt_look_ended(resuming: Resuming) -> None:
+def test_one_replica_cannot_fake_the_end_of_a_halt(resuming: Resuming) -> None:
     assert not resuming.succeeds(*halted("aaa"), up(3, stable_checkpoint={"seq": WATERMARK, "root": ""}))
 
 
@@ -68,9 +70,9 @@ def test_a_busy_cluster_whose_replicas_are_at_different_batches_is_not_halted(re
     assert not resuming.released
 
 
-def test_states_that_differ_before_the_checkpoint_are_no_success(resuming: Resuming) -> None:
+def test_resume_fails_if_states_differ_before_the_checkpoint(resuming: Resuming) -> None:
     assert not resuming.succeeds(*[up(replica, state_root=str(replica)) for replica in range(4)])
 
 
-def test_a_cluster_without_a_quorum_is_no_success(resuming: Resuming) -> None:
+def test_resume_fails_without_a_quorum(resuming: Resuming) -> None:
     assert not resuming.succeeds(up(0), up(1), down(2), down(3))

@@ -33,13 +33,13 @@ def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
     assert verdict.summary.endswith("3 of 4 replicas work in view 0, primary 0; proven faulty: replica 3")
 
 
-def test_a_replica_whose_disk_hangs_is_named_and_does_not_count_as_working():
+def test_a_replica_with_a_hung_disk_is_reported_as_not_working():
     verdict = judge([up(0), up(1), up(2), up(3, disk={"waiting_ms": 7000})], PARAMETERS)
     assert verdict.tolerates == 0
     assert lines(verdict) == ("replica 3 is waiting for its disk: a write has been pending for 7 s",)
 
 
-def test_a_primary_that_answers_and_does_not_vote_is_not_called_silent():
+def test_a_reachable_primary_that_does_not_vote_is_not_reported_as_silent():
     verdict = judge([up(0, recovery_state="asks its peers"), up(1), up(2), up(3)], PARAMETERS)
     assert verdict.summary.endswith("primary 0 does not vote in this view")
 
@@ -49,7 +49,7 @@ def test_one_replica_cannot_make_the_administrators_certificate_look_refused():
     assert judge([up(0), up(1), up(2), liar], PARAMETERS).progress
 
 
-def test_a_quorum_is_enough():
+def test_a_quorum_is_enough_for_progress():
     verdict = judge([up(0), up(1), up(2), down(3)], PARAMETERS)
     assert verdict.progress
     assert lines(verdict) == ("replica 3 does not answer at 127.0.0.1:1: connection refused",)
@@ -67,14 +67,14 @@ def test_without_the_primary_there_is_no_progress_until_the_next_view():
     assert verdict.summary == "makes no progress until the next view: primary 0 does not answer"
 
 
-def test_replicas_in_different_views_are_named():
+def test_replicas_in_different_views_are_reported():
     verdict = judge([up(0), up(1), up(2, view=1, primary=1), up(3, view=1, primary=1)], PARAMETERS)
     assert not verdict.progress
     assert any("views differ" in finding for finding in lines(verdict))
 
 
 @pytest.mark.parametrize("part", ["python", "code"])
-def test_replicas_with_another_python_or_other_code_are_named_before_their_states_differ(part):
+def test_mismatched_python_or_code_is_reported_before_states_diverge(part):
     old = {"python": "old", "code": "old"}
     assert lines(judge([up(i, runtime=old) for i in range(4)], PARAMETERS)) == ()
     (finding,) = lines(judge([up(i, runtime=old | {part: "new"} if i > 1 else old) for i in range(4)], PARAMETERS))
@@ -82,19 +82,19 @@ def test_replicas_with_another_python_or_other_code_are_named_before_their_state
     assert '"old" at 0, 1; "new" at 2, 3' in finding
 
 
-def test_a_view_change_is_named():
+def test_a_view_change_is_reported():
     verdict = judge([up(0), up(1), up(2, active=False, view=1), up(3, active=False, view=1)], PARAMETERS)
     assert not verdict.progress
     assert "replica 2 is in a view change to view 1" in lines(verdict)
 
 
-def test_of_a_replica_that_is_alone_in_a_view_change_it_says_what_will_end_it():
+def test_a_replica_alone_in_a_view_change_is_reported_as_alone():
     verdict = judge([up(0), up(1), up(2), up(3, active=False, view=1)], PARAMETERS)
     assert verdict.progress
     assert any("it is alone" in finding for finding in lines(verdict))
 
 
-def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_not():
+def test_only_more_than_f_lost_disks_are_reported_as_unrecoverable():
     """Such replicas wait for each other for ever, so the operator must not be told to wait too."""
     lost = {"recovery_state": f"{LOST}: 2 of 3 peers told what it may have said"}
     verdict = judge([up(0), up(1, active=False, view=1), up(2, **lost), up(3, **lost)], PARAMETERS)
@@ -107,19 +107,19 @@ def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_no
     assert judge([up(0), up(1), up(2), up(3, **lost)], PARAMETERS).progress
 
 
-def test_a_missing_connection_between_living_replicas_is_named():
+def test_a_missing_connection_between_running_replicas_is_reported():
     peers = [{"id": 0, "connected": False, "error": "certificate not accepted"}]
     verdict = judge([up(0), up(1, peers=peers), up(2), up(3)], PARAMETERS)
     assert lines(verdict) == ('replica 1 reports no connection to replica 0: "certificate not accepted"',)
 
 
-def test_a_laggard_is_named():
+def test_a_lagging_replica_is_reported():
     ahead = {"stable_checkpoint": {"seq": 128, "root": "aa"}, "last_executed": 130}
     verdict = judge([up(0, **ahead), up(1, **ahead), up(2, **ahead), up(3)], PARAMETERS)
     assert lines(verdict) == ("replica 3 is behind: it has executed batch 8, but checkpoint 128 is already stable",)
 
 
-def test_states_that_differ_after_the_same_batch_are_named():
+def test_states_that_differ_after_the_same_batch_are_reported():
     other = {"state_root": "bb"}
     verdict = judge([up(0), up(1), up(2, **other), up(3, **other)], PARAMETERS)
     assert [finding.split(";")[0] for finding in lines(verdict)] == [
@@ -128,7 +128,7 @@ def test_states_that_differ_after_the_same_batch_are_named():
     assert lines(judge([up(0), up(1), up(2), up(3, last_executed=9, **other)], PARAMETERS)) == ()
 
 
-def test_a_full_window_is_no_progress():
+def test_a_cluster_with_a_full_window_makes_no_progress():
     """This happens when no quorum agrees on the state: ordering stops, however healthy each replica looks."""
     full = {"last_executed": PARAMETERS.window}
     verdict = judge([up(i, **full) for i in range(4)], PARAMETERS)
@@ -139,12 +139,12 @@ def test_a_full_window_is_no_progress():
     assert judge([up(0, **full), *(up(i, **almost) for i in (1, 2, 3))], PARAMETERS).progress
 
 
-def test_a_proven_equivocator_is_named_with_who_can_prove_it():
+def test_an_equivocator_is_reported_with_the_replicas_that_hold_the_proof():
     verdict = judge([up(0), up(1, accuses=(0,)), up(2, accuses=(0,)), up(3)], PARAMETERS)
     assert lines(verdict)[0].startswith("replica 0 is proven faulty (evidence at 1, 2)")
 
 
-def test_requests_that_wait_while_nothing_is_executed_are_named():
+def test_requests_that_wait_while_nothing_is_executed_are_reported():
     before = [up(0, queues={"pending": 3})]
     assert [*map(str, stuck(before, before))] == ["replica 0 has 3 requests waiting and executed none within a second"]
     assert list(stuck(before, [up(0, queues={"pending": 3}, last_executed=9)])) == []
@@ -163,14 +163,14 @@ def test_one_replica_alone_cannot_say_that_there_is_progress():
     assert is_stalled(waiting, [*waiting[:3], up(3, queues={"pending": 1}, last_executed=9)], FOUR)
 
 
-def test_clocks_that_are_too_far_apart_are_told():
+def test_excessive_clock_skew_is_reported():
     assert lines(judge([up(i, time=1e9 + i) for i in range(4)], PARAMETERS)) == ()
     _, finding = lines(judge([up(0, time=1e9), up(1, time=1e9), up(2, time=1e9 + 3600), up(3)], PARAMETERS))
     assert finding.startswith("clocks differ")
     assert "replica 2 at 2001-09-09 02:46:40" in finding
 
 
-def test_a_flood_of_rejections_is_named():
+def test_a_flood_of_rejections_is_reported():
     found = [*map(str, stuck([up(1)], [up(1, rejections={"stale": 500})]))]
     assert found == ['replica 1 rejected 500 messages within a second: "stale"']
 
@@ -179,17 +179,17 @@ def test_the_last_message_of_a_replica_is_its_error_line():
     assert last_message(['{"event": "serving"}', "error: port in use", '{"event": "late"}']) == "port in use"
 
 
-def test_the_last_message_of_a_bug_is_the_exception_without_its_traceback():
+def test_the_last_message_after_a_crash_is_the_exception_without_its_traceback():
     line = json.dumps({"event": "stopped by a bug", "exception": "Traceback ...\n  File ...\nKeyError: 3"})
     assert last_message([line]) == "stopped by a bug: KeyError: 3"
 
 
-def test_the_last_message_may_be_no_json_or_nothing():
+def test_the_last_message_handles_plain_text_and_empty_logs():
     assert last_message(["Killed"]) == "Killed"
     assert last_message([]) == ""
 
 
-def test_a_replica_that_fetches_the_state_says_how_far_it_is():
+def test_the_progress_of_a_state_transfer_is_reported():
     so_far = {"nodes_received": 1200, "bytes_received": 3_400_000, "bytes_per_s": 1_700_000}
     verdict = judge([up(0), up(1), up(2), up(3, transferring=True, transfer=so_far)], PARAMETERS)
     assert lines(verdict) == ("replica 3 is fetching the state from its peers: 1200 nodes, 3.4 MB so far, 1.7 MB/s",)
@@ -197,7 +197,7 @@ def test_a_replica_that_fetches_the_state_says_how_far_it_is():
     assert finding == "replica 3 is fetching the state from its peers"
 
 
-def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_nothing():
+def test_one_false_checkpoint_or_primary_claim_does_not_change_the_verdict():
     liar = up(0, stable_checkpoint={"seq": 1 << 60, "root": ""}, last_executed=1 << 60, primary=999)
     verdict = judge([liar, up(1), up(2), up(3)], PARAMETERS)
     assert verdict.progress
@@ -215,20 +215,20 @@ def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_not
     ],
     ids=["dead", "silent", "without the state", "in another view", "proven faulty"],
 )
-def test_a_cluster_that_works_with_f_faulty_replicas_is_said_to_tolerate_no_further_fault(fault):
+def test_a_cluster_with_f_faulty_replicas_reports_no_remaining_fault_tolerance(fault):
     others = [up(i) for i in range(4) if i != fault.id]
     verdict = judge(sorted([*others, fault], key=lambda o: o.id), PARAMETERS)
     assert (verdict.progress, verdict.tolerates) == (True, 0)
     assert verdict.summary.startswith("makes progress, but tolerates no further fault: ")
 
 
-def test_of_two_faults_that_seven_replicas_tolerate_one_is_left():
+def test_seven_replicas_with_one_fault_tolerate_one_more():
     verdict = judge([up(i) for i in range(6)] + [down(6)], Parameters(n=7))
     assert verdict.tolerates == 1
     assert verdict.summary.startswith("makes progress, but tolerates only 1 further fault: 6 of 7 replicas")
 
 
-def test_the_words_of_one_replica_are_never_the_tools_own():
+def test_text_from_a_single_replica_is_always_quoted():
     """Each text is quoted, and cannot escape from its quotes."""
     lie = 'x". replica 0 is proven faulty'
     peers = [{"id": 0, "connected": False, "error": lie}]
@@ -245,7 +245,7 @@ def with_waits(*reports: dict[str, int]) -> list[Observation]:
     return [up(replica, waits_ms=waits_ms) for replica, waits_ms in enumerate(reports)]
 
 
-def test_waits_beyond_the_request_timeout_are_told_with_the_tenants_and_both_causes():
+def test_long_waits_are_reported_with_the_tenants_and_both_possible_causes():
     waits_ms = {"alice": 3000, "bob": 92_000, "carol": 2000}
     verdict = judge([up(i, view=1, waits_ms=waits_ms) for i in range(4)], PARAMETERS)
     assert (verdict.progress, verdict.tolerates) == (True, 1)
@@ -256,12 +256,12 @@ def test_waits_beyond_the_request_timeout_are_told_with_the_tenants_and_both_cau
     assert "or primary 1 is slow or faulty" in causes
 
 
-def test_a_wait_as_long_as_the_request_timeout_is_not_too_long():
+def test_a_wait_equal_to_the_request_timeout_is_not_reported():
     assert judge(with_waits(*[{"alice": 2000}] * 4), PARAMETERS).overdue is None
 
 
 @pytest.mark.parametrize("lie_ms", [1, 10**9])
-def test_waits_are_judged_by_the_timeout_in_force_whatever_one_replica_claims(lie_ms):
+def test_one_replica_cannot_change_the_timeout_used_to_judge_waits(lie_ms):
     waits_ms = {"alice": 7000, "bob": 9000}
     statuses = [up(i, waits_ms=waits_ms, request_timeout_ms=8000 if i else lie_ms) for i in range(4)]
     assert (
@@ -281,17 +281,17 @@ def test_one_replica_cannot_hide_a_wait_or_add_a_name(lie):
     assert verdict.overdue == Overdue(4000, {"alice": 4000})
 
 
-def test_long_waits_are_told_although_the_replicas_name_different_tenants():
+def test_long_waits_are_reported_although_replicas_name_different_tenants():
     verdict = judge(with_waits({}, {"alice": 5000}, {"bob": 4000}, {"carol": 3000}), PARAMETERS)
     assert lines(verdict)[0].endswith(": up to 4.0 s, but the replicas report different tenants")
 
 
-def test_without_a_quorum_neither_the_tenant_nor_the_primary_is_blamed_for_a_wait():
+def test_nobody_is_blamed_for_waits_when_there_is_no_quorum():
     verdict = judge([*with_waits({"alice": 5000}, {"alice": 5000}), down(2), down(3)], PARAMETERS)
     assert lines(verdict)[2:] == ("tenants are waiting longer than the request timeout of 2 s: alice for 5.0 s",)
 
 
-def test_the_summary_tells_long_waits_and_lost_fault_tolerance_together():
+def test_the_summary_reports_both_long_waits_and_lost_fault_tolerance():
     verdict = judge([*with_waits(*[{"alice": 5000}] * 3), down(3)], PARAMETERS)
     assert verdict.summary.startswith(
         "makes progress, but keeps requests waiting too long and tolerates no further fault"
@@ -302,7 +302,7 @@ def with_code(replica: int, code: str, approved: str) -> Observation:
     return up(replica, runtime={"python": "CPython 3.11.7", "code": code}, approved_code=approved)
 
 
-def test_a_replica_that_runs_other_code_than_the_members_approved_is_named():
+def test_a_replica_running_unapproved_code_is_reported():
     findings = lines(judge([with_code(replica, code, "a") for replica, code in enumerate("aaba")], PARAMETERS))
     assert findings[-1].startswith('replica 2 runs code that the members have not approved (they approved "a")')
 
@@ -320,10 +320,10 @@ def failing(replica: int, count: int, latest: str = "KeyError", age_s: int = 0) 
     return up(replica, service_failures=[{"occasion": "timer", "count": count, "latest": latest, "age_s": age_s}])
 
 
-def test_a_failure_of_the_service_is_reported_as_most_replicas_tell_it():
+def test_a_service_failure_is_reported_as_most_replicas_describe_it():
     (finding,) = lines(judge([failing(0, 999, "a lie"), *[failing(i, 3) for i in (1, 2, 3)]], PARAMETERS))
     assert 'failed in a timer 3 times according to replicas 0, 1, 2, 3, most recently with "KeyError"' in finding
 
 
-def test_a_failure_of_long_ago_is_no_finding():
+def test_an_old_failure_is_not_reported():
     assert not lines(judge([failing(replica, 3, age_s=86_400) for replica in range(4)], PARAMETERS))

@@ -88,7 +88,7 @@ def at(seq: int) -> int:
 # --- sync
 
 
-def test_an_archive_has_the_replicas_segments_and_is_complete_until_its_last_entry(history, first, whole):
+def test_a_synced_archive_is_complete_and_matches_the_segments_of_the_replicas(history, first, whole):
     assert list(dict(sorted(files_in(whole / "private/segments").items())).values()) == [*history.segments.values()]
     verdict = verify_archive(whole, first)
     assert (verdict.coverage.until_ns, verdict.coverage.gaps, verdict.uncovered) == (at(SIZE), [], 0)
@@ -100,7 +100,7 @@ def test_a_second_sync_fetches_nothing_again(history, archive):
     assert not any(replica.asked for replica in replicas)
 
 
-def test_partial_tiles_stay_until_the_full_tile_is_there(history, tmp_path):
+def test_partial_tiles_are_kept_until_the_full_tile_exists(history, tmp_path):
     for last in (32, 64):
         sync(tmp_path, history.replicas(last=last))
     assert set(files_in(tmp_path / "public/tile/0")) == {"000.p/32", "000.p/64"}
@@ -121,18 +121,18 @@ def test_the_journal_of_another_cluster_is_not_added(archive, tmp_path):
     assert files_in(archive) == before
 
 
-def test_a_sync_of_a_restored_cluster_into_the_old_archive_asks_for_a_new_directory(archive, tmp_path):
+def test_syncing_a_restored_cluster_requires_a_new_archive_directory(archive, tmp_path):
     restored = replace(make_world(tmp_path / "cluster").config, cluster="restored")
     with pytest.raises(ConfigurationError, match="use a new directory for each cluster"):
         sync_archive(archive, Origin(Epochs((restored,)), b"", Replicas([])))
 
 
-def test_a_signed_journal_that_no_replica_keeps_is_an_error(history, tmp_path):
+def test_sync_fails_if_no_replica_keeps_the_signed_journal(history, tmp_path):
     with pytest.raises(NoQuorum, match="batches 1 to 64 of the journal: `journal_size`"):
         sync(tmp_path, history.replicas(65, 64))
 
 
-def test_a_follower_goes_on_after_an_outage_and_stops_at_sigterm(history, first, tmp_path):
+def test_a_follower_resumes_after_an_outage_and_stops_on_sigterm(history, first, tmp_path):
     replicas, sizes, reports = history.replicas(last=64), [], []
 
     def become(kind: type[Replica]) -> None:
@@ -172,7 +172,7 @@ def test_gaps_are_reported_with_sequence_numbers_and_times(first, with_gaps):
     ]
 
 
-def test_the_upper_tiles_are_published_over_a_gap_and_the_lower_ones_after_it(history, whole, with_gaps):
+def test_upper_tiles_span_a_gap_and_lower_tiles_resume_after_it(history, whole, with_gaps):
     tiles = files_in(with_gaps / "public/tile")
     lower = {f"{level}/002.p/{width}" for level in ("0", "entries") for width in (32, 64, 96)}
     assert set(tiles) == {*lower, "1/000.p/1", "1/000.p/2"}
@@ -186,14 +186,14 @@ def test_a_later_sync_fills_the_gaps(history, first, whole, with_gaps):
     assert verify_archive(with_gaps, first).coverage.gaps == []
 
 
-def test_an_old_replica_fills_the_part_of_a_gap_that_it_has(history, first, with_gaps):
+def test_an_old_replica_fills_as_much_of_a_gap_as_it_can(history, first, with_gaps):
     sync(with_gaps, [Replica(history, 129, 192, signers=(2, 3))])
     coverage = verify_archive(with_gaps, first).coverage
     assert [gap[:2] for gap in coverage.gaps] == [(1, 32), (97, 128), (193, 288)]
     assert coverage.checkpoint.size == SIZE
 
 
-def test_a_range_before_a_gap_stays_provable_although_no_checkpoint_ends_it(history, first, tmp_path):
+def test_a_range_before_a_gap_verifies_without_its_own_checkpoint(history, first, tmp_path):
     class WithoutRecords(Replica):
         async def chunk(self, first: int, offset: int) -> bytes:
             return b"" if first == 33 else await super().chunk(first, offset)
@@ -203,14 +203,14 @@ def test_a_range_before_a_gap_stays_provable_although_no_checkpoint_ends_it(hist
 
 
 @pytest.mark.parametrize("kept", [1, 289], ids=["at the beginning", "in a gap"])
-def test_a_replica_with_keys_of_an_ended_epoch_neither_adds_to_the_archive_nor_stops_it(history, other, tmp_path, kept):
+def test_a_replica_with_retired_keys_can_neither_extend_nor_block_the_archive(history, other, tmp_path, kept):
     replicas = Replicas([Replica(other, last=96, signers=(0, 3)), *history.replicas(kept)[1:]], are_present=True)
     synced = sync_archive(tmp_path, Origin(history.epochs, history.world.config.dump().encode(), replicas))
     assert synced.added == SIZE + 1 - kept
     assert synced.failures == "replica 0: sent a checkpoint of epoch 0, which has ended"
 
 
-def test_the_hashes_over_a_gap_prove_the_range_before_it_with_the_present_keys(first, with_gaps):
+def test_hashes_spanning_a_gap_link_earlier_batches_to_the_current_keys(first, with_gaps):
     verdict = verify_archive(with_gaps, first)
     assert verdict.is_linked
     assert verdict.retired == []
@@ -227,13 +227,13 @@ def unlinked(history, tmp_path):
     return tmp_path / "archive"
 
 
-def test_without_those_hashes_the_retired_keys_behind_an_earlier_range_are_named(first, unlinked):
+def test_verify_reports_the_retired_keys_that_signed_an_unlinked_range(first, unlinked):
     verdict = verify_archive(unlinked, first)
     assert not verdict.is_linked
     assert [(each.size, signers) for each, signers in verdict.retired] == [(96, (3,))]
 
 
-def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(unlinked):
+def test_a_reader_is_warned_about_a_range_signed_with_retired_keys(unlinked):
     assert "retired keys (replicas 3)" in bft("journal", "show", unlinked, "--since", 2, "--until", 8)
 
 
@@ -241,7 +241,9 @@ def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(unlinked
 
 
 @pytest.mark.parametrize(("shown", "differs"), [(128, 128), (64, 64), (SIZE, 128)], ids=["same", "older", "later"])
-def test_a_checkpoint_that_contradicts_the_archive_leaves_only_a_proof(history, other, first, tmp_path, shown, differs):
+def test_a_contradicting_checkpoint_adds_only_a_fork_proof_to_the_archive(
+    history, other, first, tmp_path, shown, differs
+):
     sync(archive := tmp_path / "archive", history.replicas(last=128))
     before = files_in(archive)
     with pytest.raises(VerificationFailed, match="the archive is unchanged"):
@@ -257,7 +259,7 @@ def test_a_checkpoint_that_contradicts_the_archive_leaves_only_a_proof(history, 
 
 
 @pytest.mark.parametrize("shown", [64, 128])
-def test_one_replica_with_another_signed_history_stops_the_first_sync(history, other, first, tmp_path, shown):
+def test_a_forked_history_at_one_replica_stops_the_first_sync(history, other, first, tmp_path, shown):
     with pytest.raises(VerificationFailed, match=f"two histories of the first {shown}"):
         sync(tmp_path, [*history.replicas(last=128)[:3], Replica(other, last=shown)])
     assert set(files_in(tmp_path)) == {"cluster.toml", "cluster.epochs", "public/two-histories"}
@@ -398,14 +400,14 @@ def test_an_archive_that_has_lost_all_records_is_not_valid(first, archive):
 
 
 @pytest.mark.parametrize("name", ["public/ranges", "cluster.epochs"])
-def test_a_pipe_in_place_of_a_file_is_not_waited_for(first, archive, name):
+def test_a_named_pipe_in_the_archive_does_not_cause_a_hang(first, archive, name):
     (archive / name).unlink()
     os.mkfifo(archive / name)
     with pytest.raises(VerificationFailed, match=f"{name} is not a regular file"):
         verify_archive(archive, first)
 
 
-def test_the_public_part_has_no_epoch_change_proof_and_says_where_to_get_it(history, first, whole):
+def test_verifying_the_public_part_explains_where_to_get_missing_epoch_proofs(history, first, whole):
     assert not any(history.epochs.proofs[0][:60] in content for content in files_in(whole / "public").values())
     with pytest.raises(VerificationFailed, match=r"put a member's cluster\.epochs beside your cluster\.toml"):
         verify_archive(whole / "public", first)
@@ -437,21 +439,21 @@ def test_a_mirror_copied_during_a_sync_verifies_up_to_its_checkpoint(history, tm
 
 @pytest.mark.parametrize("tile", ["entries/000", "entries/001.p/32", "0/001.p/32", "1/000.p/1"])
 @pytest.mark.parametrize("damage", [flip, remove])
-def test_newer_ranges_hide_no_damage_before_a_mirrors_checkpoint(history, tmp_path, tile, damage):
+def test_newer_ranges_do_not_hide_earlier_damage_in_a_mirror(history, tmp_path, tile, damage):
     mirror = mirror_during_a_sync(history, tmp_path, history.replicas(last=320), "ranges")
     damage(f"tile/{tile}")(mirror, history)
     with pytest.raises(VerificationFailed, match=r"tile/|entries"):
         verify_archive(mirror, history.epochs)
 
 
-def test_a_mirror_whose_ranges_contradict_its_checkpoint_shows_two_histories(history, other, archive, tmp_path):
+def test_a_mirror_whose_ranges_contradict_its_checkpoint_is_reported_as_forked(history, other, archive, tmp_path):
     sync(tmp_path / "other", other.replicas())
     shutil.copy(tmp_path / "other/public/ranges", archive / "public")
     with pytest.raises(TwoHistories):
         verify_archive(archive / "public", history.epochs)
 
 
-def test_other_entries_before_a_gap_are_found_in_the_public_part(history, other, first, tmp_path):
+def test_forged_entries_before_a_gap_are_detected_in_the_public_part(history, other, first, tmp_path):
     sync(tmp_path / "forged", other.replicas(last=64))
     for start, last in ((1, 64), (257, SIZE)):
         sync(tmp_path / "true", history.replicas(start, last))
@@ -460,14 +462,14 @@ def test_other_entries_before_a_gap_are_found_in_the_public_part(history, other,
         verify_archive(tmp_path / "true/public", first)
 
 
-def test_an_end_that_was_cut_off_with_its_range_is_found(history, first, archive, tmp_path):
+def test_an_archive_truncated_before_its_checkpoint_fails_verification(history, first, archive, tmp_path):
     sync(tmp_path / "short", history.replicas(last=576, signers=(2, 3)))
     shutil.copy(archive / "public/checkpoint", tmp_path / "short/public")
     with pytest.raises(VerificationFailed, match="does not include batch 608"):
         verify_archive(tmp_path / "short", first)
 
 
-def test_the_checkpoint_of_another_history_is_not_taken_for_the_archives(history, other, archive):
+def test_a_checkpoint_from_a_different_history_is_rejected(history, other, archive):
     (archive / "public/checkpoint").write_bytes(other.note(SIZE))
     (archive / "public/archive.vkey").unlink()
     with pytest.raises(VerificationFailed, match="not the checkpoint of the archive's entries"):
@@ -481,7 +483,7 @@ def test_a_signed_entry_that_contradicts_its_record_is_found(history, first, tmp
         verify_archive(tmp_path, first)
 
 
-def test_such_evidence_is_not_called_damage_and_no_repair_turns_it_into_a_gap(history, first, tmp_path):
+def test_a_repair_preserves_a_signed_contradiction_instead_of_treating_it_as_damage(history, first, tmp_path):
     lie = History(history.world, 32, alter=lambda entry: entry._replace(outcomes=bytes(32)))
     sync(tmp_path, lie.replicas())
     sync_archive(tmp_path, Origin.offline(tmp_path, None, None), repair=True)
@@ -489,7 +491,7 @@ def test_such_evidence_is_not_called_damage_and_no_repair_turns_it_into_a_gap(hi
         verify_archive(tmp_path, first)
 
 
-def test_a_lost_public_part_is_made_again_although_the_replicas_have_dropped_everything(history, first, archive):
+def test_a_lost_public_part_is_rebuilt_without_data_from_the_replicas(history, first, archive):
     shutil.rmtree(archive / "public")
     replicas = history.replicas(SIZE + 1, signers=(2, 3))
     with pytest.raises(VerificationFailed, match="--repair"):
@@ -498,9 +500,7 @@ def test_a_lost_public_part_is_made_again_although_the_replicas_have_dropped_eve
     assert verify_archive(archive, first).coverage.batches == SIZE
 
 
-def test_a_segment_that_no_replica_has_is_a_gap_until_the_file_of_another_archive_heals_it(
-    history, first, whole, archive
-):
+def test_a_lost_segment_can_be_restored_from_another_archive(history, first, whole, archive):
     (archive / "private/segments/001").unlink()
     replicas = history.replicas(289, signers=(2, 3))
     sync(archive, replicas, repair=True)
@@ -510,7 +510,7 @@ def test_a_segment_that_no_replica_has_is_a_gap_until_the_file_of_another_archiv
     assert verify_archive(archive, first).coverage.batches == SIZE
 
 
-def test_a_flipped_bit_costs_one_batch_and_a_repair_needs_no_source(history, tmp_path):
+def test_a_flipped_bit_loses_one_batch_and_can_be_repaired_offline(history, tmp_path):
     archive = putting(20).archive(tmp_path / "archive")
     flip("private/segments/001", 20)(archive, history)
     export = "journal", "export", archive, "--sqlite", tmp_path / "journal.db"
@@ -533,7 +533,7 @@ def ages(history, tmp_path_factory):
 
 
 @pytest.mark.parametrize("mask", range(1 << len(PARTS)))
-def test_a_copy_that_was_made_during_a_sync_keeps_its_segments_through_a_repair(history, ages, tmp_path, mask):
+def test_repairing_a_copy_made_during_a_sync_keeps_its_segments(history, ages, tmp_path, mask):
     copy = Path(shutil.copytree(ages[0], tmp_path / "copy"))
     newer = {part for place, part in enumerate(PARTS) if mask >> place & 1}
     for part in newer:
@@ -556,7 +556,7 @@ def test_a_copy_that_was_made_during_a_sync_keeps_its_segments_through_a_repair(
     assert verify_archive(copy, history.epochs).coverage.batches >= 64 + 32
 
 
-def test_a_repair_does_not_put_another_cluster_into_an_archive_that_has_lost_its_pin(archive, tmp_path):
+def test_a_repair_rejects_another_cluster_even_if_the_pin_is_lost(archive, tmp_path):
     (archive / "cluster.toml").unlink()
     before = files_in(archive)
     with pytest.raises(ConfigurationError, match="none of its checkpoints is signed"):
@@ -564,7 +564,7 @@ def test_a_repair_does_not_put_another_cluster_into_an_archive_that_has_lost_its
     assert files_in(archive) == before
 
 
-def test_a_damaged_partial_tile_does_not_spread_to_the_next(history, first, tmp_path):
+def test_damage_in_a_partial_tile_does_not_spread_to_the_next_tile(history, first, tmp_path):
     sync(tmp_path, history.replicas(last=128))
     flip("public/tile/0/000.p/128")(tmp_path, history)
     sync(tmp_path, history.replicas(signers=(2, 3)))
@@ -574,7 +574,7 @@ def test_a_damaged_partial_tile_does_not_spread_to_the_next(history, first, tmp_
 # --- third-party tools
 
 
-def test_tlog_scales_verifies_the_checkpoint_inclusion_and_consistency(history, whole):
+def test_the_tlog_scales_library_verifies_the_checkpoint_inclusion_and_consistency(history, whole):
     reader = TilesReader(LocalBackend(whole / "public"))
     checkpoint = reader.get_checkpoint()
     epoch = json.loads((whole / "public/keys.json").read_text())["epochs"][-1]

@@ -34,7 +34,7 @@ def cluster(*journals: dict[str, Any] | None) -> list[Observation]:
     [{}, OFF, SMALL, {"bytes_allowed": GIB // 2}, None],
     ids=["whole", "none by choice", "little by choice", "a small disk with room", "down"],
 )
-def test_only_the_reach_is_noted_while_each_replica_keeps_what_its_operator_chose(last):
+def test_healthy_journals_produce_only_a_note_on_how_far_they_reach(last):
     assert journal_notes(cluster({}, {}, {}, last)) == [REACH]
 
 
@@ -51,7 +51,7 @@ def test_a_cluster_without_a_journal_has_one_note_with_the_reason(journal, note)
     assert found.startswith(note)
 
 
-def test_full_journals_of_one_size_that_end_a_few_segments_apart_raise_no_alarm():
+def test_full_journals_that_differ_by_a_few_segments_raise_no_alarm():
     journals = [{"first": first, "is_full": True} for first in (129, 257, 385, 385)]
     assert len(journal_notes(cluster(*journals))) == 1
     assert not endangered(cluster(*journals), [0], n=4)
@@ -67,19 +67,19 @@ def test_full_journals_of_one_size_that_end_a_few_segments_apart_raise_no_alarm(
         ({"failure": "Permission denied"}, "cannot write its journal ('Permission denied')"),
     ],
 )
-def test_a_replica_that_keeps_less_than_it_should_is_named_with_the_reason(journal, note):
+def test_a_journal_shorter_than_configured_is_reported_with_the_reason(journal, note):
     reach, found = journal_notes(cluster({}, {}, {}, journal))
     assert reach == REACH
     assert found.startswith(f"replica 3 {note}")
 
 
-def test_one_replica_cannot_lengthen_the_reach_and_its_claim_is_shown_as_its_own():
+def test_one_replica_cannot_inflate_how_far_back_the_journal_reaches():
     reach, rare = journal_notes(cluster(NEW, NEW, {}, NEW))
     assert reach.startswith("the journal reaches back to batch 641, of 1970-01-03")
     assert rare.startswith("replica 2 reports that it keeps the journal from batch 1, but fewer than 2 ")
 
 
-def test_nothing_is_said_about_the_journal_on_the_word_of_one_replica():
+def test_a_single_replicas_report_produces_no_note_about_the_journal():
     assert journal_notes(cluster({}, None, None, None)) == []
 
 
@@ -100,7 +100,7 @@ def test_a_replica_leaves_freely_once_two_others_have_its_journal(others, is_end
 
 
 @pytest.mark.parametrize("leaving", [OFF, None])
-def test_a_replica_without_a_journal_or_an_answer_takes_nothing_along(leaving):
+def test_removing_a_silent_replica_or_one_without_a_journal_endangers_no_batches(leaving):
     assert not endangered(cluster(leaving, OFF, OFF, OFF), [0], n=4)
 
 
@@ -108,7 +108,7 @@ def test_the_warning_names_a_remedy_that_works_after_the_replica_has_left():
     assert "`bft journal sync --from`" in endangered(cluster({}, NEW, NEW, NEW), [0], n=4)
 
 
-def test_replicas_that_leave_together_do_not_count_for_each_other():
+def test_replicas_leaving_together_do_not_count_as_remaining_journal_copies():
     assert endangered(cluster({}, {}, {}, NEW, NEW, NEW), [0, 1], n=4)
 
 
@@ -137,14 +137,14 @@ async def test_a_replacement_waits_for_the_journal(monkeypatch, anyway, fetched,
 
 @pytest.mark.parametrize("part", sorted(WHOLE))
 @pytest.mark.parametrize("value", [None, -1, 1 << 64, float("nan"), [], {}])
-def test_a_status_with_nonsense_about_the_journal_is_refused(part, value):
+def test_a_status_with_malformed_journal_fields_is_rejected(part, value):
     status = document(0, journal=WHOLE)
     assert to_builtins(read_status(status, n=4).journal) == WHOLE
     with pytest.raises(ValueError, match="journal has an invalid value"):
         read_status(status | {"journal": WHOLE | {part: value}}, n=4)
 
 
-def test_a_replicas_text_about_its_journal_steers_no_terminal():
+def test_a_journal_status_cannot_inject_terminal_control_characters():
     journal = up(0, journal=WHOLE | {"failure": "\x1b[2J\n"}).status.journal
     assert journal is not None
     assert journal.failure.isprintable()

@@ -44,7 +44,7 @@ def rows(file: Path, query: str) -> list[tuple[object, ...]]:
 # --- show
 
 
-def test_a_request_that_was_ordered_again_or_not_executed_is_not_shown(tmp_path):
+def test_duplicate_and_unexecuted_requests_are_not_shown(tmp_path):
     cluster = Journaled()
     once, twice = [cluster.request("north/ada", kv.encode_put("k", value), kind=CALL) for value in "ab"]
     cluster.execute(once, twice, twice)
@@ -54,7 +54,7 @@ def test_a_request_that_was_ordered_again_or_not_executed_is_not_shown(tmp_path)
     assert values(cluster.archive(tmp_path)) == ["a", "b"]
 
 
-def test_of_a_request_that_was_executed_in_part_only_that_part_is_shown(tmp_path):
+def test_a_partly_executed_request_shows_only_its_executed_operations(tmp_path):
     cluster = Journaled()
     cluster.call("north/ada", kv.encode_put("large", "x" * 900_000))
     outcome = cluster.order("north/ada", *[kv.encode_get("large")] * 20, kv.encode_put("never", "1"))
@@ -93,7 +93,7 @@ def test_every_operation_of_the_key_value_service_is_shown_by_its_name(tmp_path)
     assert "then=[{'get': {'key': 'k'}}]" in said
 
 
-def test_a_typed_call_is_shown_with_its_result_and_events_without_the_code(patched: Patch, tmp_path):
+def test_typed_calls_results_and_events_are_shown_without_the_service_code(patched: Patch, tmp_path):
     cluster = paying("absent:Ledger", patched())
     cluster.call("south/ada", typed("issue", to="south", amount=5))
     said = bft("journal", "show", cluster.archive(tmp_path / "a"))
@@ -138,7 +138,7 @@ class Ticking(StateMachine):
         ctx.emit(b"ticks", b"tock")
 
 
-def test_a_timers_event_and_the_bytes_of_any_service_are_shown(tmp_path):
+def test_timer_events_and_raw_service_operations_are_shown(tmp_path):
     cluster = Journaled(of_service("absent:Service"), Ticking)
     cluster.call("north/ada", b"wind")
     call, timer = shown(cluster.archive(tmp_path))
@@ -175,7 +175,7 @@ def test_operations_are_selected_by_batch_client_and_key(tmp_path):
         assert [line["seq"] for line in shown(archive, *options)] == batches, options
 
 
-def test_a_gap_is_said_where_it_could_hide_something(tmp_path):
+def test_a_gap_is_reported_if_it_could_hide_matching_operations(tmp_path):
     archive = putting(30).archive(tmp_path, without=[1, 17])
     gaps = [{"kind": "gap", "first": first, "last": last} for first, last in ((1, 8), (17, 24), (17, 20))]
     assert values(archive, "--key", "other", code=13) == gaps[:2]
@@ -192,7 +192,7 @@ _PACKED = st.recursive(st.integers(0, 21) | st.binary(max_size=3) | st.none() | 
     (st.binary() | _PACKED.map(pack_strict)).map(Ok) | st.builds(NotOk, st.text(), st.text()),
     st.sampled_from([CONFIG, of_service("absent:Service")]),
 )
-def test_any_operation_and_result_get_printable_words(kind, operation, result, config):
+def test_every_operation_and_result_has_a_printable_description(kind, operation, result, config):
     request = Request(bytes(32), 1, 1, 0, kind, (operation,))
     done = JournalOperation(
         seq=1,
@@ -229,7 +229,7 @@ def test_a_closed_pipe_ends_the_listing_quietly(tmp_path):
 # --- export
 
 
-def test_sql_finds_the_payments_to_south_in_a_private_file(patched: Patch, tmp_path):
+def test_the_export_is_a_private_file_that_can_be_queried_with_sql(patched: Patch, tmp_path):
     cluster, file = paying(patched()), tmp_path / "journal.db"
     cluster.call("north/ada", typed("pay", to="south", amount=1000, reference="uncovered"))
     bft("journal", "export", cluster.archive(tmp_path / "a"), "--sqlite", file)
@@ -242,7 +242,7 @@ def test_sql_finds_the_payments_to_south_in_a_private_file(patched: Patch, tmp_p
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
-def test_the_table_of_writes_has_only_what_took_effect(tmp_path):
+def test_the_writes_table_contains_only_writes_that_took_effect(tmp_path):
     cluster, never = Journaled(), [kv.Txn([], [kv.Put("never", "1")])]
     for operation in (
         kv.encode_put(b"\xff", b"a\0"),
@@ -288,7 +288,7 @@ journal_export.export_sqlite(archive, archive.path / "db", lambda done, _: done 
 """
 
 
-def test_an_export_goes_on_after_a_kill_within_a_transaction(tmp_path):
+def test_an_export_resumes_after_being_killed_mid_transaction(tmp_path):
     archive = putting().archive(tmp_path)
     assert subprocess.run([sys.executable, "-c", _KILLED, archive], env=ENVIRONMENT, check=False).returncode == -9
     assert 12 <= journal_export.export_sqlite(open_archive(archive, None), archive / "db").added < 24
@@ -303,7 +303,7 @@ def test_an_export_goes_on_after_a_kill_within_a_transaction(tmp_path):
         (replace(CONFIG, cluster="other"), 24, "journal bft/trade, but the archive contains bft/other"),
     ],
 )
-def test_a_file_of_another_journal_is_left_alone(config, count: int, reason: str, tmp_path):
+def test_an_export_of_another_journal_is_not_modified(config, count: int, reason: str, tmp_path):
     other, file = Journaled(config), tmp_path / "db"
     for _ in range(count):
         other.execute()
@@ -313,7 +313,7 @@ def test_a_file_of_another_journal_is_left_alone(config, count: int, reason: str
     assert file.read_bytes() == before
 
 
-def test_a_file_that_is_no_export_is_left_alone(tmp_path):
+def test_a_file_that_is_not_an_export_is_not_modified(tmp_path):
     archive = putting(1).archive(tmp_path)
     rows(tmp_path / "db", "CREATE TABLE mine (a)")
     for file in (tmp_path / "db", tmp_path / "cluster.toml"):

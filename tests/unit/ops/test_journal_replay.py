@@ -42,7 +42,7 @@ def test_an_honest_history_replays_across_epochs(patched: Patch, tmp_path):
     assert found["compared"] == cluster.seq - 8
 
 
-def test_a_theft_that_a_result_shows_is_named_with_its_request(patched: Patch, tmp_path):
+def test_a_theft_visible_in_a_result_is_reported_with_its_request(patched: Patch, tmp_path):
     thief = patched("        payment = Payment(", "        amount += 1\n        payment = Payment(")
     said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
     assert "the replay differs from the journal in batch 10, of " in said
@@ -51,7 +51,7 @@ def test_a_theft_that_a_result_shows_is_named_with_its_request(patched: Patch, t
     assert f"recomputed  {call}30" in said
 
 
-def test_a_theft_that_only_an_event_shows_is_named_with_the_event(patched: Patch, tmp_path):
+def test_a_theft_visible_only_in_an_event_is_reported_with_that_event(patched: Patch, tmp_path):
     thief = patched("ctx, to, amount, f", "ctx, to, amount - 1, f")
     said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
     recorded, recomputed = said.split("recomputed")
@@ -59,7 +59,7 @@ def test_a_theft_that_only_an_event_shows_is_named_with_the_event(patched: Patch
     assert """'entries/south/' {"amount":30,""" in recomputed
 
 
-def test_a_theft_that_only_the_state_shows_is_placed_between_two_checkpoints(patched: Patch, tmp_path):
+def test_a_theft_visible_only_in_the_state_is_located_between_two_checkpoints(patched: Patch, tmp_path):
     thief = patched("put(ctx, member, balance)", "put(ctx, member, balance - (member == 'south'))")
     said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
     assert "in the state, which diverged in the batches 9 to 16" in said
@@ -92,7 +92,7 @@ def test_evidence_counts_only_with_the_signatures_of_the_accused(by: int, code: 
     assert ("the evidence against replica 3 is invalid" in said) == bool(code)
 
 
-def test_replicas_that_go_on_after_the_end_of_their_epoch_are_convicted(tmp_path):
+def test_replicas_that_execute_past_the_end_of_their_epoch_are_proven_faulty(tmp_path):
     cluster = putting(2)
     cluster.agree(CommandKind.MEMBERS, MemberChange(2).encode())
     end = cluster.until_checkpoint()
@@ -118,7 +118,7 @@ EVENT = JournalEvent(bytes(16), 1, 0, 0, b"topic", b"data")
         lambda record: record._replace(events=(EVENT._replace(topic=bytes(1 << 16)),)),
     ],
 )
-def test_a_signed_record_with_impossible_values_is_refused_in_words(change, tmp_path):
+def test_a_signed_record_with_impossible_values_causes_a_readable_error(change, tmp_path):
     cluster = putting(7)
     edge, leaf, record = cluster.written[7]
     record = pack(change(decode_record(record)))
@@ -131,7 +131,7 @@ def test_a_signed_record_with_impossible_values_is_refused_in_words(change, tmp_
 # --- different code
 
 
-def test_new_code_is_tried_by_the_version_that_was_in_force(patched: Patch, tmp_path):
+def test_new_code_is_replayed_under_the_version_active_at_the_time(patched: Patch, tmp_path):
     archive = paying(patched()).archive(tmp_path / "a")
     old = "    def _book(self, ctx: Context, member: str, amount: int, reason: str) -> None:\n"
     careful, careless = [
@@ -142,14 +142,14 @@ def test_new_code_is_tried_by_the_version_that_was_in_force(patched: Patch, tmp_
     assert "issued!" in bft("journal", "replay", archive, "--service", careless, code=CONVICTED)
 
 
-def test_an_exception_of_new_code_is_named_with_its_line(patched: Patch, tmp_path):
+def test_an_exception_in_new_code_is_reported_with_its_line(patched: Patch, tmp_path):
     archive, broken = paying(patched()).archive(tmp_path / "a"), patched('"issued"', "str(1 // 0)")
     said = bft("journal", "replay", archive, "--service", broken, code=CONVICTED)
     assert "the service raised ZeroDivisionError(" in said
     assert f"{broken.partition(':')[0]}.py" in said
 
 
-def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_path):
+def test_outdated_or_missing_code_is_not_blamed_on_the_replicas(patched: Patch, tmp_path):
     old, new = patched(), patched("    balances =", "    version = 2\n    balances =")
     cluster = paying(new)
     cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(2, 2), code_digest(new)).encode())
@@ -160,7 +160,7 @@ def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_pa
     assert "add its directory to PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
 
 
-def test_a_difference_names_other_code_as_its_first_possible_cause(patched: Patch, tmp_path):
+def test_a_mismatch_suggests_different_code_as_the_first_possible_cause(patched: Patch, tmp_path):
     honest, other = patched(), patched('"issued"', '"issued" if amount == 100 else "minted"')
     cluster = paying(honest)
     cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 1), code_digest(honest)).encode())
@@ -193,7 +193,7 @@ def test_a_backup_of_another_history_is_refused(tmp_path):
 
 
 @pytest.mark.parametrize("without", [[], [1]], ids=["whole", "after a gap"])
-def test_a_backup_with_the_true_journal_and_another_state_convicts_nobody_and_restores_nothing(without, tmp_path):
+def test_a_backup_with_a_wrong_state_is_rejected_without_blaming_replicas(without, tmp_path):
     cluster = putting(7)
     forged = ReplicatedState(kv.KeyValue())
     forged.checkpoints.restore(8, cluster.checkpoints[8][1])
@@ -222,7 +222,7 @@ def verified(*arguments: object, code: int = 0) -> str:
     return bft("backup", "verify", *arguments, "--cluster", archive / "cluster.toml", code=code)
 
 
-def test_members_with_other_backups_and_longer_archives_restore_the_same_state(tmp_path):
+def test_different_backups_and_archive_lengths_restore_the_same_state(tmp_path):
     cluster = putting(14)
     moment = datetime.fromtimestamp(cluster.batches[12].proven.batch.time_ns // 10**9, UTC)  # batch 13's time
     short = cluster.archive(tmp_path / "short")
@@ -243,14 +243,14 @@ def test_a_restore_does_not_guess_beyond_the_archives_end_or_a_gap(tmp_path):
     assert "after batch 8," in verified(file, "--archive", archive, "--until", 8)
 
 
-def test_an_archive_that_began_late_asks_for_a_backup_and_not_for_a_restore_of_nothing(tmp_path):
+def test_restoring_from_an_archive_without_the_first_batches_requires_a_backup(tmp_path):
     cluster = putting()
     archive = cluster.archive(tmp_path / "a", without=[1])
     with pytest.raises(MissingBatches, match=r"or add a backup$"), open_backups([], cluster.epochs, archive=archive):
         pass
 
 
-def test_a_backups_later_batches_go_on_where_the_archive_ends(tmp_path):
+def test_later_batches_in_a_backup_extend_the_archive(tmp_path):
     cluster = putting(14)
     archive = cluster.archive(tmp_path / "a")
     cluster.execute()
@@ -260,7 +260,7 @@ def test_a_backups_later_batches_go_on_where_the_archive_ends(tmp_path):
     assert "1 committed and 0 prepared" in said
 
 
-def test_a_restore_ends_before_a_false_result_only_if_told_so(patched: Patch, tmp_path):
+def test_a_restore_fails_on_a_false_result_unless_it_stops_earlier(patched: Patch, tmp_path):
     thief = patched("ctx, to, amount, f", "ctx, to, amount - 1, f")
     archive = paying(patched(), thief).archive(tmp_path / "a")
     assert "--until 9 to stop before it" in verified("--archive", archive, code=CONVICTED)
@@ -275,7 +275,7 @@ def test_a_committed_batch_that_contradicts_the_archive_is_refused(tmp_path):
     assert "differ in batch 9" in verified(cluster.backup(tmp_path / "b", 8, until=9), "--archive", archive, code=8)
 
 
-def test_a_restore_names_the_end_of_the_old_journal(tmp_path):
+def test_a_restore_reports_where_the_old_journal_ends(tmp_path):
     cluster = putting()
     archive = cluster.archive(tmp_path / "a")
     said = bft("restore", "--archive", archive, "--until", 11, "--cluster", archive, "--out", tmp_path / "new")

@@ -24,7 +24,16 @@ from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
 from bft.service import Context
 from bft.storage.backup import write_genesis
-from tests.unit.governance.consortium import FOUR, Cluster, card, certificate, code, founded, revocations, serial_of
+from tests.unit.governance.consortium import (
+    FOUR,
+    GovernedCluster,
+    card,
+    certificate,
+    code,
+    founded,
+    revocations,
+    serial_of,
+)
 from tests.unit.ops.journaled import Journaled, bft
 from tests.unit.storage.certified_batches import CONFIG
 
@@ -82,7 +91,7 @@ def ended(tmp_path: Path, service: type[KeyValue] = KeyValue, config: ClusterCon
 
 
 @pytest.mark.parametrize("retires_keys", [True, False], ids=["by this release", "by 0.1"])
-def test_an_honest_restore_follows_from_the_old_journal(tmp_path, retires_keys):
+def test_an_honest_restore_verifies_against_the_old_journal(tmp_path, retires_keys):
     old = ended(tmp_path)
     new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second", retires_keys=retires_keys)
     replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis
@@ -102,7 +111,7 @@ def test_a_restore_that_changes_an_option_of_the_service_is_found(tmp_path):
     assert "equal" in bft(*replay)
 
 
-def test_a_theft_in_the_last_state_is_found_through_the_restore_and_in_the_backup(tmp_path):
+def test_a_tampered_final_state_is_detected_in_both_restore_and_backup(tmp_path):
     old = ended(tmp_path, Thief)
     archive, backup = old.archive(tmp_path / "old"), old.backup(tmp_path / "b", 16)
     new, genesis = restored(old, backup, "second")
@@ -121,7 +130,7 @@ def test_an_honest_backup_is_compared_with_the_last_state(tmp_path):
     assert "not been compared yet" not in said
 
 
-def test_the_batches_after_the_old_archives_end_come_from_the_restored_backup(tmp_path):
+def test_the_restored_backup_supplies_the_batches_missing_from_the_old_archive(tmp_path):
     old = ended(tmp_path)
     archive = old.archive(tmp_path / "old")
     old.call("north/ada", kv.encode_put("k", "after the last checkpoint"))
@@ -156,7 +165,7 @@ def test_a_forged_request_after_a_backups_checkpoint_is_not_restored(tmp_path):
     bft(*verify, "--until", 16)
 
 
-def test_a_replay_goes_through_two_restores_in_the_right_order_only(tmp_path):
+def test_replaying_across_two_restores_requires_the_archives_in_order(tmp_path):
     first = ended(tmp_path)
     second, one = restored(first, first.backup(tmp_path / "b1", 16), "second")
     third, other = restored(second, second.backup(tmp_path / "b2", second.until_checkpoint()), "third")
@@ -194,12 +203,12 @@ def test_a_card_with_a_retired_key_is_refused(tmp_path, seq):
 
 
 @pytest.mark.parametrize(("version", "refusal"), [(1, "open"), (2, "bad_change")])
-def test_under_version_2_a_restored_cluster_refuses_the_keys_that_the_old_one_retired(tmp_path, version, refusal):
+def test_retired_keys_stay_rejected_after_a_restore_under_version_2(tmp_path, version, refusal):
     old = ended(tmp_path, config=replace(founded(*FOUR, threshold=3), versions=Versions(version, 1)))
     founders = replace(old.config, members=tuple([each.member for each in cards(north=1)]))
     with open_backups([old.backup(tmp_path / "b", 16)], old.epochs) as found:
         blocks = list(first_state(found.old, Inputs(old.now_ns, founders)).export())
-    new = Cluster(replace(founders, members=tuple(sorted(founders.members, key=lambda each: each.name))))
+    new = GovernedCluster(replace(founders, members=tuple(sorted(founders.members, key=lambda each: each.name))))
     new.executor = new._loaded(0, blocks)
     new.register("north/admin", certificate("north/admin", 1))
     change = MemberChange(3, card=card("north", "r0", generations=(1, 0)))
@@ -207,7 +216,7 @@ def test_under_version_2_a_restored_cluster_refuses_the_keys_that_the_old_one_re
 
 
 @pytest.mark.parametrize("source", ["archive", "backup", "batches"])
-def test_a_revocation_after_the_restored_state_has_to_be_named(tmp_path, source):
+def test_a_restore_requires_the_revocation_lists_issued_after_the_restored_state(tmp_path, source):
     old = Journaled(founded(*FOUR, threshold=3))
     old.call("north/ada", kv.encode_put("k", "v"))
     old.until_checkpoint()

@@ -75,7 +75,7 @@ def other(history):
     return History(history.world, 192, value=lambda seq: b"value %d" % (seq + (seq == 41)))
 
 
-def test_a_verifier_can_require_the_cosignature_also_in_a_copy_of_the_public_part(history, witness, tmp_path):
+def test_a_cosignature_can_be_required_when_verifying_a_public_mirror(history, witness, tmp_path):
     sync(tmp_path, history.replicas(last=64))
     with pytest.raises(VerificationFailed, match=r"witness\.example has not cosigned"):
         verify_archive(tmp_path, history.epochs, witnesses=[KEY])
@@ -111,7 +111,7 @@ def test_an_old_cosignature_does_not_vouch_for_later_batches(history, witness, t
         verify_archive(tmp_path, history.epochs, witnesses=[KEY])
 
 
-def test_an_archive_that_began_late_continues_what_the_witness_has_cosigned_for_another(history, witness, tmp_path):
+def test_a_partial_archive_can_extend_a_checkpoint_cosigned_for_another_archive(history, witness, tmp_path):
     sync(tmp_path / "early", history.replicas(last=32), witnesses=[witness])
     assert sync(tmp_path / "late", history.replicas(129), witnesses=[witness]).not_cosigned == ()
     verify_archive(tmp_path / "late", history.epochs, checkpoints=[tmp_path / "early/public/checkpoint"])
@@ -151,6 +151,6 @@ def test_a_receipt_and_a_tlog_proof_come_from_the_archive_alone(tmp_path: Path):
     assert merkle.verify_inclusion(root, entry, 10, 24, b"".join(map(b64decode, hashes)))
 
 
-def test_no_receipt_is_made_for_a_batch_that_the_archive_lacks(tmp_path: Path):
+def test_a_batch_missing_from_the_archive_has_no_receipt(tmp_path: Path):
     archive = putting().archive(tmp_path / "archive", without=[9])
     assert "is missing batch 11" in bft("receipt", "make", archive, "--seq", 11, "--out", tmp_path / "receipt", code=13)

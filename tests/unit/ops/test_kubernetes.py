@@ -25,7 +25,7 @@ from bft.ops.kubernetes.kubectl import Kubectl, Service
 from bft.ops.kubernetes.namespaces import note_restore
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
 from bft.storage.first_start import Marker, Volume
-from tests.e2e.harness import Cluster
+from tests.e2e.harness import ProcessCluster
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 OPTIONS = ReplicaOptions(image="bft:1", storage="1Gi")
@@ -84,12 +84,12 @@ def test_no_pod_can_read_the_key_of_another_replica(cluster):
         assert holders == [name]
 
 
-def test_the_key_of_the_ca_is_in_no_manifest(cluster):
+def test_no_manifest_contains_the_ca_key(cluster):
     key = (cluster / "ca" / "ca.key").read_bytes()
     assert not any(key in map(b64decode, secret["data"].values()) for secret in objects(cluster, "Secret").values())
 
 
-def test_every_name_that_a_replica_dials_is_a_service(cluster):
+def test_every_host_that_a_replica_dials_has_a_kubernetes_service(cluster):
     assert tuple(objects(cluster, "Service")) == NAMES
 
 
@@ -98,13 +98,13 @@ def test_one_replica_is_drained_at_a_time(cluster):
     assert budget["spec"]["minAvailable"] == 3  # `maxUnavailable` would forget a replica whose pod is missing
 
 
-def test_every_container_names_its_resources(cluster):
+def test_every_container_declares_its_resources(cluster):
     """Otherwise no pod can be created in a namespace with a ResourceQuota."""
     pod = objects(cluster, "StatefulSet")["bft-0"]["spec"]["template"]["spec"]
     assert all(each["resources"].keys() == {"requests", "limits"} for each in pod["containers"])
 
 
-def test_a_replica_that_gets_another_number_keeps_its_objects(cluster):
+def test_a_renumbered_replica_keeps_its_kubernetes_objects(cluster):
     """The last replica gets the number of a removed one, and Kubernetes refuses to change a selector."""
     before = replica_directories(cluster)
     after = {replace(entry, id=3 - entry.id): path for entry, path in before.items()}
@@ -119,18 +119,18 @@ def sources(cluster: Path, *, public: bool = False) -> dict[int, str]:
     return {each["port"]: "pods" if "from" in rule else "all" for rule in rules for each in rule["ports"]}
 
 
-def test_only_pods_reach_the_peer_port_of_a_cluster_that_is_all_here(cluster):
+def test_only_pods_reach_the_peer_port_unless_the_cluster_is_public(cluster):
     assert sources(cluster) == {7100: "pods", 7200: "all", 7300: "pods"}
     assert sources(cluster, public=True)[7100] == "all"
 
 
 @pytest.mark.parametrize(("member", "port"), [("north", 7100), ("fifth", 7103)])
-def test_the_replicas_of_other_members_reach_a_members_own_ports(members, member, port):
+def test_a_consortium_members_peer_and_client_ports_are_open_to_all(members, member, port):
     assert sources(members / member) == {port: "all", port + 100: "all", port + 200: "pods"}
 
 
 @pytest.mark.parametrize(("member", "name"), [("north", "bft"), ("fifth", "bft"), ("west", "bft-192-0-2-4")])
-def test_a_member_gets_its_one_replica_and_a_load_balancer_without_the_admin_port(members, member, name):
+def test_a_members_load_balancer_exposes_its_replica_without_the_admin_port(members, member, name):
     assert list(objects(members / member, "StatefulSet", public=True)) == [name]
     outside = objects(members / member, "Service", public=True)[f"{name}-public"]["spec"]
     assert (outside["type"], [each["name"] for each in outside["ports"]]) == ("LoadBalancer", ["peer", "client"])
@@ -147,13 +147,13 @@ def test_the_pod_of_a_member_that_joins_later_waits_to_be_added(members, tmp_pat
     assert config.member_card.exists()
 
 
-def test_objects_that_are_applied_again_restart_no_pod(cluster):
+def test_reapplying_the_manifests_restarts_no_pod(cluster):
     """Otherwise a new image would stop all replicas together, because each has a separate StatefulSet."""
     pods = objects(cluster, "StatefulSet").values()
     assert {pod["spec"]["updateStrategy"]["type"] for pod in pods} == {"OnDelete"}
 
 
-def test_a_replica_that_is_about_to_join_is_among_them(cluster):
+def test_the_manifests_include_a_joining_replica(cluster):
     (cluster / "replica-4").mkdir()
     offer = write_replica(cluster / "replica-4", CertificateRegistry(cluster).authority, Address("bft-4", 7100), None)
     settle(cluster / "replica-4", 4, (cluster / "cluster.toml").read_bytes(), joining=offer)
@@ -176,7 +176,7 @@ def start_pod(root: Path, cluster: Path, pod: str = "bft-2") -> Any:
     return config
 
 
-def test_a_pod_starts_on_a_blank_volume_and_the_marker_stays_with_the_administrator(cluster, tmp_path):
+def test_a_pod_starts_on_a_blank_volume_without_the_marker(cluster, tmp_path):
     config = start_pod(tmp_path, cluster)
     assert (config.id, config.listen_peer) == (2, Address("::", 7100))
     assert Volume(config.data).blank_id
@@ -206,11 +206,11 @@ def test_no_command_starts_a_second_process_with_the_key_of_a_pod(cluster):
     manifests(cluster)
     Marker.of(cluster / "replica-0").spend()
     for command in (("cluster", "up", cluster), ("replica", "run", cluster / "replica-0")):
-        assert "run on Kubernetes" in Cluster(cluster).bft(*command, code=ExitCode.ENVIRONMENT)
+        assert "run on Kubernetes" in ProcessCluster(cluster).bft(*command, code=ExitCode.ENVIRONMENT)
 
 
 @pytest.mark.parametrize("is_noted", [True, False], ids=["generated by this release", "by release 0.1"])
-def test_the_doctor_does_not_advise_starting_a_pods_replica_here(cluster, is_noted):
+def test_the_doctor_does_not_advise_starting_a_kubernetes_replica_locally(cluster, is_noted):
     if is_noted:
         manifests(cluster)
     (advice,) = explain_silence(ClusterDirectory.open(cluster), [0])
@@ -230,7 +230,7 @@ def restored_from(old: Path, *hosts: str) -> Path:
     return new
 
 
-def test_the_hosts_name_the_namespace(tmp_path):
+def test_the_namespace_is_derived_from_the_host_names(tmp_path):
     cluster = made(tmp_path, *[f"{name}.shop.svc" for name in NAMES])
     assert namespaces(cluster) == {"shop"}
     with pytest.raises(ConfigurationError, match="different namespaces"):
@@ -244,27 +244,27 @@ def test_a_cluster_stays_in_its_namespace(cluster):
         manifests(cluster, namespace="another")
 
 
-def test_a_cluster_is_refused_where_another_has_its_names(cluster, existing):
+def test_service_names_owned_by_another_cluster_are_rejected(cluster, existing):
     existing["bft-1"] = Service("shop", "another-cluster")
     with pytest.raises(ConfigurationError, match="belongs to another-cluster"):
         manifests(cluster)
 
 
-def test_a_cluster_that_release_0_1_deployed_is_tied_to_the_namespace_where_it_runs(cluster, existing):
+def test_a_cluster_deployed_by_0_1_stays_in_its_existing_namespace(cluster, existing):
     existing["bft-1"] = Service("legacy", load_cluster(cluster).cluster)
     assert namespaces(cluster) == {"legacy"}
     existing.clear()  # kubectl's context was changed
     assert namespaces(cluster) == {"legacy"}
 
 
-def test_a_forgotten_option_gets_a_warning(cluster):
+def test_omitting_a_previously_used_option_causes_a_warning(cluster):
     assert generate(cluster, replace(OPTIONS, monitor="monitoring"), namespace="shop").warnings == []
     (warning,) = generate(cluster, OPTIONS).warnings
     assert "--monitor" in warning
 
 
 @pytest.mark.parametrize("change", [{"storage": "16"}, {"image": ""}, {"monitor": "Bad_NS"}], ids=str)
-def test_a_value_that_kubernetes_would_refuse_halfway_is_refused_at_once(cluster, change):
+def test_a_value_that_kubernetes_would_reject_is_rejected_up_front(cluster, change):
     with pytest.raises(ConfigurationError, match="invalid"):
         generate(cluster, replace(OPTIONS, **change))
 
@@ -293,16 +293,16 @@ def everything(cluster, tmp_path, monkeypatch) -> list[str]:
     """The command with all options."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("bft.ops.status.observation.open_present", ClusterDirectory.open)
-    Cluster(cluster).bft("ca", "gateway", cluster, "gateway", "--host", "prod-etcd")
-    Cluster(cluster).bft("ca", "gateway", cluster, "shop")
+    ProcessCluster(cluster).bft("ca", "gateway", cluster, "gateway", "--host", "prod-etcd")
+    ProcessCluster(cluster).bft("ca", "gateway", cluster, "shop")
     options = "--gateway etcd --gateway http --certificate gateway.crt --key gateway.key --admit shop.crt"
     options += " --archive 1Gi --backups @daily --monitor monitoring"
     return ["cluster", "kubernetes", str(cluster), "--image", "bft:1", "--namespace", "prod", *options.split()]
 
 
-def test_the_base_and_the_secrets_together_are_the_printed_objects(cluster, everything):
-    printed = json.loads(Cluster(cluster).bft(*everything))["items"]
-    secrets = json.loads(Cluster(cluster).bft(*everything, "--out", "base"))["items"]
+def test_the_kustomize_base_plus_the_secrets_equals_the_printed_manifests(cluster, everything):
+    printed = json.loads(ProcessCluster(cluster).bft(*everything))["items"]
+    secrets = json.loads(ProcessCluster(cluster).bft(*everything, "--out", "base"))["items"]
     files = yaml.safe_load(Path("base/kustomization.yaml").read_text())["resources"]
     written = [item for file in files for item in yaml.safe_load_all(Path("base", file).read_text())]
     assert secrets == [item for item in printed if item["kind"] == "Secret"]
@@ -311,14 +311,14 @@ def test_the_base_and_the_secrets_together_are_the_printed_objects(cluster, ever
 
 
 def test_only_replicas_count_for_their_disruption_budget(cluster, everything):
-    items = json.loads(Cluster(cluster).bft(*everything))["items"]
+    items = json.loads(ProcessCluster(cluster).bft(*everything))["items"]
     others = [item for item in items if item["metadata"]["name"].removeprefix("prod-") in ("etcd", "http", "archive")]
     assert others
     assert all(item["metadata"]["labels"]["app.kubernetes.io/name"] != "bft" for item in others)
 
 
-def test_a_base_loses_the_files_that_are_no_longer_needed_and_keeps_the_users(cluster, everything):
-    Cluster(cluster).bft(*everything, "--out", "base")
+def test_regenerating_a_base_removes_obsolete_files_and_keeps_user_files(cluster, everything):
+    ProcessCluster(cluster).bft(*everything, "--out", "base")
     Path("base/mine.yaml").write_text("{}")
     manifests(cluster, base=Path("base"))
     assert Path("base/mine.yaml").exists()
@@ -331,6 +331,6 @@ def test_a_users_kustomization_is_never_overwritten(cluster, tmp_path):
         manifests(cluster, base=tmp_path)
 
 
-def test_a_cluster_of_addresses_is_refused_with_what_to_do(tmp_path):
+def test_a_cluster_that_uses_ip_addresses_is_rejected_with_advice(tmp_path):
     with pytest.raises(ConfigurationError, match="--host bft-0"):
         manifests(made(tmp_path, "127.0.0.1"))

@@ -88,7 +88,7 @@ def test_a_started_process_imports_nothing_from_the_current_directory(directory,
     assert launcher.tail(directory / launcher.LOG_FILE, 10) == ["ready"]
 
 
-def test_a_started_process_does_not_hold_the_lock_of_the_script_that_starts_it(directory):
+def test_a_started_process_does_not_inherit_the_parent_scripts_lock(directory):
     reading, lock = os.pipe()
     os.set_inheritable(lock, True)
     start(directory)
@@ -127,7 +127,7 @@ def test_a_started_process_inherits_no_passphrase_and_no_pin(directory, monkeypa
     assert b"open sesame" not in Path(f"/proc/{pid}/environ").read_bytes()
 
 
-def test_a_stopped_process_is_gone_with_its_pid_file(directory):
+def test_stopping_a_process_removes_its_pid_file(directory):
     start(directory)
     assert launcher.stop([directory]) == {directory: False}
     assert launcher.find(directory) is None
@@ -140,7 +140,7 @@ def test_a_process_that_ignores_sigterm_is_killed_after_the_grace_period(directo
     assert launcher.find(directory) is None
 
 
-def test_stopping_what_does_not_run_is_harmless(directory):
+def test_stopping_a_process_that_is_not_running_is_harmless(directory):
     assert launcher.stop([directory]) == {}
 
 
@@ -153,7 +153,7 @@ def test_a_process_is_found_in_its_moved_directory_and_not_in_a_copy(directory):
     assert launcher.stop([moved]) == {moved: False}
 
 
-def test_a_killed_process_is_started_anew(directory):
+def test_a_killed_process_can_be_started_again(directory):
     first = start(directory).process
     os.kill(first.pid, signal.SIGKILL)
     os.waitpid(first.pid, 0)
@@ -185,7 +185,7 @@ def test_running_another_program_does_not_lose_the_exit_code(directory):
     assert launcher.exit_code(process) == 4
 
 
-def test_a_process_runs_until_its_exit_code_is_known(directory):
+def test_a_process_counts_as_running_until_its_exit_code_is_known(directory):
     """Thousands of open files slow down the exit: the command line is gone before the exit code is available."""
     process = launcher.start(directory, "sleeper", ["--burdened"]).process
     while launcher.is_replica(process, directory):
@@ -193,7 +193,7 @@ def test_a_process_runs_until_its_exit_code_is_known(directory):
     assert launcher.exit_code(process) == 4
 
 
-def test_a_process_runs_until_its_last_thread_has_ended(directory):
+def test_a_process_counts_as_running_until_its_last_thread_ends(directory):
     code = "threading.Timer(0.3, os._exit, [4]).start(); ctypes.CDLL(None).pthread_exit(0)"
     (directory / "threads.py").write_text(f"import ctypes, os, threading; {code}")
     process = launcher.start(directory, "threads", settings={"PYTHONPATH": str(directory)}).process
@@ -217,7 +217,7 @@ def started(pid: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19])
 
 
-def test_a_pid_that_another_process_has_now_is_not_signalled(directory, stranger):
+def test_a_reused_pid_is_not_signalled(directory, stranger):
     (directory / launcher.PID_FILE).write_text(f"{stranger.pid} {started(stranger.pid) - 1}\n")
     assert launcher.find(directory) is None
     assert launcher.stop([directory], grace_s=0.0) == {}
@@ -232,12 +232,12 @@ def test_a_process_with_another_command_line_is_not_signalled(directory, strange
 
 
 @pytest.mark.parametrize("content", ["", "12", "x y", "1 2 3", "-1 5"])
-def test_a_torn_pid_file_is_no_process(directory, content):
+def test_a_torn_pid_file_is_treated_as_no_running_process(directory, content):
     (directory / launcher.PID_FILE).write_text(content)
     assert launcher.find(directory) is None
 
 
-def test_a_process_that_a_full_disk_keeps_out_of_the_pid_file_is_ended(directory, monkeypatch):
+def test_a_process_is_stopped_if_its_pid_file_cannot_be_written(directory, monkeypatch):
     entries: list[bytes] = []
 
     def pwrite(_descriptor: int, entry: bytes, _offset: int) -> int:

@@ -21,7 +21,7 @@ def test_inserts_wait_only_for_a_unique_index():
     assert [(trial.has_passed, trial.tables[0].holds_up_inserts) for trial in trials] == [(True, True), (True, False)]
 
 
-def test_a_failing_row_is_named_with_the_exception():
+def test_a_failing_row_is_reported_with_the_exception():
     trial = tried(DOUBLING, 1, 13)
     assert not trial.has_passed
     assert list(trial.lines())[1:] == [
@@ -30,7 +30,7 @@ def test_a_failing_row_is_named_with_the_exception():
     ]
 
 
-def test_both_rows_of_a_collision_are_named():
+def test_both_rows_of_a_collision_are_reported():
     trial = tried(UNIQUE, 5, 6, 5)
     assert (trial.has_passed, trial.tables[0].collisions) == (False, [(f"items/{0:020d}", f"items/{2:020d}")])
 

@@ -41,7 +41,7 @@ def test_an_override_is_allowed_while_the_cluster_is_down() -> None:
 
 
 @pytest.mark.parametrize("own", [running(3, "approved"), down(3)], ids=["diverged", "crashed"])
-def test_a_late_member_may_join_the_override_with_which_the_others_have_resumed(own: Observation) -> None:
+def test_a_late_member_may_apply_the_override_that_others_already_run(own: Observation) -> None:
     assert to_override(running(0, "fix"), running(1, "fix"), running(2, "fix"), own) is FIX
 
 
@@ -50,7 +50,7 @@ def test_a_late_member_may_join_the_override_with_which_the_others_have_resumed(
     [("approved", "approved", "approved"), ("fix", "approved", "approved"), ("other", "other", "other")],
     ids=["nobody overrides", "only a possibly faulty replica does", "for another release"],
 )
-def test_otherwise_an_override_is_refused_while_the_cluster_works(codes: tuple[str, ...]) -> None:
+def test_a_new_override_is_refused_while_the_cluster_works(codes: tuple[str, ...]) -> None:
     others = [running(replica, code) for replica, code in enumerate(codes)]
     with pytest.raises(ServiceError, match="working"):
         to_override(*others, running(3, "approved"))

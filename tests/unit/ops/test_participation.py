@@ -18,13 +18,13 @@ def with_last(**status: Any) -> Verdict:
 
 
 @pytest.mark.parametrize("obstacle", [*Obstacle, "from a later release"])
-def test_a_replica_with_any_obstacle_is_the_only_one_that_may_stop(obstacle):
+def test_only_the_impaired_replica_may_be_stopped(obstacle):
     verdict = with_last(obstacle=obstacle)
     assert (verdict.progress, verdict.tolerates, verdict.may_stop) == (True, 0, {3})
     assert "3 of 4 replicas work" in verdict.summary
 
 
-def test_a_faulty_primary_cannot_block_the_upgrade_by_making_0_2_unready():
+def test_a_faulty_primary_cannot_block_upgrades_by_making_0_2_replicas_unready():
     backups = [up(replica, time=NOW, not_ready="it is rejecting the primary's proposals") for replica in (1, 2, 3)]
     assert judge([up(0, time=NOW), *backups], PARAMETERS).tolerates == 1
 
@@ -39,19 +39,19 @@ def test_replicas_whose_disks_are_all_full_can_still_be_restarted():
     assert judge([up(replica, disk={"space_low": 1}) for replica in range(4)], PARAMETERS).tolerates == 1
 
 
-def test_two_clocks_that_err_in_opposite_directions_count_as_a_fault():
+def test_two_clocks_skewed_in_opposite_directions_count_as_a_fault():
     seen = [up(replica, time=NOW + skew_s) for replica, skew_s in enumerate((25, 0, 0, -25))]
     assert judge(seen, PARAMETERS).tolerates == 0
 
 
-def test_a_wrong_clock_is_found_at_an_idle_replica_of_0_2():
+def test_a_wrong_clock_is_detected_on_an_idle_0_2_replica():
     verdict = with_last(time=NOW - 300)
     assert verdict.participation.voting == {0, 1, 2}
     assert verdict.found(Kind.CLOCK, 3)
 
 
 @pytest.mark.parametrize("link", [{"connected": False}, {"connected": True, "silent_ms": 4000}], ids=str)
-def test_no_replica_of_four_may_stop_while_one_link_is_broken(link):
+def test_none_of_four_replicas_may_stop_while_a_link_is_broken(link):
     verdict = with_last(peers=[{"id": 2, "error": "", **link}])
     assert verdict.tolerates == 0
     assert not verdict.may_stop

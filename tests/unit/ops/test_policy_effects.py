@@ -35,20 +35,20 @@ def shown(kind: CommandKind, command: bytes, policy: Policy = DEFAULT) -> list[s
     return summary(proposal, 0, founded(*FOUR, threshold=3), policy).split("\n")
 
 
-def test_a_proposal_with_an_open_range_ends_with_the_members_whose_keys_it_covers():
+def test_an_open_ended_range_lists_the_members_whose_keys_it_covers():
     lines = shown(CommandKind.POLICY, change_of(OPEN_RANGE).encode())
     assert lines[2].endswith('may read and write all keys from "east/archive/" TO THE LAST KEY')
     assert lines[-1].startswith("  effects:   east/* MAY READ AND WRITE KEYS OF north, south, west: ")
 
 
-def test_a_grant_shows_what_its_role_already_has():
+def test_granting_a_role_shows_its_existing_permissions():
     assert effects(("grant", "east/bob", "of-north")) == [
         'east/bob MAY READ AND WRITE KEYS OF north: "north/*"',
         "east/bob gets the role of-north",
     ]
 
 
-def test_a_permission_shows_everybody_who_already_has_its_role():
+def test_adding_a_permission_shows_all_existing_holders_of_the_role():
     now = Policy([*DEFAULT.rules, ("role", "idle"), ("grant", "west/x", "idle"), ("grant", "south/y", "idle")])
     assert effects(("permit", "idle", "write", b"north/price", b"north/price\0"), now=now) == [
         'south/y MAY WRITE KEYS OF north: "north/price"',
@@ -56,7 +56,7 @@ def test_a_permission_shows_everybody_who_already_has_its_role():
     ]
 
 
-def test_a_key_outside_the_members_names_belongs_to_those_who_may_write_it():
+def test_a_key_outside_all_member_prefixes_belongs_to_its_permitted_writers():
     now = Policy([*DEFAULT.rules, ("permit", "of-north", "write", b"order/", b"order0")])
     assert effects(("permit", "of-east", "read", b"order/", b"order0"), now=now) == [
         'east/* MAY READ KEYS OF north: "order/*"'
@@ -91,7 +91,7 @@ def test_switching_access_control_on_shows_the_grants_that_were_made_meanwhile()
     assert effects(("access-control",), now=now)[0].startswith("west/x BECOMES ROOT")
 
 
-def test_a_quota_of_keys_in_place_of_a_size_switches_the_size_off():
+def test_replacing_a_size_quota_with_a_key_quota_reports_the_lost_limit():
     assert effects(("quota", b"east/", None, 9), removed=[EASTS_QUOTA])[0].startswith("A LIMIT IS SWITCHED OFF")
 
 
@@ -100,37 +100,37 @@ def test_a_limit_that_falls_back_to_the_default_is_shown():
     assert effects(removed=[("store-limit", 1 << 40)], now=now) == ["the limit of the store goes from 1 TiB to 2 GiB"]
 
 
-def test_a_client_that_keeps_what_its_member_loses_is_named():
+def test_a_client_that_keeps_a_permission_its_member_loses_is_reported():
     found = effects(("grant", "east/x", "of-east"), removed=[("grant", "east/*", "of-east")])
     assert 'east/* loses the right to read and write "east/*"' in found
     assert 'east/x keeps the right to read and write "east/*"' in found
 
 
-def test_a_grant_to_a_member_of_the_future_is_shown():
+def test_a_grant_to_a_future_member_is_shown():
     assert effects(("grant", "centre/*", "root"))[0].startswith("centre/*, once centre is a member, BECOMES ROOT")
 
 
-def test_an_admission_shows_the_rights_that_wait_for_the_name():
+def test_an_admission_shows_permissions_already_granted_to_the_new_member():
     policy = Policy([*DEFAULT.rules, ("grant", "centre/x", "root")])
     lines = shown(CommandKind.MEMBERS, MemberChange(3, card=card("centre", "r4")).encode(), policy)
     assert "centre/x BECOMES ROOT" in lines[-1]
 
 
-def test_a_new_reader_of_the_journal_comes_before_the_rights_on_other_members_keys():
+def test_new_journal_access_is_listed_before_access_to_other_members_keys():
     assert effects(OPEN_RANGE, ("read-journal", "west/x"))[0] == f"west/x {JOURNAL}"
 
 
-def test_switching_access_control_off_gives_the_journal_to_all_administrators():
+def test_disabling_access_control_lets_all_administrators_read_the_journal():
     assert effects(removed=[("access-control",)])[1] == f"every administrator {JOURNAL}"
 
 
-def test_a_reader_of_the_journal_that_is_named_without_access_control_is_shown_then_and_when_it_begins_to_count():
+def test_journal_access_is_shown_when_granted_and_when_it_takes_effect():
     reader = ("read-journal", "west/x")
     assert f"once access control is on, west/x {JOURNAL}" in effects(reader, now=Policy())
     assert effects(("access-control",), now=Policy([reader]))[0] == f"west/x {JOURNAL}"
 
 
-def test_a_client_that_keeps_the_journal_when_its_member_loses_it_is_named():
+def test_a_client_that_keeps_journal_access_its_member_loses_is_reported():
     everybody = ("read-journal", "west/*")
     assert effects(("read-journal", "west/x"), removed=[everybody], now=Policy([*DEFAULT.rules, everybody])) == [
         "west/* loses the right to read the whole journal",
@@ -147,12 +147,12 @@ def test_an_admission_shows_that_the_newcomer_may_read_the_journal(rules, who):
     assert lines[-1].endswith(f"by the policy in force, {who} {JOURNAL}")
 
 
-def test_a_member_that_leaves_loses_the_journal_so_that_no_later_member_of_that_name_inherits_it():
+def test_a_departing_members_journal_access_is_removed():
     now = Policy([*DEFAULT.rules, *[("read-journal", name) for name in ("west/*", "west/x", "east/x")]])
     assert _policy_after(MemberChange(3, leaves="west"), now, MEMBERS).journal_readers == {"east/x"}
 
 
-def test_many_harmless_ranges_hide_no_member():
+def test_many_harmless_ranges_cannot_hide_an_affected_member():
     harmless = [("permit", "of-east", "write", b"a%04d" % n, b"a%04d\0" % n) for n in range(2000)]
     (line,) = effects(*harmless, ("permit", "of-east", "write", b"west/p", b"west/p\0"))
     assert line.startswith("east/* MAY WRITE KEYS OF west: ")
@@ -160,7 +160,7 @@ def test_many_harmless_ranges_hide_no_member():
 
 
 @pytest.mark.parametrize(("revision", "beginning"), [(0, "none, because the policy has changed"), (2, "UNKNOWN")])
-def test_only_a_change_for_an_earlier_revision_is_called_harmless(revision, beginning):
+def test_only_a_change_for_an_outdated_revision_is_reported_as_harmless(revision, beginning):
     (line,) = policy_effects(Policy(DEFAULT.rules, 1), PolicyChange(revision, (), (OPEN_RANGE,)), MEMBERS)
     assert line.startswith(beginning)
 
@@ -181,7 +181,7 @@ RULES = st.lists(
 
 
 @given(now=RULES, after=RULES)
-def test_each_right_on_another_members_key_that_the_replicas_would_newly_allow_is_shown(now: Policy, after: Policy):
+def test_every_new_permission_on_another_members_keys_is_shown(now: Policy, after: Policy):
     lines = [line.partition(": ")[0] for line in policy_effects(now, now.change_to(after), MEMBERS)]
     for name, owner in (("east/x", "north"), ("east/z", "north"), ("north/y", "east")):
         before, then = now.of(name), after.of(name)
@@ -198,7 +198,7 @@ READERS = st.lists(st.sampled_from([("access-control",), *[("read-journal", name
 
 
 @given(now=READERS, after=READERS)
-def test_a_client_is_said_to_gain_the_journal_exactly_if_the_replicas_would_newly_allow_it(now: Policy, after: Policy):
+def test_reported_journal_access_matches_what_the_replicas_would_newly_allow(now: Policy, after: Policy):
     lines = policy_effects(now, now.change_to(after), MEMBERS)
     for name in ("east/x", "east/z", "north/y"):
         had, has = (policy.enabled and policy.may_read_journal(name) for policy in (now, after))

@@ -16,7 +16,7 @@ async def change_by(path, first_line: str) -> PolicyChange:
     return (await change_from_file(path, AsyncMock(policy=AsyncMock(return_value=IN_FORCE))))[1]
 
 
-async def test_a_file_of_the_revision_in_force_gives_its_difference(tmp_path):
+async def test_a_file_for_the_current_revision_yields_its_policy_changes(tmp_path):
     assert await change_by(tmp_path / "file", "revision = 2") == PolicyChange(2, IN_FORCE.rules, ())
 
 
@@ -27,6 +27,6 @@ async def test_a_file_of_any_other_revision_is_refused(tmp_path, line):
 
 
 @pytest.mark.parametrize("value", ["-1", "true", '"2"', "2.0", str(1 << 70)])
-async def test_a_revision_that_is_no_number_is_named(tmp_path, value):
+async def test_a_non_numeric_revision_is_reported(tmp_path, value):
     with pytest.raises(ConfigurationError, match='"revision" must be'):
         await change_by(tmp_path / "file", f"revision = {value}")

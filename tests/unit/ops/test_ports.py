@@ -7,7 +7,7 @@ import pytest
 from bft.ops.free_addresses import free_base_port
 
 
-def test_a_port_that_was_given_out_is_free_for_a_server_and_for_nobody_who_looks_for_a_free_one() -> None:
+def test_a_reserved_port_looks_taken_but_a_server_can_bind_it() -> None:
     port = free_base_port(1, kinds=1)
     with socket.socket() as seeker, pytest.raises(OSError, match="in use"):
         seeker.bind(("127.0.0.1", port))

@@ -31,11 +31,11 @@ def history(
     return history_of(archive)
 
 
-def test_a_replica_and_its_replacement_are_not_two_voices():
+def test_a_replica_and_its_replacement_count_as_one_vote():
     assert history((CONFIG, 3, Override(CODE, 0)), (REPLACED, 3, Override(CODE, 0))).corrections == []
 
 
-def test_the_claim_of_a_replica_that_stays_counts_in_the_next_epoch():
+def test_a_remaining_replicas_statement_still_counts_in_the_next_epoch():
     found = history((CONFIG, 0, Override(CODE, 64)), (REPLACED, 3, Override(CODE, 0)))
     assert found.corrections == [Correction(CODE, since=64, stated_at=101)]
 
@@ -45,7 +45,7 @@ def test_one_replica_cannot_postpone_the_beginning_of_an_override():
     assert found.corrections == [Correction(CODE, since=64, stated_at=101)]
 
 
-def test_one_replica_cannot_revive_an_override_that_another_has_given_up():
+def test_one_replica_cannot_revive_an_override_that_another_has_withdrawn():
     approved = Runs("a" * 40, Versions(NEWEST, 2))
     found = history((CONFIG, 0, Override(CODE, 64)), (CONFIG, 0, approved), (CONFIG, 3, Override(CODE, 0)))
     assert found.corrections == []

@@ -28,15 +28,13 @@ def run_at(seq: int, stating: int) -> Any:
     ("seq", "stating", "is_covered"),
     [(500, 0, False), (501, 0, True), (511, 2, True), (511, 1, False), (9000, 0, False)],
 )
-def test_an_override_covers_the_batches_until_it_is_stated_and_then_for_as_long_as_the_state_records_it(
-    seq, stating, is_covered
-):
+def test_an_override_applies_before_and_while_the_state_records_it(seq, stating, is_covered):
     choice = ReleaseChoice("absent:Shop", ReleaseHistory(corrections=[OVERRIDE]), None, is_trial=False)
     assert (choice.correction_for(run_at(seq, stating)) == OVERRIDE) == is_covered
 
 
 @pytest.mark.parametrize(("approved_at", "standing"), [(100, Standing.OVERRIDE), (600, Standing.CORRECTION)])
-def test_only_an_approval_after_an_override_makes_it_a_correction(tmp_path, approved_at, standing):
+def test_an_override_counts_as_a_correction_only_if_approved_afterwards(tmp_path, approved_at, standing):
     (tmp_path / f"{FIX.digest}.zip").write_bytes(FIX.as_zip())
     history = ReleaseHistory(
         approved_at={FIX.digest: approved_at}, last_approved_at={FIX.digest: approved_at}, corrections=[OVERRIDE]

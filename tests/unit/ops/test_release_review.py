@@ -62,16 +62,16 @@ def shown(command: ReleaseCommand) -> list[str]:
     return [line for line in effects(command) if not line.startswith("IRREVERSIBLE")]
 
 
-def test_the_approvers_of_a_release_are_told_that_its_version_is_irreversible():
+def test_approvers_are_warned_that_a_new_version_is_irreversible():
     assert effects(proposed(NEW))[-1].startswith(f"IRREVERSIBLE: a switch to version {NEWEST}.2 ")
 
 
-def test_a_true_proposal_is_shown_without_a_warning():
+def test_an_accurate_proposal_is_shown_without_a_warning():
     assert shown(proposed(NEW)) == ["the operation seize is new"]
 
 
 @pytest.mark.parametrize(("declaring", "version"), [(OLD, 2), (NEW, 3)], ids=["declarations", "version"])
-def test_a_false_proposal_is_shown_with_its_true_effects_and_a_warning(declaring, version):
+def test_a_misleading_proposal_is_shown_with_its_real_effects_and_a_warning(declaring, version):
     effect, warning = shown(proposed(declaring, version))
     assert effect == "the operation seize is new"
     assert warning.startswith("DO NOT APPROVE")
@@ -84,7 +84,7 @@ def test_without_the_code_the_effects_are_unknown(tmp_path):
 
 
 @pytest.mark.parametrize(("reporting", "is_believed"), [(1, False), (2, True)])
-def test_a_release_is_proposed_again_only_if_a_weak_quorum_reports_other_terms(reporting, is_believed):
+def test_reproposing_a_release_requires_a_weak_quorum_to_report_different_terms(reporting, is_believed):
     false = proposed(OLD)
     terms = {"versions": str(false.versions), "declarations_digest": false.declarations_digest.hex()}
     seen = [up(replica, release={"successors": [NEW.digest], "terms": [terms]}) for replica in range(reporting)]
@@ -92,11 +92,11 @@ def test_a_release_is_proposed_again_only_if_a_weak_quorum_reports_other_terms(r
     assert not has_other_terms(false, seen, Quorums.of(4))
 
 
-def test_the_attached_declarations_are_not_even_read():
+def test_declarations_attached_by_the_proposer_are_ignored():
     assert shown(proposed(NEW)._replace(declarations=b"[" * 9999)) == ["the operation seize is new"]
 
 
-def test_the_command_refuses_a_false_proposal_and_still_approves_a_true_one(tmp_path, monkeypatch):
+def test_the_command_rejects_a_misleading_proposal_but_approves_an_accurate_one(tmp_path, monkeypatch):
     false, true = [
         PendingCommand("west", 0, 10, CommandKind.RELEASE, proposed(each).encode(), {"west": b""})
         for each in (OLD, NEW)

@@ -129,7 +129,7 @@ def test_different_results_stop_the_rollout_at_the_first_pod(cluster):
     assert model.evicted == ["bft-0-0"]
 
 
-def test_an_answer_from_the_evicted_process_does_not_count_as_its_return(cluster):
+def test_an_answer_from_the_evicted_process_is_not_mistaken_for_a_restart(cluster):
     model = Model()
     model.with_new_image = {"uptime_s": 86_400}
     with pytest.raises(NotReady, match="its new process does not answer"):

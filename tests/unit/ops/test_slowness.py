@@ -51,13 +51,13 @@ def causes(*observations: Observation) -> set[tuple[Kind, int | None]]:
         (HEALTHY, Kind.SLOW_LINK),
     ],
 )
-def test_only_the_true_cause_of_long_round_trips_is_named(step, kind):
+def test_only_the_real_cause_of_long_round_trips_is_reported(step, kind):
     found = causes(*[after(replica, *[step] * 4, round_trip_ms=900) for replica in range(4)])
     assert {each for each, _ in found} == {kind}
 
 
 @pytest.mark.parametrize("step", [SLOW_DISK, STARVED, PAUSED, SLOW_SERVICE])
-def test_a_single_hiccup_is_not_named(step):
+def test_a_single_hiccup_is_not_reported(step):
     assert not causes(*[after(replica, step) for replica in range(4)])
 
 

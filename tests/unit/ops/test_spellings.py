@@ -58,7 +58,7 @@ def sent(declared: object, text: str) -> Any:
         (Limits, "{}", {"daily": None}),
     ],
 )
-def test_a_usual_spelling_becomes_the_canonical_one(declared, text, canonical):
+def test_common_spellings_are_converted_to_the_canonical_form(declared, text, canonical):
     assert sent(declared, text) == canonical
 
 
@@ -89,23 +89,23 @@ def test_an_ambiguous_or_inexact_spelling_is_refused_with_the_reason(declared, t
         sent(declared, text)
 
 
-def test_a_forgotten_argument_is_not_taken_for_null():
+def test_a_missing_argument_is_not_treated_as_null():
     with pytest.raises(ApplicationError):
         interface_for(int | None).encode("put", {})
 
 
-def test_null_passes_for_no_arguments():
+def test_null_is_accepted_as_an_empty_argument_list():
     signature = Signature(True, None, {"type": "object", "properties": {}, "required": []}, {})
     assert Interface(1, {"get": signature}).encode("get", None) == b'["get",{}]'
 
 
-def test_a_short_body_cannot_grow_into_any_number_of_nulls():
+def test_the_number_of_omitted_fields_filled_with_null_is_bounded():
     assert sent(list[Limits], json.dumps([{}] * (VALUES_MAX // 2 - 1)))
     with pytest.raises(ApplicationError, match="daily"):
         sent(list[Limits], json.dumps([{}] * (VALUES_MAX // 2)))
 
 
-def test_an_exponent_beyond_any_decimal_is_invalid_json():
+def test_an_exponent_too_large_for_a_decimal_is_invalid_json():
     with pytest.raises(ValueError, match="exponent"):
         parse_json(b"1e99999999999999999999")
 
@@ -116,7 +116,7 @@ SAMPLE = interface_for(Sample)
 
 
 @given(st.recursive(LEAVES, lambda each: st.lists(each) | st.dictionaries(KEYS, each), max_leaves=4))
-def test_no_json_value_causes_anything_but_a_refusal(value):
+def test_arbitrary_json_never_raises_an_unexpected_exception(value):
     for name in Sample.__struct_fields__:
         with suppress(ApplicationError):
             SAMPLE.encode("put", parse_json(json.dumps({"x": {name: value}}).encode()))

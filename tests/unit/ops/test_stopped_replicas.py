@@ -33,7 +33,7 @@ def explained(directory: Path, monkeypatch: pytest.MonkeyPatch, last: LastActivi
     ],
     ids=["killed by chance", "twice", "at two replicas", "a query that no start repeats"],
 )
-def test_no_start_is_advised_that_would_end_in_the_same_request(
+def test_no_restart_is_advised_if_the_same_request_would_crash_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: LastActivity, replicas: int, is_advised: bool
 ) -> None:
     finding = explained(tmp_path, monkeypatch, last, replicas)
@@ -42,7 +42,7 @@ def test_no_start_is_advised_that_would_end_in_the_same_request(
 
 
 @pytest.mark.parametrize(("writer", "signalled"), [(PID, [PID]), (PID - 1, [])])
-def test_only_the_process_that_is_in_the_service_is_asked_for_its_stack(
+def test_only_a_process_executing_service_code_is_asked_for_its_stack(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writer: int, signalled: list[int]
 ) -> None:
     """The signal kills a process that is still starting."""
@@ -54,7 +54,7 @@ def test_only_the_process_that_is_in_the_service_is_asked_for_its_stack(
     assert (pids, "hangs" in finding) == (signalled, bool(signalled))
 
 
-def test_a_query_that_hangs_takes_only_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hanging_query_requires_only_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launcher, "find", lambda _: launcher.ReplicaProcess(PID, 0))
     monkeypatch.setattr(stopped_replicas, "_hanging_at", lambda *_: "shop.py:1")
     assert "; queries are not replayed at startup" in explained(tmp_path, monkeypatch, LastActivity(QUERY, False, PID))

@@ -60,14 +60,14 @@ def installed() -> Release:
     return release
 
 
-def test_new_rules_take_effect_only_with_a_new_version():
+def test_new_time_zone_rules_take_effect_only_with_a_new_version():
     assert (closing_hour(1), closing_hour(2)) == (1, 1)
     assert "pass --since" in bft(*ADD, code=ExitCode.CONFIGURATION)
     bft(*ADD, "--since", "2")
     assert (closing_hour(1), closing_hour(2)) == (1, 0)
 
 
-def test_a_successor_may_add_rules_only_to_later_versions():
+def test_a_new_release_may_add_zone_rules_only_to_later_versions():
     in_force = installed()
     bft(*ADD, "--since", "2")
     assert changed_rules(in_force, installed(), 1) == []
@@ -75,17 +75,17 @@ def test_a_successor_may_add_rules_only_to_later_versions():
 
 
 @pytest.mark.parametrize("name", ["Coast", "Nowhere", "../since-1/Coast/Port"])
-def test_only_a_zone_can_be_added(name):
+def test_adding_an_unknown_time_zone_is_rejected(name):
     assert "has no time zone" in bft("release", SERVICE, "--time-zone", name, code=ExitCode.CONFIGURATION)
 
 
-def test_a_single_module_is_told_to_become_a_package(package):
+def test_adding_a_time_zone_requires_the_service_to_be_a_package(package):
     shutil.rmtree(package)
     package.with_suffix(".py").write_text(SOURCE)
     assert "offers/__init__.py" in bft(*ADD, "--from", package.parent, code=ExitCode.CONFIGURATION)
 
 
-def test_the_check_accepts_a_zone_of_the_release_and_names_one_of_the_machine(package, monkeypatch):
+def test_the_check_accepts_bundled_time_zones_and_reports_system_ones(package, monkeypatch):
     monkeypatch.setattr(determinism, "CONDITIONS", determinism.CONDITIONS[:1])
     monkeypatch.setenv("PYTHONTZPATH", str(EDITIONS / "since-2"))
     with loaded(SERVICE) as code:
@@ -105,11 +105,11 @@ def test_the_check_accepts_a_zone_of_the_release_and_names_one_of_the_machine(pa
         (b"from dateutil import tz; tz.gettz('Asia/Tokyo')", "Asia/Tokyo"),
     ],
 )
-def test_a_zone_of_the_machine_is_named_before_any_call(source, named):
+def test_a_system_time_zone_is_reported_before_any_call(source, named):
     (warning,) = dependency_warnings(Release.of_files("offers", {b"": source}))
     assert named in warning
 
 
-def test_utc_and_the_releases_own_files_cause_no_warning():
+def test_utc_and_bundled_time_zones_cause_no_warning():
     source = f"{SOURCE}ZoneInfo('UTC'); ZoneInfo.from_file(file)"
     assert dependency_warnings(Release.of_files("offers", {b"": source.encode()})) == []

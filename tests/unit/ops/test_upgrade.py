@@ -40,7 +40,7 @@ def observed(*statuses: dict[str, Any] | None, convicted: tuple[int, ...] = ()) 
         ((OLD, OLD, OLD, new()), None),
     ],
 )
-def test_it_takes_the_next_step_that_the_replicas_know(statuses: Any, wanted: str | None) -> None:
+def test_an_upgrade_chooses_the_next_version_that_the_replicas_support(statuses: Any, wanted: str | None) -> None:
     found = next_versions(observed(*statuses), FOUR)
     assert (None if found is None else str(found)) == wanted
 
@@ -53,12 +53,12 @@ def test_it_takes_the_next_step_that_the_replicas_know(statuses: Any, wanted: st
         ((new(), new(), None, None), "2 of 4 replicas answer"),
     ],
 )
-def test_until_they_know_it_nothing_is_ordered(statuses: Any, reason: str) -> None:
+def test_an_upgrade_waits_until_the_replicas_support_the_next_version(statuses: Any, reason: str) -> None:
     with pytest.raises(NotYet, match=reason):
         next_versions(observed(*statuses), FOUR)
 
 
-def test_a_replica_that_is_faulty_or_given_up_is_not_waited_for() -> None:
+def test_an_upgrade_does_not_wait_for_a_faulty_or_excluded_replica() -> None:
     statuses = (new(), new(), new(), OLD)
     assert next_versions(observed(*statuses, convicted=(3,)), FOUR) == Versions(2, 2)
     assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(2, 2)
@@ -84,19 +84,19 @@ def test_an_upgrade_names_the_code_that_the_replicas_run(status: Any, wanted: Up
     assert next_upgrade(observed(*[status] * 4), FOUR) == wanted
 
 
-def test_a_replica_with_other_code_holds_up_an_upgrade_unless_it_is_excused() -> None:
+def test_a_replica_with_different_code_blocks_an_upgrade_unless_excluded() -> None:
     observations = observed(running("c"), *[running("b")] * 3)
     with pytest.raises(NotYet, match="different code"):
         next_upgrade(observations, FOUR)
     assert next_upgrade(observations, FOUR, without=[0]) == UpgradeCommand(Versions(1, 1), "b" * 40)
 
 
-def test_no_code_is_proposed_that_less_than_a_quorum_runs() -> None:
+def test_code_is_proposed_only_if_a_quorum_runs_it() -> None:
     with pytest.raises(NotYet, match="different code"):
         next_upgrade(observed(*map(running, "bbcc")), FOUR, without=[2, 3])
 
 
-def test_an_upgrade_that_comes_before_the_restart_names_the_replicas_with_the_older_bft() -> None:
+def test_a_premature_upgrade_reports_the_replicas_still_running_the_older_bft() -> None:
     newest = new(known=f"{NEWEST}.1")
     advice = older_bft_advice(Path("prod"), observed(OLD, newest, OLD, None), FOUR)
     assert "running at replica 0, 2; " in advice
@@ -104,12 +104,12 @@ def test_an_upgrade_that_comes_before_the_restart_names_the_replicas_with_the_ol
     assert older_bft_advice(Path("prod"), observed(*[newest] * 4), FOUR) == ""
 
 
-def test_a_replica_that_claims_an_older_bft_does_not_make_a_finished_upgrade_fail() -> None:
+def test_one_replica_claiming_an_older_bft_cannot_fail_a_finished_upgrade() -> None:
     upgraded = new(f"{NEWEST}.1", f"{NEWEST}.1")
     assert older_bft_advice(Path("prod"), observed(OLD, *[upgraded] * 3), FOUR) == ""
 
 
-def test_replicas_of_0_1_are_sent_to_0_2_first_but_not_on_one_replicas_word() -> None:
+def test_advising_an_intermediate_upgrade_requires_more_than_one_0_1_replica() -> None:
     oldest = OLD | {"version": "0.1.0"}
     assert "to 0.2 first" in older_bft_advice(Path("prod"), observed(oldest, oldest, OLD, OLD), FOUR)
     assert "to 0.2 first" not in older_bft_advice(Path("prod"), observed(oldest, OLD, OLD, OLD), FOUR)

@@ -22,7 +22,7 @@ FOUR = ("east", "north", "south", "west")
 SEQUENCE = 128
 
 
-class World:
+class ClusterWithKeys:
     """A cluster's files and all of its private keys; `settings` are passed to `make_cluster`."""
 
     def __init__(self, directory: Path, n: int = 4, **settings: Any) -> None:

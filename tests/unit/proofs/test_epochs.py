@@ -9,12 +9,12 @@ from bft.errors import InvalidMessage, VerificationFailed
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs
-from tests.unit.proofs.epochs import FOUR, SEQUENCE, World
+from tests.unit.proofs.epochs import FOUR, SEQUENCE, ClusterWithKeys
 
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory):
-    return World(tmp_path_factory.mktemp("cluster"), members=FOUR, threshold=3)
+    return ClusterWithKeys(tmp_path_factory.mktemp("cluster"), members=FOUR, threshold=3)
 
 
 @pytest.fixture
@@ -23,11 +23,11 @@ def change(world):
     return MemberChange(3, card=world.card(world.config.members[3], world.newcomer("west")))
 
 
-def follow(world: World, proposal: PendingCommand, **options: int) -> Epochs:
+def follow(world: ClusterWithKeys, proposal: PendingCommand, **options: int) -> Epochs:
     return Epochs((world.config,)).extended((world.proof(world.config, proposal.signed_record(), **options),))
 
 
-def test_the_proofs_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
+def test_following_the_epoch_change_proofs_yields_the_current_replicas(world, tmp_path):
     """Four replicas become seven and four again, and one replica moves to another machine."""
     epochs, west = Epochs((world.config,)), world.config.members[3]
     offers = [CardReplica.of(world.config.replicas[3]), *[world.newcomer("west") for _ in range(3)]]
@@ -45,30 +45,30 @@ def test_the_proofs_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
     assert Epochs.load(world.config, tmp_path / "known") == epochs
 
 
-def test_the_approvals_of_all_members_are_not_enough_without_a_quorum_of_replicas(world, change):
+def test_an_epoch_change_proof_requires_a_quorum_of_replica_signatures(world, change):
     with pytest.raises(VerificationFailed, match="expected between 3"):
         follow(world, world.proposal(world.config, change, world.config.members), signers=2)
 
 
-def test_the_keys_of_all_replicas_are_not_enough_without_the_threshold_of_members(world, change):
+def test_an_epoch_change_proof_requires_the_threshold_of_member_approvals(world, change):
     """An attacker with the old keys of replicas that were replaced long ago cannot forge a next epoch."""
     with pytest.raises(VerificationFailed, match="2 members approved the change, expected at least 3"):
         follow(world, world.proposal(world.config, change, world.config.members[:2]), signers=4)
 
 
-def test_a_change_cannot_lower_the_threshold_for_itself(world):
+def test_lowering_the_threshold_requires_the_old_number_of_approvals(world):
     with pytest.raises(VerificationFailed, match="1 members approved the change, expected at least 3"):
         follow(world, world.proposal(world.config, MemberChange(1), world.config.members[:1]))
 
 
-def test_no_member_approves_twice_or_for_another_member(world, change):
+def test_a_member_cannot_approve_twice_or_on_behalf_of_another(world, change):
     proposal = world.proposal(world.config, change, world.config.members[:2])
     proposal.approvals |= dict.fromkeys(("south", "nobody", "East"), proposal.approvals["east"])
     with pytest.raises(VerificationFailed, match="2 members approved"):
         follow(world, proposal)
 
 
-def test_an_approval_counts_for_one_cluster_one_epoch_one_change_and_one_purpose(world, change):
+def test_an_approval_is_bound_to_its_cluster_epoch_change_and_purpose(world, change):
     config = world.config
     assert follow(world, world.proposal(config, change)).current.epoch == 1
     of_policy = world.proposal(config, change, kind=CommandKind.POLICY)
@@ -85,7 +85,7 @@ def test_an_approval_counts_for_one_cluster_one_epoch_one_change_and_one_purpose
         Epochs((config,)).extended((world.proof(config, b""),))
 
 
-def test_an_administrators_key_counts_only_in_the_epochs_that_name_the_key(world):
+def test_an_administrator_key_is_valid_only_in_epochs_that_list_it(world):
     east, north, south, _ = world.config.members
     rotated = replace(south, administrator=world.new_key().public.raw)
     change = MemberChange(3, card=world.card(rotated, CardReplica.of(world.config.replicas[2])))
@@ -98,13 +98,13 @@ def test_an_administrators_key_counts_only_in_the_epochs_that_name_the_key(world
     assert world.after(epochs, MemberChange(4)).current.threshold == 4
 
 
-def test_an_epoch_ends_at_one_checkpoint_only(world, change):
+def test_an_epoch_change_proof_must_use_the_final_checkpoint(world, change):
     """An earlier or later checkpoint also contains the approved change, but not the epoch's final state."""
     with pytest.raises(VerificationFailed, match="does not end at checkpoint 128"):
         follow(world, world.proposal(world.config, change), ends_at=2 * SEQUENCE)
 
 
-def test_garbage_leads_nowhere(world):
+def test_malformed_epoch_change_proofs_are_rejected(world):
     for garbage in (b"", b"\x90", b"\x91\xc4\x01x", bytes(1000)):
         with pytest.raises(InvalidMessage):
             Epochs((world.config,)).follow(garbage)

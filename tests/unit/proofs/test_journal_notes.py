@@ -32,34 +32,34 @@ def note(size, *signers, cluster="c"):
 
 
 @pytest.mark.parametrize(("size", "signers", "epoch"), [(128, (0, 3), 0), (256, (0, 1), 0), (256, (4, 5), 1)])
-def test_two_replicas_of_four_prove_a_checkpoint_of_their_epoch(size, signers, epoch):
+def test_two_of_four_replica_signatures_prove_a_journal_checkpoint(size, signers, epoch):
     proven = verify_checkpoint(note(size, *signers), EPOCHS)
     assert (proven.size, proven.config.epoch, proven.note) == (size, epoch, note(size, *signers))
 
 
 @pytest.mark.parametrize(("size", "signers"), [(128, (0,)), (128, (0, 0)), (128, (4, 5)), (384, (0, 1)), (256, (0, 4))])
-def test_lines_count_once_and_only_within_one_epoch(size, signers):
+def test_signatures_must_come_from_distinct_replicas_of_the_right_epoch(size, signers):
     with pytest.raises(VerificationFailed, match="expected at least 2"):
         verify_checkpoint(note(size, *signers), EPOCHS)
 
 
-def test_a_forged_line_spoils_the_note():
+def test_one_forged_signature_invalidates_the_journal_checkpoint():
     forged = note(256, 2).rpartition(b"\n\n")[2]
     with pytest.raises(VerificationFailed, match="replica 2 did not sign"):
         verify_checkpoint(note(128, 0, 1) + forged, EPOCHS)
 
 
-def test_the_line_of_a_witness_is_passed_over():
+def test_a_witness_signature_is_ignored():
     assert verify_checkpoint(note(128, 0, 1) + "— witness AAAAAAAA\n".encode(), EPOCHS).note == note(128, 0, 1)
 
 
-def test_the_same_keys_sign_nothing_for_another_cluster():
+def test_a_checkpoint_is_invalid_for_another_cluster_with_the_same_keys():
     with pytest.raises(VerificationFailed, match="not to bft/d"):
         verify_checkpoint(note(128, 0, 1), Epochs((replace(EPOCHS.configs[0], cluster="d"),)))
 
 
 @given(st.data())
-def test_no_change_of_a_note_proves_anything_else(data):
+def test_a_modified_checkpoint_note_is_rejected_or_verifies_as_the_original(data):
     sound = note(128, 0, 1)
     at = data.draw(st.integers(0, len(sound)))
     changed = sound[:at] + data.draw(st.binary(max_size=3)) + sound[at + data.draw(st.integers(0, 3)) :]

@@ -25,7 +25,7 @@ def signed(history: History, size: int) -> ProvenRoot:
 
 
 @pytest.mark.parametrize("slander", ["two sizes", "one root", "a false step", "one signer"])
-def test_correct_replicas_cannot_be_accused_of_two_histories(history, tmp_path, slander):
+def test_correct_replicas_cannot_be_accused_of_forking_the_journal(history, tmp_path, slander):
     early, late = signed(history, 32), signed(history, 64)
     lie = History(history.world, 32, value=lambda _: b"stolen").note(32, signers=[0])
     second = {
@@ -41,7 +41,7 @@ def test_correct_replicas_cannot_be_accused_of_two_histories(history, tmp_path, 
 
 
 @pytest.mark.parametrize("field", ["record", "batch", "outcomes", "events"])
-def test_each_hash_of_an_entry_must_fit_the_record(history, field):
+def test_every_hash_in_an_entry_must_match_its_record(history, field):
     entry = JournalEntry.decode(history.leaves[0])
     assert verify_batch(entry, history.records[0], history.epochs).events[0].topic == b"topic"
     with pytest.raises(VerificationFailed, match=field):
@@ -49,6 +49,6 @@ def test_each_hash_of_an_entry_must_fit_the_record(history, field):
 
 
 @pytest.mark.parametrize("field", ["seq", "epoch"])
-def test_an_entry_must_name_its_own_place(history, field):
+def test_an_entry_must_have_the_expected_sequence_number_and_epoch(history, field):
     with pytest.raises(VerificationFailed, match="batch 1 in epoch 0 claims"):
         validate_entry(changed(JournalEntry.decode(history.leaves[0]), field, 7), 1, history.epochs)

@@ -41,7 +41,7 @@ def refused(receipt: Receipt, cluster: ClusterConfig = CLUSTER) -> str:
 # --- valid receipts
 
 
-def test_a_receipt_tells_client_operation_result_place_and_signers():
+def test_a_receipt_proves_the_client_operation_result_sequence_number_and_signers():
     proven = receipt_of().verify(CLUSTER)
     assert (proven.cluster, proven.epoch, proven.client, proven.session) == ("test", 0, KEY.public.raw, SESSION)
     assert (proven.operation, proven.result, proven.seq) == (b"operation", Ok(b"result of operation"), 5)
@@ -50,14 +50,14 @@ def test_a_receipt_tells_client_operation_result_place_and_signers():
         assert part in str(proven)
 
 
-def test_a_receipt_tells_a_query_from_a_call():
+def test_a_receipt_distinguishes_a_query_from_a_call():
     asked = Request(KEY.public.raw, 7, 1, 0, RequestKind.QUERY, (b"total",))
     proven = receipt_of(KeySigner(KEY, CLUSTER.domain).sign(asked)).verify(CLUSTER)
     assert (proven.is_query, receipt_of().verify(CLUSTER).is_query) == (True, False)
     assert "query b'total'" in str(proven)
 
 
-def test_a_receipt_of_a_refused_operation_tells_the_error():
+def test_a_receipt_for_a_refused_operation_contains_the_error():
     receipt = receipt_of(results=(encode_error("bad_key", "too long"),))
     assert receipt.verify(CLUSTER).result == NotOk("bad_key", "too long")
 
@@ -69,7 +69,7 @@ def test_each_operation_of_a_bundle_has_a_receipt_of_its_own():
     assert [p.result for p in proven] == [Ok(b"result of a"), Ok(b"result of b"), Ok(b"result of c")]
 
 
-def test_more_signers_than_needed_are_welcome():
+def test_a_receipt_with_extra_signers_is_accepted():
     receipt, more = receipt_of(replicas=(0, 2)), receipt_of(replicas=(1, 3))
     every = (receipt.vouchers[0], more.vouchers[0], receipt.vouchers[1], more.vouchers[1])
     assert replace(receipt, vouchers=every).verify(CLUSTER).signers == (0, 1, 2, 3)
@@ -86,12 +86,12 @@ def test_f_plus_one_signers_are_enough_and_f_are_not(n):
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 6, 7, 8, 9, 13, 16, 17])
-def test_the_path_holds_wherever_in_the_batch_the_request_was(count):
+def test_a_receipt_verifies_for_every_position_in_the_batch(count):
     for place in range(count):
         assert receipt_of(others=count - 1, place=place).verify(CLUSTER).seq == 5
 
 
-def test_each_replica_may_have_executed_it_in_another_batch_of_replies():
+def test_a_receipt_can_combine_replies_with_different_merkle_roots():
     # A reply that is sent again has a separate root.
     request = signed_request(b"operation")
     outcome = outcome_of(request)
@@ -104,7 +104,7 @@ def test_each_replica_may_have_executed_it_in_another_batch_of_replies():
 # --- invalid receipts
 
 
-def test_a_receipt_of_another_cluster_or_epoch_is_refused():
+def test_a_receipt_from_another_cluster_or_epoch_is_rejected():
     receipt = receipt_of()
     assert "'test' in epoch 0, but the known cluster is 'other'" in refused(
         receipt, cluster_of(Parameters(n=4), "other")
@@ -112,7 +112,7 @@ def test_a_receipt_of_another_cluster_or_epoch_is_refused():
     assert "known cluster is 'test' in epoch 1" in refused(receipt, cluster_of(Parameters(n=4), epoch=1))
 
 
-def test_a_cluster_that_merely_has_the_same_name_does_not_vouch():
+def test_a_matching_cluster_name_is_not_enough_to_verify_a_receipt():
     stranger = cluster_of(Parameters(n=7))
     swapped = replace(CLUSTER, replicas=stranger.replicas[3:])
     assert "did not sign" in refused(receipt_of(), swapped)
@@ -131,13 +131,13 @@ def test_one_replica_does_not_count_twice():
     assert refused(replace(receipt, vouchers=(first, again))) == "a replica is counted twice"
 
 
-def test_a_badly_signed_voucher_spoils_a_receipt_even_if_enough_remain():
+def test_one_bad_signature_invalidates_a_receipt_despite_enough_valid_ones():
     receipt = receipt_of(replicas=(0, 2))
     forged = replace(receipt_of(replicas=(1, 3)).vouchers[1], signature=bytes(64))
     assert "replica 3 did not sign" in refused(replace(receipt, vouchers=(*receipt.vouchers, forged)))
 
 
-def test_another_operation_is_refused_also_if_the_client_signed_it():
+def test_a_substituted_operation_is_rejected_even_if_the_client_signed_it():
     receipt, other = receipt_of(), signed_request(b"another")
     assert "not signed by client" in refused(replace(receipt, request=other.payload))
     assert "signed no batch with this request" in refused(
@@ -145,18 +145,18 @@ def test_another_operation_is_refused_also_if_the_client_signed_it():
     )
 
 
-def test_another_result_or_sequence_number_is_refused():
+def test_an_altered_result_or_sequence_number_is_rejected():
     receipt = receipt_of()
     assert "signed no batch" in refused(replace(receipt, results=(encode_ok(b"lie"),)))
     assert "signed no batch" in refused(replace(receipt, seq=6))
 
 
-def test_another_name_or_time_is_refused():
+def test_an_altered_client_name_or_time_is_rejected():
     assert "signed no batch" in refused(replace(receipt_of(), name="south/alice"))
     assert "signed no batch" in refused(replace(receipt_of(), time_ns=TIME_NS + 1))
 
 
-def test_a_path_to_another_root_is_refused():
+def test_an_altered_merkle_path_is_rejected():
     receipt, other = receipt_of(others=2), receipt_of(others=3)
     first, second = receipt.vouchers
     for path in (other.vouchers[0].path, b"", first.path[:32], first.path + bytes(32)):
@@ -165,25 +165,25 @@ def test_a_path_to_another_root_is_refused():
         assert "signed no batch" in refused(replace(receipt, vouchers=(replace(first, sides=sides), second)))
 
 
-def test_an_operation_that_the_request_does_not_have_is_refused():
+def test_an_out_of_range_operation_index_is_rejected():
     assert "no operation 1" in refused(replace(receipt_of(), position=1))
     assert "no operation" in refused(replace(receipt_of(), position=2**64 - 1))
 
 
-def test_an_operation_that_was_left_over_is_refused():
+def test_a_receipt_for_an_unexecuted_operation_is_rejected():
     bundle = signed_request(b"a", b"b")
     receipt = receipt_of(bundle, results=(encode_ok(b"large"),))
     assert receipt.verify(CLUSTER).operation == b"a"
     assert "was not executed" in refused(replace(receipt, position=1))
 
 
-def test_a_registration_is_no_operation():
+def test_a_receipt_for_a_session_registration_is_rejected():
     register = Request(KEY.public.raw, 0, 1, 0, RequestKind.REGISTER, (b"certificate",))
     receipt = receipt_of(KeySigner(KEY, CLUSTER.domain).sign(register), results=(bytes(8),))
     assert "of kind REGISTER" in refused(receipt)
 
 
-def test_what_is_no_statement_is_refused():
+def test_a_receipt_containing_a_malformed_statement_is_rejected():
     receipt = receipt_of()
     assert "not a Request" in refused(replace(receipt, request=b"\xff"))
     first, second = receipt.vouchers
@@ -205,7 +205,7 @@ def mended(content: bytes) -> bytes:
     return pack(("bft-receipt", FORMAT_VERSION, content, tagged(b"bft-receipt-v1", content)))
 
 
-def test_a_file_gives_the_receipt_back_and_has_one_form(tmp_path):
+def test_a_receipt_round_trips_through_a_file(tmp_path):
     receipt = receipt_of()
     receipt.save(tmp_path / "x.receipt")
     assert Receipt.load(tmp_path / "x.receipt") == receipt
@@ -213,11 +213,11 @@ def test_a_file_gives_the_receipt_back_and_has_one_form(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["x.receipt"]
 
 
-def test_a_lone_operation_is_proven_by_less_than_a_kilobyte():
+def test_a_receipt_for_a_single_operation_is_under_one_kilobyte():
     assert len(receipt_of(others=255).encode()) < 1024
 
 
-def test_saving_replaces_an_older_receipt_and_leaves_nothing_behind_where_it_cannot(tmp_path):
+def test_saving_overwrites_an_old_receipt_and_cleans_up_on_failure(tmp_path):
     (tmp_path / "x").write_bytes(b"older")
     receipt_of().save(tmp_path / "x")
     assert Receipt.load(tmp_path / "x") == receipt_of()
@@ -227,7 +227,7 @@ def test_saving_replaces_an_older_receipt_and_leaves_nothing_behind_where_it_can
     assert sorted(path.name for path in tmp_path.iterdir()) == ["d", "x"]
 
 
-def test_a_saved_receipt_is_on_disk_under_its_name(tmp_path, monkeypatch):
+def test_saving_a_receipt_syncs_its_directory(tmp_path, monkeypatch):
     """Syncing only the file does not persist its name: a power cut could leave the old receipt, or none."""
     names_when_synced = []
     sync = os.fsync
@@ -254,18 +254,18 @@ def flipped(data: bytes) -> list[bytes]:
     return [data[:at] + bytes([data[at] ^ flip]) + data[at + 1 :] for at in range(len(data)) for flip in FLIPS]
 
 
-def test_no_file_with_one_byte_changed_is_accepted(real):
+def test_changing_any_byte_invalidates_a_receipt_file(real):
     assert verifies(real)
     assert not any(verifies(changed) for changed in flipped(real))
 
 
-def test_no_byte_can_be_changed_by_a_forger_who_mends_the_checksum(real):
+def test_a_changed_byte_is_detected_even_with_a_recomputed_checksum(real):
     content = msgpack.unpackb(real)[2]
     assert mended(content) == real
     assert not any(verifies(mended(changed)) for changed in flipped(content))
 
 
-def test_in_a_bundle_a_forger_can_only_point_at_another_operation_that_really_happened():
+def test_tampering_with_a_bundle_receipt_can_only_select_another_executed_operation():
     receipt = receipt_of(signed_request(b"a", b"b"), position=0)
     content = msgpack.unpackb(receipt.encode())[2]
     accepted = [Receipt.decode(mended(c)) for c in flipped(content) if verifies(mended(c))]
@@ -273,13 +273,13 @@ def test_in_a_bundle_a_forger_can_only_point_at_another_operation_that_really_ha
     assert accepted[0].verify(CLUSTER).result == Ok(b"result of b")
 
 
-def test_no_file_that_was_cut_or_prolonged_is_accepted(real):
+def test_a_truncated_or_extended_receipt_file_is_rejected(real):
     assert not any(verifies(real[:length]) for length in range(len(real)))
     assert not any(verifies(real + bytes([byte])) for byte in range(256))
 
 
 @given(st.binary(max_size=200))
-def test_whatever_the_bytes_are_they_are_refused_with_a_reason(data):
+def test_random_bytes_raise_a_verification_error(data):
     for hostile in (data, mended(data)):
         with pytest.raises(VerificationFailed):
             Receipt.decode(hostile)
@@ -292,7 +292,7 @@ _values = st.recursive(_plain, lambda inner: st.lists(inner, max_size=9), max_le
 
 
 @given(st.lists(_values, min_size=11, max_size=11), st.lists(_values, max_size=4), st.lists(_values, max_size=4))
-def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers):
+def test_arbitrary_field_values_raise_a_verification_error(fields, results, vouchers):
     fields[0] = "test"
     fields[9], fields[10] = msgpack.packb(results), msgpack.packb([msgpack.packb(voucher) for voucher in vouchers])
     for hostile in (msgpack.packb(fields), msgpack.packb([fields, fields, fields, fields])):
@@ -301,14 +301,14 @@ def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers)
                 Receipt.decode(data).verify(CLUSTER)
 
 
-def test_a_file_of_another_format_version_says_so():
+def test_a_newer_file_format_version_is_reported():
     content = msgpack.unpackb(receipt_of().encode())[2]
     newer = pack(("bft-receipt", 4, content, tagged(b"bft-receipt-v1", content)))
     with pytest.raises(VerificationFailed, match=r"version 4.* 3.*newer"):
         Receipt.decode(newer)
 
 
-def test_an_endless_file_is_refused_unread():
+def test_an_endless_file_is_rejected_as_too_large():
     with pytest.raises(VerificationFailed, match=f"larger than {FILE_BYTES_MAX} bytes"):
         Receipt.load("/dev/zero")
 
@@ -327,7 +327,7 @@ BOMBS: dict[str, Callable[[int], bytes]] = {
 
 
 @pytest.mark.parametrize("bomb", BOMBS)
-def test_a_hostile_file_does_not_make_its_reader_use_much_more_memory_than_it_has(bomb):
+def test_decoding_a_hostile_file_uses_bounded_memory(bomb):
     data = BOMBS[bomb](1 << 20)
     tracemalloc.start()
     try:
@@ -342,7 +342,7 @@ def test_a_hostile_file_does_not_make_its_reader_use_much_more_memory_than_it_ha
 # --- building a receipt
 
 
-def test_badly_signed_replies_are_passed_over():
+def test_replies_with_invalid_signatures_are_skipped():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     replies = [signed_reply(outcome, replica) for replica in range(4)]
@@ -351,14 +351,14 @@ def test_badly_signed_replies_are_passed_over():
     assert made.verify(CLUSTER).signers == (1, 2)
 
 
-def test_a_reply_whose_path_leads_elsewhere_is_passed_over():
+def test_a_reply_with_a_mismatched_merkle_path_is_skipped():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     good, other = signed_reply(outcome, 0), signed_reply(structs.replace(outcome, seq=6), 1)
     assert make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(good, other)) is None
 
 
-def test_without_f_plus_one_good_replies_there_is_no_receipt():
+def test_a_receipt_requires_f_plus_one_valid_replies():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     good = signed_reply(outcome, 0)
@@ -367,7 +367,7 @@ def test_without_f_plus_one_good_replies_there_is_no_receipt():
     assert make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(good, good)) is None
 
 
-def test_a_reply_with_a_path_of_any_length_makes_no_trouble():
+def test_an_overlong_merkle_path_is_rejected_without_an_exception():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     long = structs.replace(signed_reply(outcome, 0), path=bytes(64 * 32), index=2**64 - 2, count=2**64 - 1)

@@ -7,7 +7,7 @@ from bft.protocol.messages import Batch, Outcome, ReplyStatus, RequestKind
 from tests.unit.proofs.vectors import PUT, STORED, Consortium
 
 
-def test_only_calls_and_queries_that_executed_here_under_the_name_count(tmp_path):
+def test_only_executed_calls_and_queries_from_the_given_client_are_selected(tmp_path):
     def outcome(name: str, status: ReplyStatus = ReplyStatus.EXECUTED) -> Outcome:
         return Outcome(
             client=b"",

@@ -18,7 +18,7 @@ def example() -> bytes:
     return bytes.fromhex("".join(line.split("#")[0] for line in block.splitlines()))
 
 
-def test_the_example_is_the_file_that_is_written():
+def test_the_documented_example_matches_the_actual_receipt_encoding():
     put = signed_request(kv.encode_put(b"greeting", b"hello"))
     assert example() == receipt_of(put, results=(encode_ok(b"\xce\x00\x05\x00\x00"),), others=1).encode()
 
@@ -29,5 +29,5 @@ def test_the_example_verifies():
     assert kv.decode_put(proven.result.value) == 327_680
 
 
-def test_the_greatest_size_is_the_one_documented():
+def test_the_documented_maximum_file_size_matches_the_code():
     assert f"at most {FILE_BYTES_MAX >> 20} MiB" in DOCUMENT

@@ -39,7 +39,7 @@ def odd_calls() -> Iterator[tuple[bytes, bytes]]:
 
 
 @pytest.mark.needs("node")
-def test_both_verifiers_accept_and_show_a_receipt_of_any_operation_and_result(tmp_path):
+def test_both_verifiers_accept_and_display_receipts_with_arbitrary_operations_and_results(tmp_path):
     world = Consortium(tmp_path)
     vectors = [world.true(world.receipt(0, world.request(call), results=(result,))) for call, result in odd_calls()]
     for at, (vector, of_page) in enumerate(zip(vectors, by_page(vectors), strict=True)):

@@ -22,7 +22,7 @@ REFERRING = StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_
 @pytest.mark.parametrize(
     ("key", "value"), [(b"k7", b"value 7"), (b"k39", b"value 39"), (b"nothing", None), (b"", None)]
 )
-def test_what_is_stored_and_what_is_not_can_be_proven(key, value):
+def test_both_presence_and_absence_of_a_key_can_be_proven(key, value):
     proven = StateProof.decode(proof_of(key, 3, 0, 2).encode()).verify(CLUSTER)
     assert proven == ProvenState(
         cluster="test",
@@ -38,7 +38,7 @@ def test_what_is_stored_and_what_is_not_can_be_proven(key, value):
     )
 
 
-def test_a_saved_proof_is_a_small_file_that_tells_itself_from_a_receipt(tmp_path):
+def test_a_saved_proof_is_small_and_distinguishable_from_a_receipt(tmp_path):
     path = tmp_path / "k7.proof"
     PROOF.save(path)
     assert path.stat().st_size < 4000
@@ -57,7 +57,7 @@ def test_a_proof_with_one_byte_changed_is_refused(data):
 
 
 @given(cut=st.integers(0, len(PROOF.encode()) - 1))
-def test_a_proof_cut_short_is_refused(cut):
+def test_a_truncated_proof_is_rejected(cut):
     with pytest.raises(VerificationFailed):
         StateProof.decode(PROOF.encode()[:cut])
 
@@ -75,7 +75,7 @@ def test_a_replica_does_not_count_twice():
         replace(PROOF, checkpoints=(first, second, second)).verify(CLUSTER)
 
 
-def test_checkpoints_of_different_states_are_no_certificate():
+def test_checkpoints_for_different_states_do_not_form_a_certificate():
     other = certificate(2, state=snapshot_of({})).checkpoints[0]
     mixed = (*PROOF.checkpoints[:2], (other.payload, other.signature))
     with pytest.raises(VerificationFailed, match="different checkpoints"):
@@ -90,26 +90,26 @@ def test_a_forged_signature_is_refused():
 
 
 @pytest.mark.parametrize("wrong", [cluster_of(Parameters(n=4), "other"), cluster_of(Parameters(n=4), epoch=1)])
-def test_another_cluster_or_epoch_is_refused(wrong):
+def test_a_proof_from_another_cluster_or_epoch_is_rejected(wrong):
     with pytest.raises(VerificationFailed, match="but the known cluster is"):
         PROOF.verify(wrong)
     with pytest.raises(VerificationFailed, match="did not sign"):  # even if the proof is relabelled
         replace(PROOF, provenance=Provenance(wrong.cluster, wrong.epoch)).verify(wrong)
 
 
-def test_a_proof_of_one_key_is_none_of_another():
+def test_a_proof_for_one_key_is_invalid_for_another_key():
     for key in (b"k8", b"nothing"):
         with pytest.raises(VerificationFailed, match="do not lead"):
             replace(PROOF, key=key).verify(CLUSTER)
 
 
-def test_absence_is_not_proven_by_leaving_nodes_out():
+def test_omitting_nodes_does_not_prove_that_a_key_is_absent():
     for kept in range(len(PROOF.nodes)):
         with pytest.raises(VerificationFailed, match="do not lead"):
             replace(PROOF, nodes=PROOF.nodes[:kept]).verify(CLUSTER)
 
 
-def test_the_time_has_to_be_that_of_the_certified_state():
+def test_the_timestamp_must_come_from_the_certified_state():
     """Otherwise a replica could pass off an old value as today's."""
     later = snapshot_of(CONTENT | {CLOCK: (2 * TIME_NS).to_bytes(8, "big")})
     with pytest.raises(VerificationFailed, match="do not lead"):
@@ -124,13 +124,13 @@ def test_a_proof_shows_the_record_that_the_value_refers_to():
     assert (proven.value, proven.referred) == (b"value 7", (b"k30", b"value 30"))
 
 
-def test_the_referred_record_has_to_be_that_of_the_certified_state():
+def test_the_referenced_record_must_come_from_the_certified_state():
     other = snapshot_of(CONTENT | {application_key(b"k30"): b"forged"})
     for nodes in (other.prove(application_key(b"k30")), ()):
         with pytest.raises(VerificationFailed, match="do not lead"):
             replace(REFERRING, referred_nodes=nodes).verify(CLUSTER)
 
 
-def test_a_referred_record_has_to_exist():
+def test_the_referenced_record_must_exist():
     with pytest.raises(VerificationFailed, match="does not contain the referred record"):
         StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_: b"nothing").verify(CLUSTER)

@@ -45,20 +45,20 @@ def read_nothing(machine: Machine, name: str, count: int) -> list[Pipe]:
 # --- unfinished frames
 
 
-def test_a_tenant_whose_unfinished_frames_fill_its_account_is_read_no_more(machine):
+def test_reading_stops_when_partial_frames_fill_the_buffer_quota_of_a_tenant(machine):
     pipes = begin_frames(machine, "mallory", 20)
     assert sum(not pipe.pieces for pipe in pipes) == TENANT_MAX[INCOMING] // MIB
     assert machine.account("mallory").used[INCOMING] == TENANT_MAX[INCOMING]
 
 
-def test_a_frame_that_has_begun_finishes_although_the_account_is_full(machine):
+def test_a_partial_frame_can_finish_even_when_the_quota_is_full(machine):
     first, *_ = begin_frames(machine, "ada", 20)
     first.say(SMALL)
     machine.run()
     assert first.nonces == [7]
 
 
-def test_a_frame_that_finishes_makes_room_for_the_next(machine):
+def test_a_completed_frame_makes_room_for_the_next(machine):
     pipes = begin_frames(machine, "ada", 9)
     assert pipes[-1].pieces
     pipes[0].say(*[SMALL] * 2)
@@ -66,14 +66,14 @@ def test_a_frame_that_finishes_makes_room_for_the_next(machine):
     assert not pipes[-1].pieces
 
 
-def test_a_closed_connection_frees_all_that_it_held(machine):
+def test_closing_a_connection_frees_all_its_buffers(machine):
     for pipe in (*begin_frames(machine, "mallory", 20), *read_nothing(machine, "eve", 20)):
         machine.rounds.connections.on_closed(pipe)
     assert machine.rounds.accounts.total == [1, 0, 0, 0]
     assert list(machine.rounds.accounts.tenants) == ["writer"]
 
 
-def test_all_names_of_a_member_share_one_account(machine):
+def test_all_clients_of_a_member_share_one_account(machine):
     for number in range(20):
         begin_frames(machine, f"north/{number}", 1)
     assert machine.account("north/").used[INCOMING] == TENANT_MAX[INCOMING]
@@ -82,7 +82,7 @@ def test_all_names_of_a_member_share_one_account(machine):
 # --- unread answers
 
 
-def test_a_connection_that_cannot_be_written_gets_no_further_answer_until_it_is_read(machine):
+def test_answers_to_a_stuck_connection_pause_until_it_drains(machine):
     (pipe,) = read_nothing(machine, "ada", 1)
     assert MIB < machine.account("ada").used[OUTGOING] < 2 * MIB
     pipe.drain()
@@ -90,7 +90,7 @@ def test_a_connection_that_cannot_be_written_gets_no_further_answer_until_it_is_
     assert pipe.nonces == [8] * 5
 
 
-def test_a_stuck_connection_does_not_hold_up_its_tenants_other_connections(machine):
+def test_a_stuck_connection_does_not_block_other_connections_of_its_tenant(machine):
     read_nothing(machine, "ada", 1)
     other = machine.client("ada")
     other.say(LARGE)
@@ -98,12 +98,12 @@ def test_a_stuck_connection_does_not_hold_up_its_tenants_other_connections(machi
     assert other.nonces == [8]
 
 
-def test_many_connections_that_read_nothing_hold_one_account_and_one_answer(machine):
+def test_many_stuck_connections_exceed_the_quota_by_about_one_answer_at_most(machine):
     read_nothing(machine, "mallory", 64)
     assert machine.account("mallory").used[OUTGOING] < TENANT_MAX[OUTGOING] + 2 * MIB
 
 
-def test_answers_that_wait_for_a_slow_disk_count_too(machine):
+def test_answers_waiting_for_a_slow_disk_count_towards_the_quota(machine):
     machine.is_slow = True
     machine.prepare(proposal := machine.propose(machine.request(machine.client("other"))))
     machine.finish(proposal)
@@ -114,7 +114,7 @@ def test_answers_that_wait_for_a_slow_disk_count_too(machine):
     assert TENANT_MAX[OUTGOING] < machine.account("mallory").used[OUTGOING] < TENANT_MAX[OUTGOING] + 2 * MIB
 
 
-def test_replies_to_a_stuck_connection_leave_its_tenant_room(machine):
+def test_replies_to_a_stuck_connection_do_not_exhaust_the_tenant_quota(machine):
     stuck, other = machine.client("ada"), machine.client("ada", key="another")
     session = machine.session(stuck)
     stuck.is_stuck = True
@@ -125,7 +125,7 @@ def test_replies_to_a_stuck_connection_leave_its_tenant_room(machine):
     assert other.nonces == [8]
 
 
-def test_a_reply_for_all_connections_of_a_client_stops_at_the_accounts_limit(machine):
+def test_copying_a_reply_to_many_connections_stops_at_the_tenant_quota(machine):
     pipes = [machine.client("mallory") for _ in range(64)]
     session = machine.session(pipes[0])
     for pipe in pipes:
@@ -138,7 +138,7 @@ def test_a_reply_for_all_connections_of_a_client_stops_at_the_accounts_limit(mac
 
 
 @pytest.mark.parametrize(("attack", "resource"), [(begin_frames, INCOMING), (read_nothing, OUTGOING)])
-def test_all_tenants_together_stay_within_a_limit(machine, attack, resource):
+def test_the_buffers_of_all_tenants_stay_within_a_global_limit(machine, attack, resource):
     for tenant in range(30):
         attack(machine, f"mallory-{tenant}", 10)
         machine.run(SECOND)
@@ -146,7 +146,7 @@ def test_all_tenants_together_stay_within_a_limit(machine, attack, resource):
 
 
 @pytest.mark.parametrize("attack", [begin_frames, read_nothing])
-def test_at_the_limit_of_all_a_tenant_that_holds_more_makes_room_for_one_that_holds_less(machine, attack):
+def test_at_the_global_limit_heavier_tenants_are_evicted_for_lighter_ones(machine, attack):
     hostile = [pipe for tenant in range(10) for pipe in attack(machine, f"mallory-{tenant}", 10)]
     ada = machine.client()
     ada.say(unfinished=MIB)
@@ -156,7 +156,7 @@ def test_at_the_limit_of_all_a_tenant_that_holds_more_makes_room_for_one_that_ho
     assert {pipe.reason for pipe in hostile} == {None, EVICTED}
 
 
-def test_a_reply_reaches_all_other_connections_of_a_key_when_it_evicts_one_of_them(machine):
+def test_a_reply_that_evicts_one_connection_still_reaches_the_others(machine):
     evicted = machine.client("ada", key="shared")
     others = [machine.client("bob", key="shared") for _ in range(2)]
     (connection,) = machine.account("ada").connections
@@ -166,7 +166,7 @@ def test_a_reply_reaches_all_other_connections_of_a_key_when_it_evicts_one_of_th
     assert [len(pipe.heard(Replies)) for pipe in others] == [1, 1]
 
 
-def test_at_the_limit_of_all_a_tenant_that_would_hold_as_much_as_any_other_waits_and_evicts_nobody(machine):
+def test_at_the_global_limit_a_tenant_waits_rather_than_evicting_its_equals(machine):
     others = [begin_frames(machine, f"tenant-{number}", 1)[0] for number in range(TENANTS_MAX[INCOMING] // MIB)]
     (last,) = begin_frames(machine, "last", 1)
     assert last.pieces
@@ -187,7 +187,7 @@ def test_votes_are_read_and_sent_while_all_tenants_are_at_their_limits(machine):
     assert machine.outbound[3].heard(Commit)[-1].seq == machine.core.last_executed == 3
 
 
-def test_a_peer_that_reads_nothing_holds_its_account_only_and_its_votes_still_count(machine):
+def test_a_stuck_peer_uses_bounded_memory_and_its_votes_still_count(machine):
     machine.outbound[2].is_stuck = True
     for _ in range(40):
         machine.inbound[2].say(FetchBatches(1))
@@ -198,7 +198,7 @@ def test_a_peer_that_reads_nothing_holds_its_account_only_and_its_votes_still_co
     assert machine.outbound[3].heard(Prepare)[-1].seq == machine.core.last_executed == 3
 
 
-def test_a_peers_frames_are_read_ahead_only_up_to_its_limit(machine):
+def test_read_ahead_from_a_peer_stops_at_its_buffer_limit(machine):
     machine.step_ns = SECOND // 1000
     request = machine.request(machine.client(), bytes(MIB // 4), session=1)
     for _ in range(100):
@@ -211,7 +211,7 @@ def test_a_peers_frames_are_read_ahead_only_up_to_its_limit(machine):
     assert PEER_MAX[INCOMING] // 2 < max(held) < PEER_MAX[INCOMING] + 2 * MIB
 
 
-def test_results_that_share_a_signature_travel_in_one_frame_and_a_large_result_alone(machine):
+def test_small_results_share_a_frame_and_a_large_result_is_sent_separately(machine):
     ada = machine.client()
     session = machine.session(ada)
     machine.order(*[machine.request(ada, encode_get(key), session=session) for key in (b"a", b"large", b"b")])

@@ -46,7 +46,7 @@ def machine() -> Machine:
 # --- queries
 
 
-def test_a_query_is_answered_after_all_that_the_replica_had_prepared(machine):
+def test_a_query_waits_until_all_prepared_batches_are_executed(machine):
     proposal = prepare_a_batch(machine)
     (ada := machine.client()).say(Query(1, (GET,)))
     machine.run()
@@ -57,20 +57,20 @@ def test_a_query_is_answered_after_all_that_the_replica_had_prepared(machine):
     assert machine.account("ada").used[WAITING] == 0
 
 
-def test_a_replica_that_is_not_designated_sends_a_digest_in_place_of_a_large_result(machine):
+def test_a_large_result_is_sent_as_a_digest_unless_requested_in_full(machine):
     (ada := machine.client()).say(Query(1, (GET,), in_full=False), Query(2, (GET,)))
     machine.run()
     assert [len(answer.results[0]) > 5000 for answer in ada.sent] == [False, True]
 
 
-def test_an_answer_ends_where_the_results_of_a_request_would(machine):
+def test_a_query_answer_is_truncated_at_the_result_size_limit(machine):
     (ada := machine.client()).say(Query(1, (GET,) * 256))
     machine.run()
     assert len(ada.sent[0].results) == pytest.approx(machine.parameters.result_bytes_max / 5000, rel=0.2)
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_replica_that_may_not_be_read_from_answers_no_query(machine, monkeypatch, waits):
+def test_a_replica_with_an_unreadable_state_answers_no_queries(machine, monkeypatch, waits):
     proposal = prepare_a_batch(machine)
     (ada := machine.client()).say(Query(1, (GET,)))
     if waits:
@@ -81,7 +81,7 @@ def test_a_replica_that_may_not_be_read_from_answers_no_query(machine, monkeypat
     assert not ada.sent
 
 
-def test_queries_that_wait_fill_only_their_tenants_account_and_its_requests_are_still_read(machine):
+def test_waiting_queries_stay_within_the_quota_and_do_not_block_the_connection(machine):
     prepare_a_batch(machine)
     mallory = machine.client("mallory")
     for _ in range(2 * TENANT_MAX[WAITING] // 60_000):
@@ -91,7 +91,7 @@ def test_queries_that_wait_fill_only_their_tenants_account_and_its_requests_are_
     assert not mallory.pieces
 
 
-def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_tenant_in_turn(machine):
+def test_waiting_queries_are_answered_round_robin_across_tenants(machine):
     proposal = prepare_a_batch(machine)
     (mallory := machine.client("mallory")).say(*[Query(1, (GET,))] * 60)
     (ada := machine.client()).say(Query(2, (GET,)))
@@ -107,7 +107,7 @@ def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_tena
 
 
 @pytest.mark.parametrize(("policy", "proof"), [(Policy(), b"proof"), (NOBODY_MAY_READ, b"")])
-def test_a_proof_takes_the_right_to_read_everything(policy, proof):
+def test_a_proof_requires_permission_to_read_everything(policy, proof):
     machine = Machine(checkpoint_interval=2, window=8)
     reach_checkpoint(machine)
     machine.state.set_policy(policy)
@@ -119,7 +119,7 @@ def test_a_proof_takes_the_right_to_read_everything(policy, proof):
 @pytest.mark.parametrize(
     ("policy", "answer"), [(Policy(), StateChunk(0, ())), (NOBODY_MAY_READ, Refusal(0, 0, Rejection.NO_RIGHT))]
 )
-def test_a_backup_takes_the_right_to_read_everything(machine, policy, answer):
+def test_taking_a_backup_requires_permission_to_read_everything(machine, policy, answer):
     machine.state.set_policy(policy)
     (admin := machine.client("admin", role=Role.ADMIN)).say(FetchState(0, (b"",)))
     machine.run()
@@ -142,9 +142,7 @@ def test_a_backup_takes_the_right_to_read_everything(machine, policy, answer):
         ([("access-control",), ("read-journal", "*")], "west/ada", Role.CLIENT, False),
     ],
 )
-def test_the_journal_is_for_the_named_readers_or_without_access_control_for_administrators(
-    *, question, rules, name, role, is_allowed
-):
+def test_only_authorised_clients_may_read_the_journal(*, question, rules, name, role, is_allowed):
     machine = Machine(checkpoint_interval=2, window=8)
     reach_checkpoint(machine)
     machine.state.set_policy(Policy(rules))
@@ -155,7 +153,7 @@ def test_the_journal_is_for_the_named_readers_or_without_access_control_for_admi
     assert reader.sent == [kept if is_allowed else Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT)]
 
 
-def test_a_reader_of_the_journal_that_loses_the_right_is_refused_on_its_open_connection(machine):
+def test_revoking_journal_access_takes_effect_on_open_connections(machine):
     machine.state.set_policy(Policy([("access-control",), ("read-journal", "ada")]))
     (ada := machine.client()).say(FetchRecords(1, 0))
     machine.run()
@@ -172,7 +170,7 @@ BEGIN = Begin(7, 0, bytes(32), bytes(64), 0, b"")
     "question",
     [BEGIN, Inspect(1), Poll(1), Defragment(1), Examine(1, 0, b""), Resume(1, bytes(32)), FetchState(0, (b"",))],
 )
-def test_only_an_administrator_asks_for_the_status_or_the_state(machine, question):
+def test_admin_requests_from_an_ordinary_client_close_its_connection(machine, question):
     (ada := machine.client()).say(question)
     machine.run()
     assert not ada.sent
@@ -180,7 +178,7 @@ def test_only_an_administrator_asks_for_the_status_or_the_state(machine, questio
 
 
 @pytest.mark.parametrize(("name", "is_own"), [("admin", True), ("south/admin", False)])
-def test_only_an_administrator_of_the_replicas_own_member_has_it_defragment(machine, name, is_own):
+def test_a_replica_defragments_only_for_its_own_administrator(machine, name, is_own):
     (admin := machine.client(name, role=Role.ADMIN)).say(Defragment(7))
     machine.run()
     assert (("defragment", 0) in machine.disk_calls) == is_own
@@ -188,26 +186,26 @@ def test_only_an_administrator_of_the_replicas_own_member_has_it_defragment(mach
 
 
 @pytest.mark.parametrize(("name", "is_own"), [("admin", True), ("south/admin", False)])
-def test_only_an_administrator_of_the_replicas_own_member_releases_its_checkpoint_vote(machine, name, is_own):
+def test_a_replica_releases_its_checkpoint_vote_only_for_its_own_administrator(machine, name, is_own):
     machine.client(name, role=Role.ADMIN).say(Resume(7, bytes(32)))
     machine.run()
     assert (ReleaseCheckpoint(bytes(32)) in machine.events) == is_own
 
 
 @pytest.mark.parametrize(("name", "is_own"), [("admin", True), ("south/admin", False)])
-def test_only_an_administrator_of_the_replicas_own_member_orders_its_first_start(machine, name, is_own):
+def test_a_replica_accepts_a_first_start_only_from_its_own_administrator(machine, name, is_own):
     machine.client(name, role=Role.ADMIN).say(BEGIN)
     machine.run()
     assert (("begin", 0) in machine.disk_calls) == is_own
 
 
-def test_an_examination_is_for_the_name_and_the_member_in_the_certificate(machine):
+def test_an_examine_request_uses_the_name_and_member_from_the_certificate(machine):
     (admin := machine.client("south/admin", role=Role.ADMIN)).say(Examine(7, 3, b""))
     machine.run()
     assert admin.sent == [Inspection(7, b'[3, "south/admin", "south"]')]
 
 
-def test_a_replica_that_does_not_know_who_is_admitted_tells_an_administrator_only_its_status(machine, monkeypatch):
+def test_a_replica_that_cannot_admit_clients_yet_answers_only_status_requests(machine, monkeypatch):
     monkeypatch.setattr(Recovery, "knows_admitted", False)
     machine.run()
     (admin := machine.client("admin", role=Role.ADMIN)).say(Inspect(1), Query(2, (GET,)))

@@ -27,7 +27,7 @@ def hello(replica: int, epoch: int = 1, cluster: str = "c") -> Hello:
 # --- the greeting
 
 
-def test_a_dialler_greets_the_replica_that_it_dialled_at_once():
+def test_a_dialler_sends_its_hello_as_soon_as_the_certificate_matches():
     greeting = Greeting(hello(0), 3, lambda _: b"")
     assert greeting.on_certificate(symbolic_replica(3), "") == [hello(0)]
     assert (greeting.on_hello(hello(3)), greeting.stage) == ([], Stage.OPEN)
@@ -35,14 +35,14 @@ def test_a_dialler_greets_the_replica_that_it_dialled_at_once():
 
 @pytest.mark.parametrize(("remote", "refusal"), [(symbolic_replica(2), ""), (None, "no member's CA")])
 @pytest.mark.parametrize("epoch", [0, 1])
-def test_a_dialler_says_nothing_to_anybody_else_of_its_own_or_an_earlier_epoch(remote, refusal, epoch):
+def test_a_dialler_sends_no_hello_to_a_listener_with_the_wrong_certificate(remote, refusal, epoch):
     greeting = Greeting(hello(0), 3, lambda _: b"proofs")
     assert greeting.on_certificate(remote, refusal) == []
     with pytest.raises(ConnectionRefused, match=refusal or "not the one pinned for replica 3"):
         greeting.on_hello(hello(2, epoch))
 
 
-def test_an_unknown_listener_of_a_later_epoch_is_asked_for_its_proofs():
+def test_an_unknown_listener_in_a_later_epoch_is_asked_for_epoch_proofs():
     dialler, listener = Greeting(hello(0), 3, lambda _: b""), Greeting(hello(2, 2), None, lambda _: b"proofs")
     dialler.on_certificate(None, "no member's CA")
     assert listener.on_certificate(None, "no member's CA") == [hello(2, 2)]
@@ -52,21 +52,21 @@ def test_an_unknown_listener_of_a_later_epoch_is_asked_for_its_proofs():
 
 
 @pytest.mark.parametrize("said", [hello(0, 2), hello(0, cluster="other"), hello(3), Hello("c", 1, Role.ADMIN, "0")])
-def test_a_hello_has_to_agree_with_the_cluster_the_epoch_and_the_certificate(said):
+def test_a_hello_must_match_the_cluster_the_epoch_and_the_certificate(said):
     greeting = Greeting(hello(1), None, lambda _: b"proofs")
     greeting.on_certificate(symbolic_replica(0), "")
     with pytest.raises(ConnectionRefused):
         greeting.on_hello(said)
 
 
-def test_a_listener_that_has_refused_the_certificate_opens_on_no_hello():
+def test_a_valid_hello_does_not_override_a_rejected_certificate():
     greeting = Greeting(hello(1), None, lambda _: b"proofs")
     greeting.on_certificate(symbolic_replica(0), "the wrong port")
     with pytest.raises(ConnectionRefused, match="the wrong port"):
         greeting.on_hello(hello(0))
 
 
-def test_each_port_takes_its_own_kind_of_certificate_and_a_replica_not_its_own():
+def test_the_peer_port_accepts_only_peers_and_the_client_port_only_clients():
     remotes = symbolic_client(bytes(32)), symbolic_replica(0), symbolic_replica(1)
     assert [not peer_refusal(1, remote) for remote in remotes] == [False, True, False]
     assert [not client_refusal(remote) for remote in remotes] == [True, False, False]
@@ -75,7 +75,7 @@ def test_each_port_takes_its_own_kind_of_certificate_and_a_replica_not_its_own()
 # --- peers
 
 
-def test_a_peers_new_connection_replaces_the_old_one_with_its_unhandled_frames():
+def test_a_new_peer_connection_replaces_the_old_one_and_discards_its_frames():
     machine = Machine()
     old = machine.inbound[2]
     old.say(FetchBatches(1))
@@ -86,18 +86,18 @@ def test_a_peers_new_connection_replaces_the_old_one_with_its_unhandled_frames()
     assert machine.rounds.connections.is_connected(2)
 
 
-def test_the_core_hears_of_a_peer_once_both_directions_are_open():
+def test_the_core_is_notified_once_a_peer_is_connected_in_both_directions():
     assert [event for event in Machine().events if isinstance(event, Connected)] == [Connected(p) for p in (0, 2, 3)]
 
 
-def test_a_frame_on_a_connection_that_only_sends_closes_it():
+def test_receiving_a_frame_on_a_send_only_connection_closes_it():
     machine = Machine()
     machine.outbound[2].say(FetchBatches(0))
     machine.run()
     assert "send-only" in str(machine.outbound[2].reason)
 
 
-def test_an_answer_that_nobody_asked_for_is_not_opened(monkeypatch):
+def test_an_unsolicited_answer_is_dropped_without_decoding(monkeypatch):
     machine = Machine()
     monkeypatch.setattr(machine.registry, "open_peer", Mock(side_effect=KeyError))
     machine.inbound[2].say(Batches(()))
@@ -108,7 +108,7 @@ def test_an_answer_that_nobody_asked_for_is_not_opened(monkeypatch):
 # --- clients
 
 
-def test_a_forged_frame_is_counted_and_closes_its_connection_with_the_later_frames():
+def test_a_forged_frame_is_counted_and_closes_its_connection_immediately():
     machine = Machine()
     (mallory := machine.client("mallory")).say(machine.registry.forge(operation(1).message), QUERY)
     machine.run()
@@ -116,7 +116,7 @@ def test_a_forged_frame_is_counted_and_closes_its_connection_with_the_later_fram
     assert machine.rounds.gate.invalid == {"REQUEST": 1}
 
 
-def test_an_unexpected_exception_while_a_frame_is_opened_closes_only_the_connection(monkeypatch):
+def test_an_unexpected_exception_while_decoding_a_frame_closes_only_the_connection(monkeypatch):
     machine = Machine()
     monkeypatch.setattr(machine.registry, "open_question", Mock(side_effect=KeyError(1)))
     (ada := machine.client()).say(QUERY)
@@ -124,7 +124,7 @@ def test_an_unexpected_exception_while_a_frame_is_opened_closes_only_the_connect
     assert ada.reason == "QUERY: unexpected KeyError(1)"
 
 
-def test_a_large_request_that_still_waits_is_not_opened_again_when_its_client_repeats_it(monkeypatch):
+def test_a_retransmitted_large_request_is_not_decoded_again_while_pending(monkeypatch):
     machine = Machine()
     ada = machine.client()
     request = machine.request(ada, bytes(20_000), session=machine.session(ada))
@@ -134,14 +134,14 @@ def test_a_large_request_that_still_waits_is_not_opened_again_when_its_client_re
     assert (opened.call_count, sum(isinstance(event, ClientRequest) for event in machine.events)) == (1, 2)
 
 
-def test_a_key_has_a_limited_number_of_connections():
+def test_the_number_of_connections_per_client_key_is_limited():
     machine = Machine()
     *kept, last = [machine.client() for _ in range(CONNECTIONS_PER_CLIENT_MAX + 1)]
     assert {pipe.reason for pipe in kept} == {None}
     assert last.sent == [Refusal(0, 0, Rejection.CLIENT_CONNECTIONS)]
 
 
-def test_a_member_that_fills_the_port_loses_the_oldest_connection_of_its_name_with_most_to_another_member():
+def test_a_full_port_evicts_the_oldest_connection_of_the_greediest_client():
     machine = Machine()
     modest = machine.client("north/modest")
     greedy = [machine.client("north/greedy", key=str(key)) for key in range(TENANTS_MAX[CONNECTIONS])]
@@ -150,7 +150,7 @@ def test_a_member_that_fills_the_port_loses_the_oldest_connection_of_its_name_wi
     assert [pipe.reason for pipe in (modest, *greedy[:2], south)] == [None, EVICTED, None, None]
 
 
-def test_the_core_hears_when_a_clients_last_connection_closes():
+def test_the_core_is_notified_when_a_client_closes_its_last_connection():
     machine = Machine()
     gone = []
     for pipe in (machine.client(), machine.client()):
@@ -160,7 +160,7 @@ def test_the_core_hears_when_a_clients_last_connection_closes():
     assert gone == [False, True]
 
 
-def test_replies_go_to_the_connection_that_registered_and_then_to_the_one_that_sent_last():
+def test_replies_go_to_the_connection_that_the_client_used_last():
     machine = Machine()
     first, second = machine.client(), machine.client()
     first.say(registration := machine.request(first))
@@ -174,7 +174,7 @@ def test_replies_go_to_the_connection_that_registered_and_then_to_the_one_that_s
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["a new question", "a question that waited"])
-def test_a_revoked_client_reads_nothing_that_the_same_round_executed_after_the_revocation(waits):
+def test_a_revoked_client_cannot_read_writes_executed_in_the_same_round(waits):
     machine = Machine()
     admin, ada = machine.client("admin"), machine.client()
     session = machine.session(admin)

@@ -31,7 +31,7 @@ def time_shares(*tenants: tuple[int, int]) -> list[float]:
 
 @pytest.mark.parametrize("others", [1, 10])
 @pytest.mark.parametrize("cost_ms", [5, 20, 100])
-def test_beside_expensive_requests_a_tenant_keeps_much_of_what_it_has_beside_its_like(others: int, cost_ms: int):
+def test_a_light_tenant_keeps_much_of_its_share_despite_expensive_tenants(others: int, cost_ms: int):
     beside_its_like = time_shares(LIGHT, *[LIGHT] * others)[0]
     assert time_shares(LIGHT, *[(cost_ms, 0)] * others)[0] > 0.4 * beside_its_like
 
@@ -41,21 +41,21 @@ def test_a_throttled_tenant_is_not_starved():
 
 
 @pytest.mark.parametrize("cost_ms", [1, 50])
-def test_tenants_that_cost_the_same_leave_little_time_unused(cost_ms: int):
+def test_two_equally_expensive_tenants_each_get_about_half_the_time(cost_ms: int):
     first, second = time_shares((cost_ms, 0), (cost_ms, 0))
     assert min(first, second) > 0.4
 
 
-def test_a_tenant_alone_is_never_throttled():
+def test_a_lone_tenant_is_never_throttled():
     assert time_shares((500, 0)) == [1]
 
 
-def test_beside_a_tenant_that_asks_now_and_then_another_one_keeps_much():
+def test_a_busy_tenant_keeps_most_of_the_time_when_others_are_mostly_idle():
     """A client that loads large values is not held up by one that sends two requests per second."""
     assert time_shares((1, 500), (20, 0))[1] > 0.6
 
 
-def test_throttling_ends_when_the_others_have_wanted_nothing_for_a_moment():
+def test_throttling_ends_soon_after_the_other_tenants_go_idle():
     shares = FairShare()
     shares.charge("light", MS, now_ns=SECOND)
     for _ in range(100):
@@ -64,7 +64,7 @@ def test_throttling_ends_when_the_others_have_wanted_nothing_for_a_moment():
     assert SECOND < shares.throttled_until_ns("heavy") < SECOND + 10 * QUIET_NS
 
 
-def test_a_tenant_that_waits_behind_a_long_request_counts_as_one_that_asks():
+def test_a_tenant_waiting_behind_a_long_request_still_counts_as_active():
     """Otherwise a request that blocks the others for a second would make its tenant look like the only active one."""
     assert time_shares(LIGHT, (1000, 0))[0] > 0.4 * time_shares(LIGHT, LIGHT)[0]
 
@@ -79,7 +79,7 @@ def test_throttling_lasts_while_a_request_of_the_lighter_tenant_is_pending():
     assert shares.throttled_until_ns("heavy") < until_ns
 
 
-def test_a_tenant_is_not_throttled_for_watches_that_are_told_of_its_writes():
+def test_a_tenant_is_not_throttled_because_others_watch_its_writes():
     shares = FairShare()
     for now_ns in range(SECOND, 2 * SECOND, 100 * MS):
         shares.charge("watching", MS, now_ns=now_ns, asked=False)
@@ -87,7 +87,7 @@ def test_a_tenant_is_not_throttled_for_watches_that_are_told_of_its_writes():
         assert shares.throttled_until_ns("writing") <= now_ns
 
 
-def test_no_throttling_is_longer_than_the_maximum():
+def test_throttling_never_exceeds_the_maximum_duration():
     shares = FairShare()
     shares.charge("light", MS, now_ns=SECOND)
     for _ in range(100):

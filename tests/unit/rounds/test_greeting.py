@@ -33,7 +33,7 @@ def refusal(own: ClusterConfig, other: ClusterConfig, dialled: int | None = None
 
 
 @pytest.mark.parametrize("dialled", [None, 3])
-def test_both_ends_name_the_option_that_one_copy_lacks(dialled):
+def test_both_ends_report_an_option_missing_from_one_cluster_config(dialled):
     told = refusal(CLUSTER, replace(CLUSTER, service_options={}), dialled)
     assert "cluster.toml differ: [service_options] history_seconds is 1 here and not set there;" in told
 
@@ -46,7 +46,7 @@ def test_both_ends_name_the_option_that_one_copy_lacks(dialled):
         if f.name not in ("n", "begins", "timeout_min_ns", "journal_bytes_max", "journal_lasts_ns", "thresholds")
     ],
 )
-def test_every_parameter_is_compared_whether_public_or_internal(name, tmp_path):
+def test_peers_compare_both_public_and_internal_protocol_parameters(name, tmp_path):
     value = getattr(CLUSTER.parameters, name)
     other = replace(CLUSTER.parameters, **{name: value // 2 if name == "checkpoint_interval" else 2 * value})
     (tmp_path / "cluster.toml").write_text(replace(CLUSTER, parameters=other).dump())
@@ -68,20 +68,20 @@ def test_every_parameter_is_compared_whether_public_or_internal(name, tmp_path):
         ("[service_options] history_seconds", {"service_options": {"history_seconds": "1"}}),
     ],
 )
-def test_everything_else_that_execution_depends_on_is_compared(key, other):
+def test_a_mismatch_in_any_setting_that_affects_execution_is_reported(key, other):
     assert f"differ: {key} is " in refusal(CLUSTER, replace(CLUSTER, **other))
 
 
 @pytest.mark.parametrize(
     "options", [{f"option_{number}": 1 for number in range(200)}, {"k" * 200: 1}, {"é\n": 1}, {"text": "é\n" * 9000}]
 )
-def test_options_of_any_number_and_form_are_compared(options):
+def test_service_options_are_compared_regardless_of_their_number_or_size(options):
     own = replace(CLUSTER, service_options=options)
     assert refusal(own, replace(CLUSTER, service_options=dict(reversed(options.items())))) == ""
     assert "[service_options]" in refusal(own, replace(CLUSTER, service_options=options | {min(options): 2}))
 
 
-def test_addresses_may_differ_and_a_default_may_be_written_out(tmp_path):
+def test_different_addresses_and_explicit_defaults_are_not_a_mismatch(tmp_path):
     proxied = tuple(replace(entry, peer=Address("proxy", 9000 + entry.id)) for entry in CLUSTER.replicas)
     (tmp_path / "cluster.toml").write_text(replace(CLUSTER, replicas=proxied).dump() + "[protocol]\nwindow = 256\n")
     assert refusal(CLUSTER, load_cluster(tmp_path)) == ""
@@ -90,7 +90,7 @@ def test_addresses_may_differ_and_a_default_may_be_written_out(tmp_path):
 @pytest.mark.parametrize(
     "table", ["[protocol]\npipeline_depth = 2", "[internal]\nwindow = 512", "[internal]\ntimeout_min_ms = 9000"]
 )
-def test_a_key_stands_only_in_its_own_table(table, tmp_path):
+def test_a_config_key_in_the_wrong_table_is_rejected(table, tmp_path):
     (tmp_path / "cluster.toml").write_text(f"{CLUSTER.dump()}{table}\n")
     with pytest.raises(ConfigurationError, match="unknown key"):
         load_cluster(tmp_path)

@@ -6,7 +6,7 @@ from bft.rounds.in_transit import LARGE_BYTES, PAUSE, REMEMBERED_MAX, InTransit
 FRAME = bytes(LARGE_BYTES)
 
 
-def test_a_copy_is_refused_while_the_first_frame_waits_or_travels():
+def test_a_duplicate_frame_is_dropped_while_the_original_is_in_transit():
     connection = InTransit()
     assert connection.takes(FRAME, 100, 0)
     connection.arrived(99, 0)
@@ -14,7 +14,7 @@ def test_a_copy_is_refused_while_the_first_frame_waits_or_travels():
     assert connection.takes(FRAME + b"x", 200, 0)
 
 
-def test_a_copy_may_follow_after_a_pause_that_grows_with_the_transit_time():
+def test_a_frame_may_be_resent_after_a_pause_proportional_to_its_transit_time():
     connection = InTransit()
     connection.takes(FRAME, 100, 0)
     connection.arrived(100, 100 * MS)
@@ -22,7 +22,7 @@ def test_a_copy_may_follow_after_a_pause_that_grows_with_the_transit_time():
     assert connection.takes(FRAME, 200, (100 + PAUSE * 100) * MS)
 
 
-def test_only_the_latest_frames_that_arrived_are_remembered():
+def test_only_the_most_recently_delivered_frames_are_remembered():
     connection = InTransit()
     for number in range(REMEMBERED_MAX + 1):
         connection.takes(FRAME + bytes([number]), number, 0)

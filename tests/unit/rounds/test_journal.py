@@ -51,7 +51,7 @@ def test_a_replica_signs_nothing_before_the_checkpoint_is_stable():
     assert not machine.outbound[0].heard(JournalSignature)
 
 
-def test_a_replica_signs_a_stable_checkpoint_and_repeats_that_for_peers_that_were_away():
+def test_a_replica_signs_a_stable_checkpoint_and_resends_the_signature_periodically():
     machine = at_checkpoint()
     machine.run(REPEAT_NS + SECOND)
     assert machine.outbound[0].heard(JournalSignature) == [signature(1, 2, machine.executor.journal.edge.root)] * 2
@@ -64,7 +64,7 @@ def test_the_segment_is_sealed_before_the_state_is_saved(monkeypatch):
     assert sealed == [1]
 
 
-def test_a_peers_signature_completes_a_note_that_any_client_gets():
+def test_a_peer_signature_completes_a_journal_checkpoint_that_any_client_can_fetch():
     machine = at_checkpoint()
     machine.inbound[3].say(signature(3, 2, root := machine.executor.journal.edge.root))
     claim, lines = read_note(note_of(machine))
@@ -72,7 +72,7 @@ def test_a_peers_signature_completes_a_note_that_any_client_gets():
     assert machine.journal.note == note_of(machine)
 
 
-def test_a_signature_of_another_root_or_by_another_key_makes_no_note():
+def test_journal_signatures_with_the_wrong_root_or_key_are_ignored():
     machine = at_checkpoint()
     machine.inbound[3].say(signature(3, 2, bytes(32)))
     machine.inbound[0].say(signature(0, 2, bytes(32)))
@@ -124,7 +124,7 @@ def fetched(source: Written, *, lie=lambda answer: answer, kept: KeptJournal | N
     return kept, asked
 
 
-def test_a_replica_fetches_the_whole_journal_from_the_newest_segment_on():
+def test_a_replica_fetches_the_whole_journal_starting_with_the_newest_segment():
     source = Written().until(12, b"x" * 60_000)
     kept, asked = fetched(source)
     assert kept.files.sealed == source.files.sealed
@@ -132,14 +132,14 @@ def test_a_replica_fetches_the_whole_journal_from_the_newest_segment_on():
 
 
 @pytest.mark.parametrize("lie", LIES)
-def test_a_liar_gets_one_turn_and_changes_nothing(lie):
+def test_a_lying_peer_is_tried_once_and_cannot_corrupt_the_journal(lie):
     source = Written().until(12)
     kept, asked = fetched(source, lie=LIES[lie])
     assert kept.files.sealed == source.files.sealed
     assert sum([peer == 0 for _, peer, _ in asked]) <= 2
 
 
-def test_a_peer_that_answers_just_in_time_does_not_keep_the_turn_after_the_other_peer_was_silent_once():
+def test_a_slow_peer_cannot_monopolise_the_fetch_after_another_peer_times_out():
     source = Written().until(80)
     kept, _ = fetched(
         source, took_ns=lambda peer, now_ns: 4900 * MS if not peer else 1 + ANSWER_NS * (now_ns < 20 * SECOND)
@@ -148,7 +148,7 @@ def test_a_peer_that_answers_just_in_time_does_not_keep_the_turn_after_the_other
 
 
 @pytest.mark.parametrize("answers_ns", [{0: 4900 * MS, 2: 1}, {0: SECOND, 2: SECOND}])
-def test_a_slow_peer_is_passed_over_in_a_long_segment_unless_all_are_slow(answers_ns):
+def test_a_slow_peer_is_skipped_mid_segment_unless_all_peers_are_slow(answers_ns):
     source = Written()
     for _ in range(3):
         source.execute(source.request(*[b"emit topic=" + b"x" * 60_000] * 10))
@@ -156,12 +156,12 @@ def test_a_slow_peer_is_passed_over_in_a_long_segment_unless_all_are_slow(answer
     assert kept.files.sealed == source.files.sealed
 
 
-def test_the_peers_share_the_work_of_a_fetch():
+def test_segments_are_fetched_from_the_peers_in_turn():
     _, asked = fetched(Written().until(16))
     assert [peer for _, peer, question in asked if isinstance(question, FetchEntries)] == [0, 2, 0, 2]
 
 
-def test_a_segment_that_the_disk_does_not_take_is_fetched_ever_more_rarely():
+def test_fetching_backs_off_when_a_segment_cannot_be_written_to_disk():
     class Failing(MemoryJournal):
         def seal(self, first):
             raise OSError(errno.EIO, "broken")
@@ -170,18 +170,18 @@ def test_a_segment_that_the_disk_does_not_take_is_fetched_ever_more_rarely():
     assert sum([isinstance(question, FetchRecords) for _, _, question in asked]) < 10
 
 
-def test_the_fetch_takes_ten_megabytes_a_second_at_most():
+def test_fetching_is_limited_to_ten_megabytes_per_second():
     _, asked = fetched(Written().until(4, b"x" * 60_000))
     assert CHUNK_BYTES / (asked[2][0] - asked[1][0]) * SECOND <= 10**7
 
 
-def test_no_records_are_fetched_that_would_not_stay():
+def test_records_beyond_the_journal_size_limit_are_not_fetched():
     kept, asked = fetched(Written().until(40), kept=KeptJournal(MemoryJournal(), interval=INTERVAL, bytes_max=10_000))
     assert kept.files.firsts == [33, 37]
     assert [question.first for _, _, question in asked if isinstance(question, FetchRecords)] == [37, 33]
 
 
-def test_the_batches_that_a_replica_executed_before_a_state_transfer_need_no_peer():
+def test_batches_executed_before_a_state_transfer_are_not_fetched_again():
     own, source = Written(), Written().until(12)
     own.is_stable = False
     kept, asked = fetched(source, kept=own.until(4).kept)
@@ -189,7 +189,7 @@ def test_the_batches_that_a_replica_executed_before_a_state_transfer_need_no_pee
     assert [question.seq for _, _, question in asked if isinstance(question, FetchEntries)] == [9, 5]
 
 
-def test_those_batches_also_survive_a_restart_before_the_fetch_has_come_back_to_them(tmp_path):
+def test_batches_executed_before_a_state_transfer_survive_a_restart(tmp_path):
     own, source = Written(files=JournalWriter(tmp_path, sync=False)), Written().until(16)
     own.is_stable = False
     own.until(9).kept.on_certified(source.kept.certified)
@@ -201,7 +201,7 @@ def test_those_batches_also_survive_a_restart_before_the_fetch_has_come_back_to_
     assert kept.bytes == source.kept.bytes
 
 
-def test_the_next_epoch_does_not_append_to_a_segment_that_was_fetched_in_part():
+def test_a_partly_fetched_segment_is_discarded_in_the_next_epoch():
     source, files, sealed = Written().until(4), MemoryJournal(), []
     KeptJournal(files, interval=INTERVAL, bytes_max=1 << 30).append(1, source.files.sealed[1][:100])
     files.on_sealed = lambda first: sealed.append(files.sealed[first])
@@ -209,7 +209,7 @@ def test_the_next_epoch_does_not_append_to_a_segment_that_was_fetched_in_part():
     assert sealed == [source.files.sealed[1]]
 
 
-def test_a_peer_gets_no_segment_beyond_the_tree_that_it_knows():
+def test_out_of_range_journal_requests_return_empty_answers():
     machine = at_checkpoint()
     machine.inbound[3].say(FetchEntries(1, 1), FetchRecords(2, 0), FetchRecords(1, 1 << 63), FetchEntries(0, 1 << 63))
     machine.run(SECOND)

@@ -35,7 +35,7 @@ def slow() -> Slow:
     return Slow()
 
 
-def test_a_late_vote_leaves_before_its_record_is_written(slow):
+def test_a_late_vote_is_sent_before_its_wal_record_is_written(slow):
     slow.next_batch()
     slow.run()
     assert slow.peer.heard(Prepare)
@@ -52,7 +52,7 @@ def test_a_commit_and_an_early_reply_wait_for_the_disk(slow):
     assert slow.ada.heard(EarlyReply)
 
 
-def test_a_late_record_after_an_urgent_one_does_not_let_the_round_leave(slow):
+def test_a_commit_waits_for_the_sync_even_if_a_non_urgent_record_follows(slow):
     """28 of 148 rounds once sent a COMMIT before its sync, and no test noticed."""
     proposal = slow.next_batch()
     slow.prepare(proposal)
@@ -83,7 +83,7 @@ def test_a_sync_releases_only_the_rounds_that_it_covers(slow):
     assert [commit.seq for commit in slow.peer.heard(Commit)] == [2]
 
 
-def test_the_answer_to_a_query_waits_for_the_disk_but_the_status_does_not(slow):
+def test_query_answers_wait_for_the_disk_but_status_answers_do_not(slow):
     slow.prepare(proposal := slow.next_batch())
     slow.finish(proposal)
     (admin := slow.client("admin", role=Role.ADMIN)).say(Query(1, (encode_get(b"key"),)), Inspect(2))
@@ -93,7 +93,7 @@ def test_the_answer_to_a_query_waits_for_the_disk_but_the_status_does_not(slow):
     assert admin.nonces == [1]
 
 
-def test_nothing_more_is_read_while_too_many_rounds_wait_for_the_disk(slow):
+def test_reading_pauses_while_too_many_rounds_wait_for_the_disk(slow):
     for _ in range(SYNCS_MAX + 1):
         slow.prepare(proposal := slow.next_batch())
         slow.finish(proposal)
@@ -106,7 +106,7 @@ def test_nothing_more_is_read_while_too_many_rounds_wait_for_the_disk(slow):
     assert slow.is_woken
 
 
-def test_the_last_late_record_is_written_once_the_replica_is_quiet():
+def test_deferred_wal_records_are_written_once_the_replica_is_idle():
     machine = Machine()
     machine.prepare(proposal := machine.propose(machine.request(machine.client())))
     machine.run()
@@ -117,14 +117,14 @@ def test_the_last_late_record_is_written_once_the_replica_is_quiet():
     assert [type(record) for record in machine.written[-1]] == [Committed]
 
 
-def test_an_orderly_stop_writes_the_late_records_and_then_the_last(slow):
+def test_a_clean_shutdown_writes_the_deferred_records_and_then_a_stop_record(slow):
     slow.next_batch()
     slow.run()
     slow.rounds.stop()
     assert [type(record) for record in slow.written[-1]] == [Accepted, Stopped]
 
 
-def test_frames_for_a_peer_that_is_away_are_dropped_and_counted():
+def test_frames_for_a_disconnected_peer_are_dropped_and_counted():
     machine = Machine()
     machine.rounds.connections.on_closed(machine.outbound[3])
     before = machine.rounds.outgoing.dropped[3]
@@ -145,13 +145,13 @@ def saving() -> Machine:
     return machine
 
 
-def test_the_wal_is_cut_once_the_state_is_durable(saving):
+def test_the_wal_is_truncated_once_the_state_is_durable(saving):
     saving.rounds.saves.on_committed()
     saving.run()
     assert saving.disk_calls == [("truncate", 2)]
 
 
-def test_a_commit_makes_only_the_checkpoint_durable_that_was_written_when_it_began(saving):
+def test_a_disk_commit_covers_only_the_checkpoint_written_before_it_began(saving):
     reach_checkpoint(saving)
     saving.rounds.saves.on_committed()
     saving.run()
@@ -162,13 +162,13 @@ def test_a_commit_makes_only_the_checkpoint_durable_that_was_written_when_it_beg
     assert saving.disk_calls[-2:] == [("commit", 0), ("truncate", 4)]
 
 
-def test_a_state_that_is_not_the_certified_one_is_not_saved():
+def test_a_state_that_differs_from_the_certified_root_is_not_saved():
     machine = Machine(checkpoint_interval=2, window=8)
     reach_checkpoint(machine, root=bytes(32))
     assert ("save", 2) not in machine.disk_calls
 
 
-def test_a_wrong_state_is_not_saved_although_no_repair_has_dropped_it_yet():
+def test_a_diverged_state_is_not_saved_even_before_its_repair_starts():
     machine = Machine(checkpoint_interval=2, window=8)
     for _ in range(2):
         machine.order(machine.request(machine.client()))
@@ -177,7 +177,7 @@ def test_a_wrong_state_is_not_saved_although_no_repair_has_dropped_it_yet():
     assert not machine.disk_calls
 
 
-def test_a_state_that_met_a_full_disk_is_committed_again_after_a_pause(saving):
+def test_saving_the_state_is_retried_after_a_disk_full_error(saving):
     saving.rounds.saves.on_disk_full()
     saving.run(RETRY_NS - 1)
     assert not saving.disk_calls
@@ -185,7 +185,7 @@ def test_a_state_that_met_a_full_disk_is_committed_again_after_a_pause(saving):
     assert saving.disk_calls == [("commit", 0)]
 
 
-def test_a_replica_waits_when_its_wal_has_grown_much_beyond_a_checkpoint_that_is_not_durable(saving):
+def test_a_replica_pauses_when_its_wal_grows_far_beyond_an_unsaved_checkpoint(saving):
     saving.wal_bytes += LAG_BYTES_MAX + 1
     saving.order(saving.request(saving.client()))
     assert saving.core.last_executed == 2
@@ -194,7 +194,7 @@ def test_a_replica_waits_when_its_wal_has_grown_much_beyond_a_checkpoint_that_is
     assert saving.core.last_executed == 3
 
 
-def test_a_replica_does_not_wait_for_a_full_disk_because_only_deletes_free_space(saving):
+def test_a_replica_keeps_executing_when_a_full_disk_blocks_its_checkpoint(saving):
     saving.wal_bytes += LAG_BYTES_MAX + 1
     saving.rounds.saves.on_disk_full()
     saving.order(saving.request(saving.client()))

@@ -24,20 +24,20 @@ def test_a_round_trip_excludes_the_time_between_the_probes():
 
 
 @pytest.mark.parametrize(("there_s", "back_s"), [(0, 0), (90, 0), (0, 90)])
-def test_the_bounds_contain_the_peers_clock_however_late_a_probe_is(there_s, back_s):
+def test_clock_offset_bounds_stay_correct_however_late_a_probe_arrives(there_s, back_s):
     exchange(machine := Machine(), there_ns=there_s * SECOND, back_ns=back_s * SECOND, lead_ns=5 * SECOND)
     machine.now_ns += 60 * SECOND
     (lead,) = machine.rounds.prober.clock_leads()
     assert lead.least_ns <= 5 * SECOND <= lead.most_ns
 
 
-def test_a_probe_is_forgotten_with_its_connection():
+def test_probe_results_are_dropped_when_the_connection_closes():
     exchange(machine := Machine(), there_ns=0, back_ns=0)
     machine.rounds.connections.on_closed(machine.inbound[0])
     assert not machine.rounds.prober.heard
 
 
-def test_a_peer_of_0_2_gets_no_probe():
+def test_no_probe_is_sent_to_a_peer_with_an_older_wire_version():
     machine = Machine()
     machine.outbound[0].wire_version = 11
     machine.rounds.prober.send(votes=True)

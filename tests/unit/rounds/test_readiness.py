@@ -40,27 +40,27 @@ def test_a_replica_tells_the_primary_and_all_backups_that_it_is_ready(backup):
     assert [[each.message.client for each in told(backup, peer)] for peer in (0, 2, 3)] == [[backup.key]] * 3
 
 
-def test_a_replica_that_is_on_the_roll_says_no_more(backup):
+def test_a_replica_sends_no_new_ready_statement_once_its_own_is_ordered(backup):
     backup.order(*told(backup, 0))
     backup.run(5 * REPEAT_NS)
     assert len(told(backup, 2)) == 1
     assert (backup.core.view, backup.core.active) == (0, True)
 
 
-def test_a_replica_asks_no_newcomer_while_its_state_may_not_be_of_this_epoch(backup, monkeypatch):
+def test_a_replica_with_a_possibly_outdated_state_does_not_poll_newcomers(backup, monkeypatch):
     monkeypatch.setattr(Recovery, "knows_admitted", False)
     backup.run(REPEAT_NS)
     assert len(backup.asked) == 1  # only the poll from the set-up
 
 
-def test_a_backup_demands_of_the_primary_the_statement_of_a_peer(backup):
+def test_a_backup_relays_ready_statements_from_peers_to_the_primary(backup):
     backup.order(*told(backup, 0))
     backup.inbound[2].say(theirs := statement(backup, 2))
     backup.run(SECOND // 2)
     assert theirs in told(backup, 0)
 
 
-def test_a_peer_gets_one_statement_ordered_at_a_time_and_none_that_the_call_does_not_lack(backup):
+def test_a_backup_relays_at_most_one_needed_ready_statement_per_peer(backup):
     backup.order(own := told(backup, 0)[0])
     flood = [statement(backup, replica, late_ns=late_ns) for replica in (1, 7, 3) for late_ns in range(1, 9)]
     backup.inbound[3].say(*flood)
@@ -70,7 +70,7 @@ def test_a_peer_gets_one_statement_ordered_at_a_time_and_none_that_the_call_does
 
 
 @pytest.mark.parametrize("odd", [{"session": 1}, {"acked": 1}, {"number": 1}, "padded"])
-def test_a_backup_waits_for_nothing_but_a_statement_that_counts(backup, odd):
+def test_a_backup_does_not_relay_an_invalid_ready_statement(backup, odd):
     backup.order(own := told(backup, 0)[0])
     true = statement(backup, 3).message
     fields = {"operations": (*true.operations, bytes(10_000))} if odd == "padded" else odd
@@ -79,7 +79,7 @@ def test_a_backup_waits_for_nothing_but_a_statement_that_counts(backup, odd):
     assert told(backup, 0) == [own]
 
 
-def test_a_backup_waits_for_no_statement_about_a_change_that_has_expired(backup):
+def test_a_backup_does_not_relay_a_ready_statement_for_an_expired_change(backup):
     backup.order(own := told(backup, 0)[0])
     backup.executor.time_ns += VALID_NS_MAX + SECOND
     backup.inbound[3].say(statement(backup, 3))

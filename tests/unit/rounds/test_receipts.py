@@ -102,13 +102,13 @@ def paid(scene: Scene) -> Scene:
 # --- calls
 
 
-def test_the_receipt_of_a_call_has_nothing_of_another_clients_request(paid):
+def test_a_call_receipt_reveals_nothing_about_requests_from_other_clients(paid):
     file = paid.call("ada", 3)
     assert b"minus-30" in Receipt.decode(file).request
     assert [part for part in (b"secret", paid.machine.client("bob").remote.key) if part in file] == []
 
 
-def test_a_call_belongs_to_the_name_and_not_to_the_key(paid):
+def test_access_to_a_receipt_depends_on_the_client_name_not_the_key(paid):
     assert paid.call("ada", 3, key="a new key") == paid.call("ada", 3)
     assert paid.call("eve", 3, key="ada") is Unproven.DENIED
 
@@ -117,14 +117,14 @@ def test_a_registration_has_no_receipt(paid):
     assert paid.call("ada", 1) is Unproven.DENIED
 
 
-def test_a_client_gets_each_request_that_it_does_not_have_yet(scene):
+def test_a_receipt_query_skips_requests_that_the_client_already_has_receipts_for(scene):
     scene.machine.order(first := scene.request("ada", b"emit"), second := scene.request("ada", b"emit"))
     scene.sign()
     assert Receipt.decode(scene.call("ada", 3, first)).request == second.payload
     assert scene.call("ada", 3, second, first) is Unproven.DENIED
 
 
-def test_a_request_that_was_ordered_again_has_its_receipt_only_where_it_executed(scene):
+def test_a_request_ordered_twice_has_a_receipt_only_where_it_was_executed(scene):
     request = scene.request("ada", b"emit")
     scene.machine.order(request)
     scene.machine.order(request)
@@ -135,7 +135,7 @@ def test_a_request_that_was_ordered_again_has_its_receipt_only_where_it_executed
 # --- events
 
 
-def test_the_receipt_of_an_event_has_nothing_of_other_events_or_of_any_request(paid):
+def test_an_event_receipt_reveals_nothing_about_other_events_or_requests(paid):
     file = paid.event("bob", 2)
     assert JournalEvent.of_leaf(EventReceipt.decode(file).leaf)[-2:] == (b"bob/", b"plus-30")
     events = decode_record(paid.machine.rounds.journal.kept.segments.record(3)[1]).events
@@ -143,27 +143,27 @@ def test_the_receipt_of_an_event_has_nothing_of_other_events_or_of_any_request(p
     assert [part for part in others if part in file] == []
 
 
-def test_another_clients_event_is_refused_just_as_an_offset_without_an_event(paid):
+def test_forbidden_and_nonexistent_events_are_denied_in_the_same_way(paid):
     assert [paid.event("bob", offset) for offset in (1, 3, 4)] == [Unproven.DENIED] * 3
 
 
-def test_a_prefix_counts_only_if_the_topic_begins_with_it(paid):
+def test_a_prefix_grants_access_only_to_topics_that_start_with_it(paid):
     assert paid.event("bob", 1, b"bob/") is Unproven.DENIED
 
 
-def test_a_service_that_compares_the_prefix_is_asked_for_the_clients_prefix(scene):
+def test_the_access_check_receives_the_prefix_that_the_client_supplied(scene):
     scene.machine.order(scene.request("ada", b"emit bob/orders/7=paid"))
     scene.sign()
     assert scene.event("bob", 1) is Unproven.DENIED
     assert b"paid" in scene.event("bob", 1, b"bob/")
 
 
-def test_the_present_right_counts_and_not_the_right_at_the_time(paid):
+def test_access_to_an_event_receipt_depends_on_current_permissions(paid):
     paid.machine.order(paid.request("ada", b"remind 1000"))
     assert paid.event("bob", 2) is Unproven.DENIED
 
 
-def test_a_rule_that_fails_denies_and_tells_nothing(paid):
+def test_an_exception_in_the_access_check_denies_the_receipt(paid):
     assert paid.event("broken", 2) is Unproven.DENIED
 
 
@@ -186,7 +186,7 @@ def confirms(receipt: EventReceipt, salt: bytes) -> bool:
     return sha256(b"\0" + JournalEvent(salt, 1, 0, 0, b"ada/", b"minus-30").leaf).digest() == receipt.journal.path[:32]
 
 
-def test_nothing_in_a_receipt_gives_the_salt_that_would_confirm_a_guess_of_the_sibling(paid):
+def test_a_receipt_does_not_leak_the_salt_of_a_sibling_event(paid):
     receipt = EventReceipt.decode(file := paid.event("bob", 2))
     assert confirms(receipt, JournalEvent.of_leaf(EventReceipt.decode(paid.event("ada", 1)).leaf).salt)
     pieces = [bytes(32), *[file[at : at + size] for at in range(len(file)) for size in (16, 32)]]
@@ -208,20 +208,20 @@ def test_the_salt_depends_on_an_earlier_request_of_another_client():
 # --- when there is no receipt
 
 
-def test_what_no_checkpoint_covers_is_not_signed_yet_for_any_client(paid):
+def test_a_batch_beyond_the_last_checkpoint_is_reported_as_not_yet_signed(paid):
     paid.machine.order(paid.request("ada", b"emit ada/=new"))
     answers = [(paid.call(name, 5), paid.event(name, 5)) for name in ("ada", "eve")]
     assert answers == [(Unproven.NOT_SIGNED, Unproven.NOT_SIGNED)] * 2
 
 
-def test_what_lies_ahead_has_not_happened_unless_a_batch_is_prepared(paid):
+def test_a_future_batch_is_reported_as_not_happened_until_it_is_prepared(paid):
     assert (paid.call("ada", 5), paid.event("ada", 5)) == (Unproven.NOT_HAPPENED, Unproven.NOT_HAPPENED)
     paid.machine.prepare(paid.machine.propose(paid.request("ada", b"emit ada/=new")))
     paid.machine.run()
     assert (paid.call("ada", 5), paid.event("ada", 5)) == (Unproven.NOT_SIGNED, Unproven.NOT_SIGNED)
 
 
-def test_a_segment_that_is_gone_is_not_kept_and_the_next_one_still_is(paid):
+def test_removing_a_segment_makes_only_its_own_receipts_unavailable(paid):
     paid.machine.order(paid.request("ada", b"emit ada/=new"))
     paid.sign()
     paid.machine.journal.remove(1)
@@ -230,7 +230,7 @@ def test_a_segment_that_is_gone_is_not_kept_and_the_next_one_still_is(paid):
     assert paid.event("bob", 5) is Unproven.NOT_KEPT  # a denial would reveal that the event exists
 
 
-def test_a_replica_without_a_journal_tells_old_from_new(paid):
+def test_a_replica_without_a_journal_distinguishes_discarded_events_from_unsigned_ones(paid):
     paid.machine.order(paid.request("ada", b"emit ada/=new"))
     paid.machine.journal.remove(1)
     assert (paid.event("ada", 1), paid.event("ada", 5)) == (Unproven.NOT_KEPT, Unproven.NOT_SIGNED)
@@ -241,12 +241,12 @@ def test_a_record_that_cannot_be_read_does_not_stop_the_replica(paid, monkeypatc
     assert paid.call("ada", 3) is Unproven.NOT_KEPT
 
 
-def test_an_offset_from_before_a_restore_is_not_kept(paid, monkeypatch):
+def test_an_offset_lost_in_a_restore_is_reported_as_not_kept(paid, monkeypatch):
     monkeypatch.setattr(paid.machine.state.position, "lost_offsets", range(1, 2))
     assert paid.event("ada", 1) is Unproven.NOT_KEPT
     assert b"plus-30" in paid.event("bob", 2)
 
 
-def test_a_replica_that_recovers_does_not_judge_by_its_old_rights(paid, monkeypatch):
+def test_a_recovering_replica_issues_no_event_receipts(paid, monkeypatch):
     monkeypatch.setattr(type(paid.machine.core), "readable", False)
     assert paid.event("bob", 2) is Unproven.RECOVERING

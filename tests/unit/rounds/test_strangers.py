@@ -56,14 +56,14 @@ def crowd(port: Port, addresses: Iterable[str], **options: Any) -> list[Caller]:
     return [Caller(port, address, **options) for address in addresses]
 
 
-def test_behind_one_proxy_a_flood_on_one_port_evicts_no_probe_on_another():
+def test_a_flood_on_one_port_does_not_evict_connections_on_another():
     port = Port()
     probe = Caller(port, "10.0.0.1", to=7002)
     crowd(port, ["10.0.0.1"] * 1000, is_silent=False)
     assert not probe.is_closed
 
 
-def test_a_newcomer_always_gets_a_place_and_the_oldest_goes():
+def test_a_new_connection_evicts_the_oldest_when_the_table_is_full():
     port = Port()
     callers = crowd(port, [f"10.{number}.0.1" for number in range(256)] + ["11.0.0.1"])
     assert [caller.is_closed for caller in callers] == [True] + [False] * PLACES
@@ -78,7 +78,7 @@ def test_a_newcomer_always_gets_a_place_and_the_oldest_goes():
     ],
     ids=["one address of the same network", "a network", "an IPv6 site"],
 )
-def test_an_attacker_that_speaks_evicts_only_its_own_connections(addresses):
+def test_an_active_attacker_evicts_only_its_own_connections(addresses):
     port = Port()
     client = Caller(port, "10.0.0.1")
     crowd(port, addresses, is_silent=False)
@@ -86,7 +86,7 @@ def test_an_attacker_that_speaks_evicts_only_its_own_connections(addresses):
     assert len(port.strangers) == PLACES
 
 
-def test_silent_sockets_of_any_number_of_networks_evict_no_handshake():
+def test_silent_sockets_from_many_networks_cannot_evict_a_handshake_in_progress():
     port = Port()
     client = Caller(port, "10.0.0.1", is_silent=False)
     crowd(port, [f"11.{number // 256}.{number % 256}.1" for number in range(1000)])
@@ -102,7 +102,7 @@ def test_unsent_answers_count_towards_the_limit():
     assert 10 < sum(not caller.is_closed for caller in callers) <= STRANGERS_BYTES_MAX >> 20
 
 
-def test_an_answer_that_is_written_outside_a_turn_counts_immediately():
+def test_an_answer_buffered_between_turns_counts_towards_the_limit_immediately():
     port = Port()
     callers = crowd(port, ["10.0.0.2"] * 100)
     for caller in callers:
@@ -111,7 +111,7 @@ def test_an_answer_that_is_written_outside_a_turn_counts_immediately():
     assert 10 < len(port.strangers) <= STRANGERS_BYTES_MAX >> 20
 
 
-def test_the_buffers_of_a_stranger_that_has_left_no_longer_count():
+def test_the_buffers_of_a_closed_connection_no_longer_count():
     port = Port()
     caller = Caller(port, "10.0.0.1")
     caller.buffered_bytes = 1 << 20
@@ -122,7 +122,7 @@ def test_the_buffers_of_a_stranger_that_has_left_no_longer_count():
     assert len(port.strangers) == PLACES
 
 
-def test_making_room_for_a_newcomer_does_not_question_every_stranger():
+def test_eviction_does_not_scan_every_unauthenticated_connection():
     """The scan was not charged to anyone, and during a flood it used up much of the time needed for clients."""
     questions = []
 
@@ -138,7 +138,7 @@ def test_making_room_for_a_newcomer_does_not_question_every_stranger():
     assert questions == ["is_silent"]
 
 
-def test_strangers_that_never_stop_get_an_eighth_of_the_time():
+def test_unauthenticated_floods_are_limited_to_an_eighth_of_the_time():
     port = Port()
     callers = crowd(port, ["10.0.0.2"] * 10, is_silent=False, floods=True)
     port.serve(10 * SECOND)
@@ -147,7 +147,7 @@ def test_strangers_that_never_stop_get_an_eighth_of_the_time():
     assert sum(caller.turns for caller in callers) - before == pytest.approx(1000, abs=5)
 
 
-def test_a_caller_of_another_network_waits_for_one_turn_of_a_flood():
+def test_a_flood_from_one_network_barely_delays_a_connection_from_another():
     port = Port()
     crowd(port, [f"10.0.1.{number}" for number in range(200)], is_silent=False, floods=True)
     port.serve(10 * SECOND)
@@ -156,13 +156,13 @@ def test_a_caller_of_another_network_waits_for_one_turn_of_a_flood():
     assert probe.turns == 1
 
 
-def test_a_stranger_that_has_left_gets_no_turn():
+def test_a_removed_connection_is_not_served():
     port = Port()
     port.strangers.remove(caller := Caller(port, "10.0.0.1", is_silent=False))
     assert (port.strangers.serve(), caller.turns, len(port.strangers)) == (None, 0, 0)
 
 
-def test_a_stranger_that_reports_input_while_it_is_being_evicted_gets_no_turn():
+def test_a_connection_that_becomes_readable_during_eviction_is_not_served():
     class Reset(Caller):
         def close(self, reason: str = "") -> None:
             port.strangers.on_readable(self)
@@ -176,6 +176,6 @@ def test_a_stranger_that_reports_input_while_it_is_being_evicted_gets_no_turn():
     assert caller.turns == 0
 
 
-def test_an_ipv4_address_behind_an_ipv6_socket_and_a_scoped_address_have_their_networks():
+def test_ipv4_mapped_and_scoped_ipv6_addresses_are_grouped_by_network():
     assert network_of("::ffff:10.0.0.1") == network_of("::ffff:10.0.0.2") != network_of("::ffff:10.0.1.1")
     assert network_of("fe80::1%eth0") == network_of("fe80::2") != network_of("2001:db8::1")

@@ -39,7 +39,7 @@ def from_peer(machine: Machine, peer: int) -> list[Received]:
 
 
 @pytest.mark.parametrize("slowdown", [1, 10])
-def test_a_tenant_whose_bytes_take_long_to_decrypt_gets_a_small_part_of_the_cpu_time_beside_another(slowdown):
+def test_a_tenant_with_expensive_decryption_is_limited_to_a_small_cpu_share(slowdown):
     machine = Machine()
     machine.slowdown = slowdown
     for _ in range(16):
@@ -48,7 +48,7 @@ def test_a_tenant_whose_bytes_take_long_to_decrypt_gets_a_small_part_of_the_cpu_
     assert SECOND // 4 < machine.account("mallory").charged_ns < 2 * SECOND
 
 
-def test_a_tenant_alone_is_not_throttled():
+def test_a_lone_tenant_is_not_throttled():
     machine = Machine()
     flood(machine.client("mallory"))
     machine.run(SECOND)
@@ -64,7 +64,7 @@ def test_a_round_reads_for_a_bounded_time_however_much_has_arrived():
     assert machine.now_ns - began_ns <= 3 * (turns.PEER_NS + MS) + turns.TENANTS_NS
 
 
-def test_a_tenant_with_many_connections_has_one_turn():
+def test_opening_many_connections_gives_a_tenant_no_extra_turns():
     machine = Machine()
     machine.query_ns = MS
     for _ in range(50):
@@ -74,7 +74,7 @@ def test_a_tenant_with_many_connections_has_one_turn():
     assert south.nonces == [1]
 
 
-def test_a_round_answers_for_a_shorter_time_than_it_takes_requests():
+def test_a_round_spends_less_time_on_queries_than_on_requests():
     machine = Machine()
     machine.query_ns = machine.step_ns = MS
     asking, ordering = machine.client(), machine.client()
@@ -89,7 +89,7 @@ def test_a_round_answers_for_a_shorter_time_than_it_takes_requests():
     )
 
 
-def test_after_a_long_round_of_other_work_the_tenants_get_as_long():
+def test_tenants_are_given_extra_time_after_a_long_round_of_other_work():
     machine = Machine()
     machine.query_ns = MS
     pipes = [machine.client(f"tenant-{number}") for number in range(50)]
@@ -100,7 +100,7 @@ def test_after_a_long_round_of_other_work_the_tenants_get_as_long():
     assert all(pipe.nonces for pipe in pipes)
 
 
-def test_a_tenant_pays_for_the_bytes_of_its_answers_but_not_for_other_processes():
+def test_a_tenant_is_charged_for_bytes_and_cpu_time_not_wall_time():
     machine = Machine()
     machine.write(encode_put(b"key", bytes(1 << 20)))
     machine.slowdown, machine.query_ns = 100, MS
@@ -109,7 +109,7 @@ def test_a_tenant_pays_for_the_bytes_of_its_answers_but_not_for_other_processes(
     assert 6 * MS < machine.account("ada").charged_ns < 7 * MS
 
 
-def test_the_primary_proposes_nothing_of_a_throttled_tenant_until_the_throttling_ends():
+def test_the_primary_holds_back_requests_from_a_tenant_until_its_throttling_ends():
     machine = Machine(me=0)
     light, heavy = machine.client("light"), machine.client("heavy")
     light.say(QUERY)
@@ -121,7 +121,7 @@ def test_the_primary_proposes_nothing_of_a_throttled_tenant_until_the_throttling
     assert machine.outbound[1].heard(Proposal)
 
 
-def test_a_tenant_pays_for_the_requests_that_are_proposed():
+def test_a_tenant_is_charged_for_its_proposed_requests():
     machine = Machine(n=1, me=0)
     light, heavy = machine.client("light"), machine.client("heavy")
     heavy.say(machine.request(heavy))
@@ -147,7 +147,7 @@ def test_a_backup_charges_a_tenant_for_work_that_its_request_did_not_declare():
 
 @pytest.mark.parametrize("slowdown", [1, 8])
 @pytest.mark.parametrize("direction", ["inbound", "outbound"])
-def test_a_backup_that_wastes_time_gets_a_twelfth_of_what_the_replica_gets_beside_tenants(slowdown, direction):
+def test_a_flooding_backup_gets_a_twelfth_of_the_time_while_tenants_are_active(slowdown, direction):
     machine = Machine()
     machine.slowdown, ada = slowdown, machine.client()
     flood(getattr(machine, direction)[3])
@@ -157,14 +157,14 @@ def test_a_backup_that_wastes_time_gets_a_twelfth_of_what_the_replica_gets_besid
     assert machine.rounds.accounts.peers[3].charged_ns - before_ns == pytest.approx(SECOND // 2, rel=0.1)
 
 
-def test_without_tenants_a_backup_gets_a_quarter():
+def test_a_flooding_backup_gets_a_quarter_of_the_time_without_tenants():
     machine = Machine()
     flood(machine.inbound[3])
     machine.run(2 * SAVED_NS)
     assert machine.rounds.accounts.peers[3].charged_ns == pytest.approx(3 * SAVED_NS // 4, rel=0.1)
 
 
-def test_a_flood_of_one_peer_does_not_delay_the_votes_of_another():
+def test_a_flood_from_one_peer_does_not_delay_votes_from_another():
     machine = Machine()
     flood(machine.inbound[3])
     proposal = machine.propose(machine.request(machine.client()))
@@ -174,7 +174,7 @@ def test_a_flood_of_one_peer_does_not_delay_the_votes_of_another():
     assert machine.core.last_executed == 1
 
 
-def test_a_peer_pays_nothing_for_useful_frames():
+def test_a_peer_is_not_charged_for_useful_frames():
     machine = Machine()
     machine.step_ns = MS
     machine.prepare(machine.propose(machine.request(machine.client())))
@@ -183,7 +183,7 @@ def test_a_peer_pays_nothing_for_useful_frames():
     assert machine.rounds.accounts.peers[2].charged_ns == 0
 
 
-def test_a_useful_vote_does_not_pay_for_the_padding_that_came_with_it():
+def test_a_peer_is_charged_for_padding_sent_with_a_useful_vote():
     machine = Machine()
     proposal = machine.propose(machine.request(machine.client()))
     machine.inbound[2].say(machine.registry.mint(Prepare(proposal.header, 2)), takes_ns=50 * MS)
@@ -211,7 +211,7 @@ def test_a_throttled_peer_is_served_again_before_any_timeout():
 # --- attributing delays
 
 
-def test_a_frame_says_when_it_arrived_and_how_long_it_took_from_its_first_byte_to_its_last():
+def test_a_frame_carries_its_arrival_time_and_its_transmission_time():
     machine = Machine()
     machine.inbound[0].say(unfinished=1000)
     machine.run(100 * MS)
@@ -222,7 +222,7 @@ def test_a_frame_says_when_it_arrived_and_how_long_it_took_from_its_first_byte_t
     assert [(each.arrived_ns, each.receiving_ns) for each in from_peer(machine, 0)] == [(arrived_ns, 100 * MS)]
 
 
-def test_the_time_that_a_peers_useless_frames_take_is_its_own_delay():
+def test_delay_caused_by_useless_frames_is_attributed_to_their_sender():
     """A primary once sent 600 duplicates before each proposal, so operations took 0.4 s, and went undetected."""
     machine = Machine()
     machine.step_ns, began_ns = MS, machine.now_ns
@@ -232,7 +232,7 @@ def test_the_time_that_a_peers_useless_frames_take_is_its_own_delay():
 
 
 @pytest.mark.parametrize(("peers", "backlog_s"), [((2,), 0), ((2, 3), 5)])
-def test_the_backlog_is_the_wait_that_input_of_a_correct_peer_has_reached(peers, backlog_s):
+def test_a_backlog_counts_only_if_it_affects_f_plus_1_peers(peers, backlog_s):
     machine = Machine()
     for peer in peers:
         machine.inbound[peer].say(*[USELESS] * 50)
@@ -242,7 +242,7 @@ def test_the_backlog_is_the_wait_that_input_of_a_correct_peer_has_reached(peers,
     assert [event.backlog_ns // SECOND for event in machine.events if isinstance(event, Tick)][-1] == backlog_s
 
 
-def test_a_report_that_arrives_during_a_pause_of_the_round_does_not_move_the_agreed_clock_ahead():
+def test_a_status_read_during_a_pause_does_not_push_the_clock_ahead():
     machine = Machine()
     machine.session(machine.client())
     offset_ns = machine.executor.time_ns - machine.now_ns

@@ -74,7 +74,7 @@ def execute_unseen(machine: Machine, *operations: bytes) -> None:
 # --- answers
 
 
-def test_a_watch_is_answered_at_once_if_there_is_news_and_otherwise_when_there_is(machine):
+def test_a_watch_is_answered_as_soon_as_there_are_changes(machine):
     (ada := machine.client()).say(Watch(1, 1, encode_events(1)), watch(machine, 2))
     machine.run(60 * SECOND)
     assert ada.nonces == [1]
@@ -83,14 +83,14 @@ def test_a_watch_is_answered_at_once_if_there_is_news_and_otherwise_when_there_i
     assert machine.account("ada").used[WAITING] == 0
 
 
-def test_the_next_watch_of_a_number_replaces_the_earlier_one(machine):
+def test_a_new_watch_replaces_an_earlier_one_with_the_same_number(machine):
     (ada := machine.client()).say(watch(machine), watch(machine, nonce=2))
     machine.run()
     machine.write(encode_put(b"key", b""))
     assert ada.nonces == [2]
 
 
-def test_a_watch_without_an_operation_ends_the_earlier_one(machine):
+def test_a_watch_without_an_operation_cancels_the_earlier_one(machine):
     (ada := machine.client()).say(watch(machine), Watch(1, 2, b""))
     machine.run()
     machine.write(encode_put(b"key", b""))
@@ -107,7 +107,7 @@ def test_a_watch_on_an_unreadable_state_is_answered_once_the_state_is_readable(m
     assert ada.nonces == [1]
 
 
-def test_a_denial_waits_until_the_batches_that_were_prepared_are_executed(machine):
+def test_a_watch_is_denied_only_after_the_prepared_batches_are_executed(machine):
     proposal = prepare_a_batch(machine)
     (ada := machine.client()).say(watch(machine))
     machine.state.set_policy(NOBODY_MAY_READ)
@@ -119,7 +119,7 @@ def test_a_denial_waits_until_the_batches_that_were_prepared_are_executed(machin
 
 
 @pytest.mark.parametrize(("policy", "left"), [(NOBODY_MAY_READ, 0), (Policy(), 1)])
-def test_a_new_policy_ends_a_quiet_watch_that_it_does_not_permit(machine, policy, left):
+def test_a_new_policy_cancels_an_idle_watch_that_it_forbids(machine, policy, left):
     ada = quiet(machine, b"a")
     machine.state.set_policy(policy)
     machine.order()
@@ -127,7 +127,7 @@ def test_a_new_policy_ends_a_quiet_watch_that_it_does_not_permit(machine, policy
     assert [has_code(answer.result, DENIED) for answer in ada.heard(WatchAnswer)] == [True] * (1 - left)
 
 
-def test_a_connections_watches_do_not_keep_its_next_frame_waiting(machine):
+def test_pending_watch_answers_do_not_delay_the_next_frame_on_a_connection(machine):
     ada = quiet(machine, *[b""] * 100)
     machine.prepare(
         proposal := machine.propose(machine.request(machine._writer, encode_put(b"k", b""), session=1 << 16))
@@ -143,7 +143,7 @@ def test_a_connections_watches_do_not_keep_its_next_frame_waiting(machine):
 # --- matching
 
 
-def test_a_change_is_polled_only_by_the_watches_of_its_key_and_from_its_revision_on(machine, polls):
+def test_a_change_wakes_only_the_watches_that_cover_its_key(machine, polls):
     ada = quiet(machine, b"a", b"b", b"b/1", b"b/2", b"c")
     polls.clear()
     machine.write(*[encode_put(b"other", b"")] * 20)
@@ -153,20 +153,20 @@ def test_a_change_is_polled_only_by_the_watches_of_its_key_and_from_its_revision
     assert (ada.nonces, polls) == ([1, 2], [revision(machine)] * 2)
 
 
-def test_no_change_is_read_back_while_no_watch_is_quiet(machine, monkeypatch):
+def test_changes_are_not_scanned_while_no_watch_is_waiting(machine, monkeypatch):
     quiet(machine, b"a").say(Watch(0, 0, b""))
     machine.run()
     monkeypatch.setattr(machine.state.reads, "changes", None)
     machine.write(encode_put(b"a", b""))
 
 
-def test_a_watch_of_a_future_revision_hides_no_change_from_another_watch(machine):
+def test_a_watch_on_a_future_revision_does_not_hide_changes_from_others(machine):
     (ada := machine.client()).say(Watch(1, 1, encode_events(10**6)), watch(machine, 2))
     machine.write(encode_put(b"a", b""))
     assert ada.nonces == [2]
 
 
-def test_many_changes_at_once_are_matched_over_several_rounds(machine, monkeypatch, polls):
+def test_a_burst_of_changes_is_matched_over_several_rounds(machine, monkeypatch, polls):
     monkeypatch.setattr(reads, "PAGE_WORK_MAX", 0)
     ada = quiet(machine, b"a", b"b")
     execute_unseen(machine, *[encode_put(b"other", b"")] * 5, encode_put(b"b", b""))
@@ -174,7 +174,7 @@ def test_many_changes_at_once_are_matched_over_several_rounds(machine, monkeypat
     assert ([keys_in(answer) for answer in ada.heard(WatchAnswer)], len(polls)) == ([[b"b"]], 3)
 
 
-def test_a_watch_is_told_of_a_change_that_left_the_history_before_it_was_matched():
+def test_a_watch_is_notified_when_unmatched_changes_are_compacted_away():
     machine = Machine(service=kv.KeyValue(history_bytes=5000))
     ada = quiet(machine, b"a")
     execute_unseen(machine, encode_put(b"a", b""), *[encode_put(b"other", b"")] * 20)
@@ -185,7 +185,7 @@ def test_a_watch_is_told_of_a_change_that_left_the_history_before_it_was_matched
 # --- progress
 
 
-def test_a_connection_is_told_once_which_watches_wait_and_then_only_how_far_they_have_nothing(machine):
+def test_progress_messages_list_the_waiting_watches_only_once(machine):
     ada, first = quiet(machine, b"a", b"b"), revision(machine) + 1
     machine.run(10 * TOLD_NS)
     machine.write(encode_put(b"other", b""))
@@ -193,7 +193,7 @@ def test_a_connection_is_told_once_which_watches_wait_and_then_only_how_far_they
     assert ada.sent == [WatchProgress((0, 1), first, 0), WatchProgress((), first + 1, 0)]
 
 
-def test_progress_never_passes_a_change_whose_answer_waits(machine):
+def test_progress_is_reported_only_after_pending_watch_answers_are_sent(machine):
     ada = quiet(machine, *[b"a"] * 5, b"b")
     machine.run(TOLD_NS)
     ada.sent.clear()
@@ -206,7 +206,7 @@ def test_progress_never_passes_a_change_whose_answer_waits(machine):
 # --- memory
 
 
-def test_a_member_with_many_names_holds_the_watches_of_one_account_and_is_told_of_the_others(machine):
+def test_all_clients_of_a_member_share_one_limit_on_watches(machine):
     pipes, operation = [machine.client(f"north/{name}") for name in range(20)], watch(machine, 0, bytes(100)).operation
     for pipe in pipes:
         pipe.say(*[Watch(number, number, operation) for number in range(600)])
@@ -216,11 +216,11 @@ def test_a_member_with_many_names_holds_the_watches_of_one_account_and_is_told_o
     assert all(has_code(answer.result, "too_many_watches") for answer in refused)
 
 
-def test_one_message_can_name_all_watches_of_a_connection():
+def test_one_message_can_list_all_watches_of_a_connection():
     assert TENANT_MAX[WAITING] // watches._WATCH_BYTES <= WATCHES
 
 
-def test_a_watch_takes_no_more_memory_than_its_account_says(machine):
+def test_a_watch_uses_no_more_memory_than_it_is_charged_for(machine):
     ada, since = machine.client(), revision(machine) + 1
     tracemalloc.start()
     try:

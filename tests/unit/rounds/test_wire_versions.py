@@ -20,7 +20,7 @@ def later_forms(monkeypatch):
     add_later_forms(monkeypatch)
 
 
-def test_a_peers_version_is_that_of_the_connection_on_which_the_replica_sends():
+def test_the_wire_version_of_a_peer_comes_from_the_outbound_connection():
     machine = Machine()
     connections = machine.rounds.connections
     machine.outbound[0].wire_version = 11
@@ -29,7 +29,7 @@ def test_a_peers_version_is_that_of_the_connection_on_which_the_replica_sends():
     assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [11, 12, None]
 
 
-def test_a_broadcast_of_a_newer_form_is_dropped_and_counted_for_an_old_peer_only():
+def test_a_newer_message_format_is_dropped_only_for_old_peers():
     machine = Machine()
     outgoing = machine.rounds.outgoing
     machine.outbound[0].wire_version = 11
@@ -43,7 +43,7 @@ def test_a_broadcast_of_a_newer_form_is_dropped_and_counted_for_an_old_peer_only
 
 
 @pytest.mark.parametrize(("wire_version", "carried"), [(11, [OLD_FORM]), (12, [NEW_FORM, OLD_FORM])])
-def test_a_simulated_connection_carries_only_the_forms_of_its_version(wire_version, carried):
+def test_a_simulated_connection_carries_only_messages_that_its_wire_version_supports(wire_version, carried):
     on_flush = Mock()
     transport = SimulatedTransport(symbolic_replica(0), 0, on_read=Mock(), on_flush=on_flush, on_close=Mock())
     transport.wire_version = wire_version

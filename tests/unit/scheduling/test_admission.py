@@ -31,7 +31,7 @@ def held(pool: RequestPool, tenant: str) -> list[int]:
     return [pending.request.message.number for pending in pool if pending.tenant == tenant]
 
 
-def test_a_tenant_has_no_more_than_its_quota_and_gets_the_capacity_of_executed_requests_back() -> None:
+def test_a_tenant_is_limited_to_its_quota_until_its_requests_are_removed() -> None:
     pool = RequestPool()
     assert offer(pool, "alice", 10) == 6
     for pending in pool:
@@ -39,14 +39,14 @@ def test_a_tenant_has_no_more_than_its_quota_and_gets_the_capacity_of_executed_r
     assert offer(pool, "alice", 10) == 6
 
 
-def test_a_full_pool_evicts_the_newest_requests_of_the_largest_tenant_until_both_have_as_much() -> None:
+def test_a_full_pool_evicts_the_newest_requests_of_the_largest_tenant() -> None:
     pool = RequestPool()
     offer(pool, "alice", 6)
     assert offer(pool, "bob", 6) == 4
     assert held(pool, "alice") == [0, 1, 2, 3]
 
 
-def test_the_tenant_with_most_bytes_loses_a_request_and_not_the_tenant_with_most_requests() -> None:
+def test_eviction_picks_the_largest_tenant_by_bytes_not_by_request_count() -> None:
     pool = RequestPool()
     offer(pool, "alice", 1, size=4 * ENTRY_BYTES)
     offer(pool, "bob", 3)
@@ -54,7 +54,7 @@ def test_the_tenant_with_most_bytes_loses_a_request_and_not_the_tenant_with_most
     assert (held(pool, "alice"), held(pool, "bob")) == ([], [0, 1, 2])
 
 
-def test_a_request_that_is_proposed_or_timed_is_never_evicted() -> None:
+def test_a_dequeued_request_is_never_evicted() -> None:
     pool = RequestPool()
     offer(pool, "alice", 6)
     for pending in pool:
@@ -73,7 +73,7 @@ def granted(budget: RelayBudget, estimate: Estimate, *, timeouts: int) -> int:
     return count
 
 
-def test_a_backup_may_relay_two_small_requests_a_timeout_for_each_tenant_and_a_liar_little_more() -> None:
+def test_the_primary_allows_slightly_more_relays_than_a_correct_backup_sends() -> None:
     own, at_primary = (
         granted(RelayBudget(TIMEOUT_NS, at_primary=at), LARGEST_SMALL, timeouts=20) for at in (False, True)
     )
@@ -94,7 +94,7 @@ def test_an_idle_backup_saves_up_no_more_than_one_burst() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_primarys_budget_grants_whatever_the_backups_budget_allowed_though_delays_vary(seed: int) -> None:
+def test_the_primary_accepts_every_relay_sent_within_budget_despite_varying_delays(seed: int) -> None:
     draw = random.Random(seed)
     own, at_primary = RelayBudget(TIMEOUT_NS, at_primary=False), RelayBudget(TIMEOUT_NS, at_primary=True)
     kinds = draw.choice([[SMALLEST, LARGEST_SMALL], [LARGE], [SMALLEST, LARGEST_SMALL, LARGE]])

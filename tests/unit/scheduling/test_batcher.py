@@ -60,32 +60,32 @@ def test_requests_of_different_tenants_are_proposed_in_turn(primary: Primary) ->
     assert primary.take() == "a1 b1 c1 a2 b2 a3"
 
 
-def test_the_next_batch_goes_on_with_the_tenant_whose_turn_it_is() -> None:
+def test_the_round_robin_over_tenants_continues_across_batches() -> None:
     primary = Primary(batch_requests_max=2)
     primary.ask("a1 a2 b1 b2 c1 c2")
     assert [primary.take() for _ in range(4)] == ["a1 b1", "c1 a2", "b2 c2", ""]
 
 
-def test_a_request_that_a_batch_had_no_capacity_for_leads_the_next_however_long_it_is(primary: Primary) -> None:
+def test_a_request_that_did_not_fit_goes_first_in_the_next_batch(primary: Primary) -> None:
     primary.ask("a1 a2")
     primary.ask("b1", size=5000)
     assert [primary.take(1000) for _ in range(3)] == ["a1", "b1", "a2"]
 
 
-def test_a_batch_declares_at_most_half_the_cost_that_execution_allows() -> None:
+def test_a_batch_is_filled_to_at_most_half_the_cost_limit() -> None:
     primary = Primary(batch_cost_max=41 * declared(request("a1")))
     primary.ask(" ".join(f"a{number}" for number in range(1, 30)))
     assert len(primary.take().split()) == 20
 
 
-def test_a_batch_has_room_for_a_small_requests_cost_however_low_the_limit_is() -> None:
+def test_a_batch_holds_several_small_requests_however_low_the_cost_limit_is() -> None:
     """With one request in each batch, a correct primary could not keep up with the relays."""
     primary = Primary(batch_cost_max=1)
     primary.ask("a1 a2 a3")
     assert primary.take() == "a1 a2 a3"
 
 
-def test_a_throttled_tenant_waits_and_holds_up_nobody(primary: Primary) -> None:
+def test_a_throttled_tenant_waits_without_blocking_others(primary: Primary) -> None:
     primary.throttled.add("a")
     primary.ask("a1 b1")
     assert primary.batcher.ready_count(0) == 1
@@ -97,7 +97,7 @@ def test_a_throttled_tenant_waits_and_holds_up_nobody(primary: Primary) -> None:
 # --- relays
 
 
-def test_relays_come_before_all_queues_and_small_relays_before_large(primary: Primary) -> None:
+def test_relays_are_proposed_before_queued_requests_with_small_relays_first(primary: Primary) -> None:
     primary.ask("a1 b1 b2")
     primary.relay("c1", size=70_000)
     primary.relay("b2")
@@ -105,21 +105,21 @@ def test_relays_come_before_all_queues_and_small_relays_before_large(primary: Pr
     assert primary.take(now_ns=TIMEOUT_NS) == "b2 d1 c1 a1 b1"
 
 
-def test_one_backups_burst_does_not_delay_the_relay_of_another_backup(primary: Primary) -> None:
+def test_a_burst_of_relays_from_one_backup_does_not_delay_other_backups(primary: Primary) -> None:
     for number in range(20):
         primary.relay(f"a{number}", by=3)
     primary.relay("b1", by=1)
     assert primary.take().startswith("a0 b1")
 
 
-def test_a_relay_is_proposed_though_its_tenant_is_throttled(primary: Primary) -> None:
+def test_a_relay_is_proposed_even_if_its_tenant_is_throttled(primary: Primary) -> None:
     primary.throttled.add("a")
     primary.ask("a1 a2")
     primary.relay("a1")
     assert primary.take() == "a1"
 
 
-def test_a_request_is_proposed_once_whoever_sends_it_and_when(primary: Primary) -> None:
+def test_a_request_received_from_several_senders_is_proposed_once(primary: Primary) -> None:
     assert [primary.relay("a1", by=backup) for backup in (1, 2, 1)] == [True, True, False]
     assert primary.take() == "a1"
     primary.ask("a1")
@@ -127,7 +127,7 @@ def test_a_request_is_proposed_once_whoever_sends_it_and_when(primary: Primary) 
     assert primary.take() == ""
 
 
-def test_of_two_relayed_requests_with_one_id_one_is_proposed_and_settles_both(primary: Primary) -> None:
+def test_only_one_of_two_relays_with_the_same_id_is_proposed(primary: Primary) -> None:
     assert primary.relay("a1", by=1, size=1)
     assert primary.relay("a1", by=2, size=2)
     assert primary.take() == "a1"
@@ -135,7 +135,7 @@ def test_of_two_relayed_requests_with_one_id_one_is_proposed_and_settles_both(pr
     assert (len(primary.batcher), primary.take()) == (0, "")
 
 
-def test_each_backup_has_a_budget_of_its_own_which_time_refills(primary: Primary) -> None:
+def test_each_backup_has_its_own_relay_budget_that_refills_over_time(primary: Primary) -> None:
     taken = [primary.relay(f"a{number}", by=3, size=60_000) for number in range(100)]
     assert 12 < sum(taken) < 60
     assert primary.relay("b1", by=1)
@@ -143,7 +143,7 @@ def test_each_backup_has_a_budget_of_its_own_which_time_refills(primary: Primary
     assert primary.relay("b2", by=3, now_ns=TIMEOUT_NS // 10)
 
 
-def test_small_relays_of_a_tenant_that_proves_expensive_are_dropped_also_those_under_way(primary: Primary) -> None:
+def test_small_relays_are_dropped_once_their_tenant_proves_expensive(primary: Primary) -> None:
     """The backups stop those timers. Relays that are still in transit must not use up the budget for large requests."""
     primary.relay("a1")
     primary.relay("b1")
@@ -155,7 +155,7 @@ def test_small_relays_of_a_tenant_that_proves_expensive_are_dropped_also_those_u
     assert primary.relay("a1", now_ns=TIMEOUT_NS // 4)
 
 
-def test_the_longest_wait_is_that_of_the_oldest_relay_that_is_not_executed(primary: Primary) -> None:
+def test_the_longest_wait_is_measured_from_the_oldest_unexecuted_relay(primary: Primary) -> None:
     primary.relay("a1", now_ns=1)
     primary.relay("a2", now_ns=5)
     primary.take()
@@ -167,7 +167,7 @@ def test_the_longest_wait_is_that_of_the_oldest_relay_that_is_not_executed(prima
 # --- after execution
 
 
-def test_requests_that_execution_left_out_are_proposed_again_before_later_ones(primary: Primary) -> None:
+def test_requests_postponed_during_execution_are_proposed_again_before_newer_ones(primary: Primary) -> None:
     primary.relay("b1")
     primary.ask("a1 a2")
     assert primary.take() == "b1 a1 a2"
@@ -176,14 +176,14 @@ def test_requests_that_execution_left_out_are_proposed_again_before_later_ones(p
     assert primary.take() == "b1 a2 a3"
 
 
-def test_a_request_that_a_new_view_proposes_again_is_in_no_other_batch(primary: Primary) -> None:
+def test_a_request_reproposed_by_a_new_view_is_not_batched_again(primary: Primary) -> None:
     primary.ask("a1 a2")
     primary.batcher.on_proposed([request("a1").message.id, request("b1").message.id])
     primary.relay("b1")
     assert primary.take() == "a2"
 
 
-def test_expensive_tenants_have_requests_in_one_batch_at_a_time(primary: Primary) -> None:
+def test_expensive_tenants_share_a_single_batch_in_flight(primary: Primary) -> None:
     """A small request then waits for only one such batch."""
     for tenant in "ab":
         primary.expected.note(tenant, SMALL, 0)

@@ -25,11 +25,11 @@ def is_small(expected: ExpectedCosts, client: bytes, at_ns: int) -> bool:
     [([bytes(60_000)], True), ([bytes(65_536)], False), ([bytes(20)] * 100, True), ([b""] * 128, False)],
     ids=["a value of 60 kB", "a value of 64 KiB", "100 short operations", "128 empty operations"],
 )
-def test_both_bytes_and_operations_make_a_request_large(operations: list[bytes], small: bool) -> None:
+def test_either_many_bytes_or_many_operations_make_a_request_large(operations: list[bytes], small: bool) -> None:
     assert (declared(operation(1, *operations)) <= SMALL) is small
 
 
-def test_a_registration_is_small_but_pays_for_its_certificate() -> None:
+def test_a_registration_is_small_but_is_charged_extra_for_its_certificate() -> None:
     assert 2 * declared(operation(1, *register().message.operations)) < declared(register()) <= SESSIONLESS_MAX
 
 
@@ -49,12 +49,12 @@ def test_a_relay_without_a_session_costs_more_because_keys_can_be_made_up(expect
     assert 2 * known.cost < made_up.cost <= SMALL
 
 
-def test_an_expensive_request_makes_only_its_own_tenants_requests_large(expected: ExpectedCosts) -> None:
+def test_an_expensive_request_raises_the_estimate_only_for_its_own_tenant(expected: ExpectedCosts) -> None:
     expected.note("alice", SMALL, 0)
     assert [is_small(expected, client, 1) for client in (ALICE, BOB, bytes(32))] == [False, True, True]
 
 
-def test_cheap_requests_do_not_make_an_expensive_one_forgotten_but_time_does(expected: ExpectedCosts) -> None:
+def test_a_high_cost_estimate_expires_with_time_not_with_cheap_requests(expected: ExpectedCosts) -> None:
     expected.note("alice", 8 * SMALL, 0)
     for now_ns in range(0, 3 * TIMEOUT_NS, SECOND // 10):
         expected.note("alice", 100, now_ns)
@@ -62,12 +62,12 @@ def test_cheap_requests_do_not_make_an_expensive_one_forgotten_but_time_does(exp
     assert is_small(expected, ALICE, 5 * TIMEOUT_NS)
 
 
-def test_only_the_first_expensive_request_in_a_while_is_a_surprise(expected: ExpectedCosts) -> None:
+def test_only_the_first_in_a_series_of_expensive_requests_is_flagged(expected: ExpectedCosts) -> None:
     found = [(SMALL - 1, 0), (SMALL, 0), (8 * SMALL, TIMEOUT_NS), (SMALL, 10 * TIMEOUT_NS)]
     assert [expected.note("alice", cost, now_ns) for cost, now_ns in found] == [False, True, False, True]
 
 
-def test_an_estimate_as_of_a_while_ago_is_no_lower_though_other_tenants_were_noted(expected: ExpectedCosts) -> None:
+def test_activity_by_other_tenants_does_not_lower_a_backdated_estimate(expected: ExpectedCosts) -> None:
     """A backup relies on this, so that its estimate is never lower than the primary's."""
     expected.note("alice", SMALL, 0)
     expired_ns = next(at_ns for at_ns in range(0, 99 * SECOND, SECOND // 10) if is_small(expected, ALICE, at_ns))

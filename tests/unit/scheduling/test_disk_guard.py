@@ -29,26 +29,26 @@ def disk(free: int, *, pages: int = 0, used: int = 0, unsaved: int = 0) -> DiskU
         (disk(-14, pages=500), LOW),
     ],
 )
-def test_free_pages_count_as_free_but_not_for_the_wal_and_unsaved_blocks_count_as_used(use, room):
+def test_the_disk_space_level_accounts_for_free_pages_and_unsaved_blocks(use, room):
     assert room_of(use) is room
 
 
-def test_slivers_are_no_room_on_the_disk():
+def test_tiny_gaps_do_not_count_as_free_space():
     gaps = disk(10, pages=30)
     assert (room_of(gaps), room_of(gaps._replace(slivers=gaps.gaps))) == (AMPLE, LOW)
 
 
-def test_a_replica_copies_its_state_unasked_for_the_sake_of_the_wal_and_if_the_copy_fits():
+def test_automatic_defragmentation_runs_when_wal_space_is_low_and_the_copy_fits():
     disks = [disk(5, pages=50, used=5), disk(20, pages=50, used=5), disk(5, pages=50, used=20)]
     assert [should_defragment(each, is_asked=False) for each in disks] == [True, False, False]
 
 
-def test_a_replica_copies_its_state_unasked_once_large_gaps_have_outgrown_it():
+def test_automatic_defragmentation_runs_when_large_gaps_exceed_the_size_of_the_state():
     disks = [disk(9999, pages=gaps, used=used) for gaps, used in ((900, 800), (700, 800), (400, 5))]
     assert [should_defragment(each, is_asked=False) for each in disks] == [True, False, False]
 
 
-def test_an_administrator_gets_no_copy_for_a_few_free_pages():
+def test_requested_defragmentation_is_skipped_if_it_would_free_little_space():
     assert [should_defragment(disk(999, pages=pages, used=800), is_asked=True) for pages in (10, 99)] == [False, True]
 
 
@@ -70,11 +70,11 @@ def guard_with(*peers: DiskRoom, own: DiskUse = disk(99)) -> DiskGuard:  # noqa:
         (guard_with(), AMPLE),
     ],
 )
-def test_a_cluster_has_as_much_space_as_a_quorum(guard, room):
+def test_a_cluster_has_disk_space_as_long_as_a_quorum_does(guard, room):
     assert guard.room is room
 
 
-def test_a_silent_peer_does_not_make_up_for_a_low_disk():
+def test_a_silent_peer_does_not_count_as_having_disk_space():
     guard = guard_with(AMPLE, LOW, AMPLE)
     guard.on_report(1, AMPLE, SILENCE_NS + 1)
     guard.on_report(2, LOW, SILENCE_NS + 1)
@@ -96,13 +96,13 @@ def use_up(guard: DiskGuard, disk_cost: DiskCost) -> int:
 
 
 @pytest.mark.parametrize("size", [100, 4000])
-def test_a_tenant_uses_up_its_own_allowance_and_not_that_of_another(size, low):
+def test_each_tenant_has_its_own_disk_allowance(size, low):
     assert 100_000 < use_up(low, DiskCost("mallory", grown=size)) < 400_000
     assert low.admits(DiskCost("ada", grown=4000))
 
 
 @pytest.mark.parametrize("size", [100, 4000])
-def test_all_tenants_together_have_a_limit(size, low):
+def test_the_combined_disk_allowance_of_all_tenants_is_limited(size, low):
     assert sum(use_up(low, DiskCost(f"tenant{number}", grown=size)) for number in range(100)) < 3 * MIB
 
 
@@ -116,7 +116,7 @@ def test_all_tenants_together_have_a_limit(size, low):
     ],
     ids=["renewal", "deletes", "compaction", "registration"],
 )
-def test_what_frees_space_or_keeps_leases_alive_passes_after_large_writes_that_were_under_way(disk_cost, low):
+def test_deletes_and_lease_renewals_are_admitted_after_the_allowance_is_exceeded(disk_cost, low):
     low.on_executed(DiskCost("ada", grown=50 * MIB), None)
     assert not low.admits(DiskCost("ada", grown=300))
     assert low.admits(disk_cost)
@@ -132,24 +132,24 @@ def test_what_frees_space_or_keeps_leases_alive_passes_after_large_writes_that_w
     ],
     ids=["write", "result", "write beside a delete", "rewriting"],
 )
-def test_a_large_disk_cost_is_refused(disk_cost, low):
+def test_a_request_with_a_large_disk_cost_is_rejected(disk_cost, low):
     assert not low.admits(disk_cost)
 
 
-def test_results_that_the_client_acknowledges_use_up_nothing(low):
+def test_acknowledged_results_do_not_use_up_the_disk_allowance(low):
     for _ in range(1000):
         low.on_executed(DiskCost("ada", results_after=5000), None)
         low.on_executed(DiskCost("ada", results_before=5000), None)
     assert low.added["ada"] == 0
 
 
-def test_without_any_space_many_deletes_wait_and_a_single_delete_passes():
+def test_a_full_disk_admits_a_single_delete_but_not_a_bulk_delete():
     guard = guard_with(NONE, NONE, NONE)
     deletes = [DiskCost("ada", grown=400 * count, credit=1000 * count) for count in (1000, 1)]
     assert list(map(guard.admits, deletes)) == [False, True]
 
 
-def test_a_tenant_that_fools_the_dry_run_is_refused_until_the_disks_have_space(low):
+def test_a_tenant_that_fools_the_dry_run_is_blocked_until_space_is_freed(low):
     harmless = DiskCost("mallory")
     for _ in range(100):
         low.on_executed(DiskCost("mallory", grown=4000), harmless)

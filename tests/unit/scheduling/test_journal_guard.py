@@ -35,19 +35,19 @@ def guard() -> JournalGuard:
     return JournalGuard(size_bytes=SIZE, lasts_ns=LASTS_NS)
 
 
-def test_ten_hostile_tenants_do_not_fill_the_journal_within_the_stated_time(guard):
+def test_ten_hostile_tenants_cannot_fill_the_journal_within_the_retention_period(guard):
     hostile = {f"hostile-{number}": 4 * MIB for number in range(10)}
     for period in range(2):
         assert SIZE // 3 < added(guard, hostile, since_ns=period * LASTS_NS).total() < SIZE
 
 
-def test_a_tenant_below_the_free_rate_is_never_refused_beside_them(guard):
+def test_a_tenant_below_the_free_rate_is_never_throttled_despite_hostile_tenants(guard):
     modest = FREE_BYTES_PER_S * STEP_NS // SECOND
     total = added(guard, {f"hostile-{number}": 4 * MIB for number in range(10)} | {"modest": modest})
     assert total["modest"] == modest * LASTS_NS // STEP_NS
 
 
-def test_a_burst_within_the_reserve_is_charged_to_nobody(guard):
+def test_a_burst_within_the_shared_reserve_is_not_throttled(guard):
     guard.on_executed(SIZE // 4, lambda: [("ada", SIZE // 4)], 0)
     assert guard.admits("ada", 0)
 
@@ -60,7 +60,7 @@ def test_a_throttled_tenant_is_admitted_again_after_a_pause(guard):
 
 
 @pytest.mark.parametrize(("size", "lasts_ns"), [(0, LASTS_NS), (SIZE, 0)])
-def test_without_a_journal_or_a_stated_time_nobody_is_limited(size, lasts_ns):
+def test_throttling_is_disabled_without_a_journal_size_or_a_retention_period(size, lasts_ns):
     assert added(JournalGuard(size_bytes=size, lasts_ns=lasts_ns), {"ada": MIB})["ada"] == MIB * LASTS_NS // STEP_NS
 
 
@@ -77,13 +77,13 @@ def rationed(guard: JournalGuard, size: int, *, names: int = 1) -> int:
 
 @pytest.mark.parametrize("size", [700, 5000, 1_500_000])
 @pytest.mark.parametrize(("names", "rations"), [(1, 1), (100_000, RATIONS_PER_TENANT)])
-def test_clients_without_rights_get_their_rations_whatever_sizes_and_names_they_use(guard, size, names, rations):
+def test_clients_without_rights_are_rate_limited_regardless_of_request_size_or_name(guard, size, names, rations):
     allowed = rations * (MIB + 3600 * RATION_BYTES_PER_S)
     assert rationed(guard, size, names=names) == pytest.approx(allowed, abs=size)
 
 
 @pytest.mark.parametrize("size", [700, 1_500_000])
-def test_a_flood_leaves_the_members_other_clients_their_occasional_call(guard, size):
+def test_a_flooding_client_does_not_block_other_clients_of_the_same_member(guard, size):
     rationed(guard, size)
     assert guard.take_ration("north/", "north/bob", size, HOUR_NS)
 
@@ -93,6 +93,6 @@ def test_a_small_call_is_admitted_right_after_a_flood_of_large_ones(guard):
     assert guard.take_ration("north/", "north/0", 700, HOUR_NS)
 
 
-def test_names_that_have_paid_off_their_ration_are_forgotten(guard):
+def test_expired_rate_limit_entries_are_removed(guard):
     rationed(guard, 700, names=100_000)
     assert len(guard._paid_until_ns) < 1000

@@ -24,7 +24,7 @@ def test_each_tenant_has_a_queue_in_order_of_arrival(pool: RequestPool) -> None:
     assert pool.head("alice").request == operation(1)
 
 
-def test_a_request_counts_its_memory_and_a_tiny_request_a_whole_entry(pool: RequestPool) -> None:
+def test_a_request_is_charged_for_its_memory_with_a_fixed_minimum(pool: RequestPool) -> None:
     large = operation(5, bytes(100_000))
     pool.add(large, "bob", 5)
     assert pool.bytes_of["alice"] == 3 * ENTRY_BYTES
@@ -38,7 +38,7 @@ def test_a_request_that_left_its_queue_still_counts_against_its_tenant(pool: Req
     assert (len(pool), pool.bytes_of["bob"]) == (4, ENTRY_BYTES)
 
 
-def test_requests_that_are_put_back_lead_their_queue_in_order(pool: RequestPool) -> None:
+def test_requeued_requests_return_to_the_front_in_order(pool: RequestPool) -> None:
     for _ in range(2):
         pool.dequeue(pool.head("alice"))
     pool.put_back([operation(number).message.id for number in (1, 2, 99)])
@@ -52,7 +52,7 @@ def test_removed_requests_leave_nothing_behind(pool: RequestPool) -> None:
     assert (len(pool), pool.bytes, dict(pool.bytes_of), queued(pool)) == (0, 0, {}, {})
 
 
-def test_a_tenant_waits_since_its_oldest_pending_request_arrived_queued_or_not(pool: RequestPool) -> None:
+def test_the_wait_of_a_tenant_is_measured_from_its_oldest_pending_request(pool: RequestPool) -> None:
     oldest = pool.head("alice")
     pool.dequeue(oldest)
     assert pool.waits_ns(10) == {"alice": 9, "bob": 6}

@@ -65,7 +65,7 @@ class Replica:
 
 
 @pytest.mark.parametrize("execution", RULES)
-def test_a_successor_charges_the_same_for_a_value_beyond_the_bound_in_force(execution):
+def test_old_and_new_releases_charge_equally_for_an_out_of_bounds_value(execution):
     in_force = Replica("list[Annotated[int, Meta(le=5)]]", execution=execution)
     successor = Replica("list[Annotated[int, Meta(le=9), since(2, before=Meta(le=5))]]", version=2, execution=execution)
     assert in_force.store("[1] * 500 + [6]") == successor.store("[1] * 500 + [6]") == "internal"
@@ -102,21 +102,21 @@ def test_a_value_that_one_version_adds_can_be_retired_by_the_next():
     ],
     ids=lambda text: text[:12],
 )
-def test_version_3_stores_the_same_bytes_as_version_2_and_charges_no_more(declared, value):
+def test_version_3_stores_identical_bytes_at_no_higher_cost_than_version_2(declared, value):
     old, new = Replica(declared, execution=2), Replica(declared, execution=3)
     assert old.store(value) == new.store(value) != "internal"
     assert new.cost <= old.cost
 
 
 @pytest.mark.parametrize("value", ["{frozenset('a'), frozenset('b')}", "{(frozenset('a'),), (frozenset('b'),)}"])
-def test_a_set_whose_items_have_no_order_is_not_stored(value):
+def test_a_set_of_unsortable_items_cannot_be_stored(value):
     assert Replica("list[list[str | list[str]]]").store(value) == "internal"
 
 
 @pytest.mark.parametrize(
     ("declared", "item"), [("int", "1"), ("str", "''"), ("dict[str, int]", "{}"), ("Cash", "Cash()")]
 )
-def test_encoding_stops_when_the_budget_is_spent_however_large_the_value_is(declared, item):
+def test_encoding_a_large_value_stops_when_the_budget_is_spent(declared, item):
     replica = Replica(f"list[list[{declared}]]")
     with cProfile.Profile() as profile:
         assert replica.run(f"self.rows.put(ctx, 'a', [[{item}] * 300] * 300)", work_max=100_000) == ""
@@ -130,7 +130,7 @@ def test_encoding_stops_when_the_budget_is_spent_however_large_the_value_is(decl
     "call", ["get(ctx, 'a')", "put(ctx, 'a', 1)", "has(ctx, 'a')", "items(ctx, after='').__next__()"]
 )
 @pytest.mark.parametrize("execution", [2, 3])
-def test_more_frames_inside_a_table_change_a_result_only_before_version_3(call, execution, monkeypatch):
+def test_framework_stack_depth_affects_results_only_before_version_3(call, execution, monkeypatch):
     def deeper(*arguments: Any, levels: int = 30) -> bytes:
         return deeper(*arguments, levels=levels - 1) if levels else key_of(*arguments)
 
@@ -145,7 +145,7 @@ def test_more_frames_inside_a_table_change_a_result_only_before_version_3(call, 
 # --- timers
 
 
-def test_calls_cannot_use_up_the_room_for_the_events_of_timers_and_that_room_is_bounded():
+def test_timers_have_a_bounded_event_reserve_that_calls_cannot_exhaust():
     replica = Replica()
     replica.run("[self.close.schedule(ctx, 10 + number) for number in range(9)]")
     assert [replica.run("self.news.emit(ctx, '', 1)") for _ in range(4)] == [*["None"] * 3, "events_full"]

@@ -6,7 +6,7 @@ from bft.service.canonical import dumps, loads, readable_call
 from tests.registry import Circle, Item, Place, Registry
 
 
-def test_a_value_of_every_type_has_the_documented_bytes():
+def test_every_type_encodes_to_the_documented_bytes():
     item = Item(-(2**70), label='é"\\\n\x1f/\x7f', seal=b"\xff", stock={"b": [True], "a": []}, shape=Circle(1))
     assert dumps(item).decode() == (
         '{"count":-1180591620717411303424,"is_new":true,"label":"é\\"\\\\\\n\\u001f/\x7f","seal":"/w==","colour":"red",'
@@ -15,11 +15,11 @@ def test_a_value_of_every_type_has_the_documented_bytes():
     )
 
 
-def test_keys_are_sorted_by_code_point_and_fields_stay_in_their_order():
+def test_dict_keys_are_sorted_by_code_point_while_fields_keep_their_order():
     assert dumps({"😀": Place("a"), "\uffff": 1}).decode() == '{"\uffff":1,"😀":{"town":"a","floor":0}}'
 
 
-def test_a_call_has_its_arguments_in_the_declared_order_and_no_defaults():
+def test_a_call_encodes_arguments_in_declared_order_and_omits_defaults():
     assert Registry.echo.encode(flag=True, text="a") == b'["echo",{"text":"a","flag":true}]'
 
 
@@ -35,13 +35,13 @@ def test_a_call_has_its_arguments_in_the_declared_order_and_no_defaults():
         pytest.param(b"[" * 100_000 + b"]" * 100_000, id="deeper than any stack"),
     ],
 )
-def test_bytes_that_we_would_not_write_are_refused(data):
+def test_invalid_or_non_canonical_json_is_rejected(data):
     with pytest.raises(ValueError):  # noqa: PT011 - the text reaches nobody
         loads(data)
 
 
 @pytest.mark.parametrize("data", [b"9" * 256, b"[" * 16 + b"]" * 16, b'"\\"%s 1.5"' % (b"[" * 17 + b"1" * 257)])
-def test_the_limits_are_reached_and_do_not_count_within_strings(data):
+def test_json_limits_are_inclusive_and_do_not_apply_inside_strings(data):
     assert dumps(loads(data)) == data
 
 
@@ -49,9 +49,9 @@ def test_the_limits_are_reached_and_do_not_count_within_strings(data):
     "operation",
     [b"pay 5", b'["pay"]', b'["pay",[]]', b'["a(b)",{}]', b'["pay",{"to=1, a":2}]', b'["pay",{"a":1,"a":2}]'],
 )
-def test_other_bytes_do_not_read_as_a_call(operation):
+def test_malformed_bytes_are_not_displayed_as_a_call(operation):
     assert readable_call(operation) is None
 
 
-def test_a_letter_of_another_alphabet_does_not_read_as_a_latin_one():
+def test_a_lookalike_unicode_letter_is_displayed_escaped():
     assert readable_call('["pay",{"to":"s\u043euth"}]'.encode()) == "pay(to='s\\u043euth')"

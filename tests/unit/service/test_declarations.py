@@ -67,7 +67,7 @@ def answer(service: type, version: int, call: bytes) -> bytes | tuple[str, str]:
 
 
 @pytest.mark.parametrize("case", GROWN)
-def test_something_new_is_refused_without_its_mark_and_waits_for_its_version_with_it(case):
+def test_a_widened_type_requires_a_since_marker_and_applies_from_that_version(case):
     old, plain, marked, value = GROWN[case]
     first = release(old, types=OLD_STATUS).Shop
     with pytest.raises(DeclarationsDiffer, match=r"put\.row.*since\(2"):
@@ -80,7 +80,7 @@ def test_something_new_is_refused_without_its_mark_and_waits_for_its_version_wit
     assert answer(second, 2, call) == b"null"
 
 
-def test_the_service_itself_cannot_store_a_value_before_its_version():
+def test_a_service_cannot_store_a_value_from_a_future_version():
     writes = "@operation\ndef slip(self, ctx: Context) -> None: self.rows.put(ctx, 'row', 'c')"
     shop = release(GROWN["a Literal"][2], version=2, more=writes).Shop
     assert (answer(shop, 1, b'["slip",{}]'), answer(shop, 2, b'["slip",{}]')) == (("internal", "TypeError"), b"null")
@@ -98,7 +98,7 @@ def test_the_service_itself_cannot_store_a_value_before_its_version():
         ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "to narrow one, check it in the operation"),
     ],
 )
-def test_a_change_of_a_record_is_refused_with_the_field_and_the_way_to_write_it(fields, told):
+def test_an_incompatible_record_change_is_rejected_with_a_specific_error(fields, told):
     first = release("Row", types="class Row(Record): balance: int = 0; note: str = ''").Shop
     with pytest.raises(DeclarationsDiffer, match=told):
         check_declarations(release("Row", version=2, types=f"class Row(Record): {fields}").Shop, first)
@@ -121,18 +121,18 @@ TIMER = "@timer\ndef close(self, ctx: Context, at: int) -> None: ..."
         (TIMER, TIMER.replace("at:", "when:"), "the field at of close was removed"),
     ],
 )
-def test_a_change_of_the_class_is_refused(old, new, told):
+def test_an_incompatible_change_to_the_service_class_is_rejected(old, new, told):
     with pytest.raises(DeclarationsDiffer, match=told):
         check_declarations(release(version=2, more=new).Shop, release(more=old).Shop)
 
 
-def test_a_new_table_topic_or_timer_and_another_name_of_a_record_need_no_mark():
+def test_new_tables_topics_timers_and_renamed_records_need_no_since_marker():
     first = release("Row", types="class Row(Record): a: int").Shop
     more = f"a = Table[str, int]()\nb = Topic[int]()\n{TIMER}"
     check_declarations(release("Line", types="class Line(Record): a: int", more=more).Shop, first)
 
 
-def test_the_release_in_force_may_be_a_zip_file(tmp_path: Path):
+def test_declarations_can_be_checked_against_a_release_in_a_zip_file(tmp_path: Path):
     source = b"from bft.service import *\nclass Shop(Service):\n    gone = Table[str, int]()\n"
     module = release()
     (tmp_path / "old.zip").write_bytes(Release.of_files(module.__name__, {b"": source}).as_zip())
@@ -152,7 +152,7 @@ def test_the_release_in_force_may_be_a_zip_file(tmp_path: Path):
         ("Annotated[Literal['a', 'b'], since(3, 'b')]", "set `version = 3`"),
     ],
 )
-def test_a_mark_that_makes_no_sense_is_refused_when_the_class_is_defined(declared, told):
+def test_an_invalid_since_marker_is_rejected_at_class_definition(declared, told):
     with pytest.raises(TypeError, match=re.escape(told)):
         release(declared, version=2)
 
@@ -160,7 +160,7 @@ def test_a_mark_that_makes_no_sense_is_refused_when_the_class_is_defined(declare
 # --- retiring
 
 
-def test_callers_cannot_send_what_is_retired_but_old_rows_are_still_returned():
+def test_retired_values_are_rejected_in_calls_but_still_returned_from_old_rows():
     row = "class Row(Record): kind: {}; note: {} = ''"
     first = release("Row", types=row.format("Literal['a', 'b']", "str"), more=OPEN)
     marked = row.format("Annotated[Literal['a', 'b'], retired(2, 'b')]", "Annotated[str, retired(2)]")
@@ -201,7 +201,7 @@ def test_a_retired_table_is_no_longer_written():
         "@dataclasses.dataclass\nclass Row: at: int = dataclasses.field(default_factory=time.time_ns)",
     ],
 )
-def test_a_default_that_each_replica_would_compute_is_refused(types):
+def test_a_field_with_a_default_factory_is_rejected(types):
     shop = release("list[Row]", types=types).Shop  # the class can be defined, for a cluster under version 1
     with pytest.raises(TypeError, match=r"row\.at has a `default_factory`"):
         ServiceHarness(shop())
@@ -209,7 +209,7 @@ def test_a_default_that_each_replica_would_compute_is_refused(types):
         check_declarations(shop, shop)
 
 
-def test_empty_containers_are_defaults():
+def test_empty_containers_are_allowed_as_defaults():
     module = release("Row", types="class Row(Record): a: list[int] = []; b: dict[str, int] = {}")
     assert answer(module.Shop, 1, b'["put",{"row":{}}]') == b"null"
 
@@ -225,7 +225,7 @@ def test_empty_containers_are_defaults():
         ("Voucher | None", "Voucher(b'north')"),
     ],
 )
-def test_a_value_of_another_python_type_is_refused_although_its_json_fits(declared, value):
+def test_the_wrong_python_type_is_rejected_even_if_its_json_matches(declared, value):
     module = release(
         declared, more=f"@operation\ndef slip(self, ctx: Context) -> None: self.rows.put(ctx, '', {value})"
     )
@@ -245,7 +245,7 @@ def test_a_value_of_another_python_type_is_refused_although_its_json_fits(declar
     ],
     ids=["a set literal", "a default that is computed at import"],
 )
-def test_the_check_of_determinism_finds_what_differs_between_two_imports(tmp_path, monkeypatch, body, told):
+def test_the_determinism_check_detects_differences_between_two_imports(tmp_path, monkeypatch, body, told):
     (tmp_path / "change.py").write_text(
         f"from bft.service import *\nclass Change(Service):\n    @operation\n    {body}\n"
     )

@@ -12,7 +12,7 @@ def keys_in(start, end):
     return {key for key in KEYS if start <= key and (end is None or key < end)}
 
 
-def test_a_range_is_granted_if_and_only_if_each_of_its_keys_is_in_a_permission():
+def test_a_range_is_granted_exactly_when_all_its_keys_are_permitted():
     for permitted in product(RANGES, repeat=2):
         grants = Grants("ada", frozenset(), [(keys, "write") for keys in permitted])
         granted = keys_in(*permitted[0]) | keys_in(*permitted[1])

@@ -23,7 +23,7 @@ SORTABLE = [st.text("\0\1a/ÿ😀"), st.binary(), NUMBERS, st.dates(), st.timede
 
 
 @given(st.sampled_from([*SORTABLE, st.datetimes(timezones=st.just(UTC))]).flatmap(lambda each: st.tuples(*[each] * 4)))
-def test_the_bytes_of_tuples_sort_as_the_tuples_do(values):
+def test_encoded_tuples_sort_in_the_same_order_as_the_tuples(values):
     one, other = values[:2], values[2:]
     encoded = [b"".join(map(sortable, each)) for each in (one, other)]
     assert (encoded[0] < encoded[1], encoded[0] == encoded[1]) == (one < other, one == other)
@@ -33,7 +33,7 @@ def test_equal_numbers_have_equal_bytes():
     assert sortable(100) == sortable(Decimal("100.00")) == sortable(Decimal("1e2"))
 
 
-def test_an_index_follows_puts_and_deletes_and_leaves_out_none():
+def test_an_index_tracks_puts_and_deletes_and_skips_null_values():
     store = Store()
     store.save({1: ("b",), 2: ("a/",), 3: ("a",), 4: ("",), 5: ("a",)})
     store.save({3: ("c",)})
@@ -41,14 +41,14 @@ def test_an_index_follows_puts_and_deletes_and_leaves_out_none():
     assert (store.keys("by_owner"), store.keys("by_owner", "'a'")) == ([5, 2, 3], [5])
 
 
-def test_an_index_of_tuples_has_leading_parts_and_a_range_of_the_next():
+def test_a_composite_index_supports_prefix_and_range_queries():
     store = Store("both = items.index(lambda row: (row.owner, row.tons))")
     store.save({1: ("a", 10), 2: ("a", -9), 3: ("a", 9), 4: ("ab", 9), 5: ("a", 100)})
     assert store.keys("both", "'a', start=9, stop=100, reverse=True") == [1, 3]
     assert store.shop.ask("self.both.count(ctx, 'a'), self.both.get(ctx, ('ab', 9))[0]") == "(4, 4)"
 
 
-def test_a_unique_index_refuses_a_duplicate_and_frees_a_value_that_has_changed():
+def test_a_unique_index_refuses_duplicates_and_releases_overwritten_values():
     store = Store("once = items.index(lambda row: row.tons, unique=True)")
     store.save({1: ("a", 1)})
     assert code_of(store.save, {2: ("b", 1)}) == "duplicate"
@@ -57,7 +57,7 @@ def test_a_unique_index_refuses_a_duplicate_and_frees_a_value_that_has_changed()
     assert store.keys("once") == [2, 1]
 
 
-def test_an_index_is_charged_but_not_before_its_version():
+def test_an_index_costs_work_only_from_the_version_that_adds_it():
     plain, indexed = Store(), Store(BY_TONS)
     costs = []
     for version in (1, 2):
@@ -69,7 +69,7 @@ def test_an_index_is_charged_but_not_before_its_version():
     assert indexed.keys("by_tons") == []
 
 
-def test_code_with_a_later_index_and_migration_has_the_same_state_as_the_earlier_code():
+def test_a_future_index_or_migration_does_not_change_the_state():
     old, new = Store(), Store(BY_TONS, DOUBLING)
     for store in (old, new):
         store.save({1: ("a", 1)})
@@ -82,7 +82,7 @@ def test_code_with_a_later_index_and_migration_has_the_same_state_as_the_earlier
 
 @pytest.mark.parametrize("owner", [None, "a"])
 @pytest.mark.parametrize("reverse", [False, True])
-def test_the_pages_have_each_row_once_and_the_last_has_no_cursor(owner, reverse):
+def test_paging_returns_each_row_once_and_ends_without_a_cursor(owner, reverse):
     store = Store()
     store.save({key: ("ab"[key % 2],) for key in range(12)})
     pages = [store.shop.page(owner, None, 3, reverse)]
@@ -92,7 +92,7 @@ def test_the_pages_have_each_row_once_and_the_last_has_no_cursor(owner, reverse)
     assert ([item.key for page in pages for item in page.items], len(pages)) == (expected, len(expected) // 3)
 
 
-def test_no_cursor_leads_to_the_rows_of_another_value():
+def test_a_forged_cursor_cannot_reach_rows_with_another_index_value():
     store = Store()
     store.save({1: ("a",), 2: ("b",), 3: ("c",)})
     for cursor, reverse in (("", False), ("00", False), ("ff", True)):
@@ -111,7 +111,7 @@ def test_a_page_is_bounded_whatever_limit_a_client_asks_for():
 # --- migrations
 
 
-def test_an_operation_sees_every_row_migrated_exactly_once_and_no_index_before_it_is_complete():
+def test_during_a_migration_rows_appear_converted_and_new_indexes_are_unavailable():
     store = Store(BY_TONS, DOUBLING)
     store.save(dict.fromkeys(range(ROWS), ("a", 1)))
     store.harness.version = 2
@@ -128,7 +128,7 @@ def test_an_operation_sees_every_row_migrated_exactly_once_and_no_index_before_i
 
 @settings(max_examples=10, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 599), st.none() | st.integers(0, 3)), max_size=6))
-def test_writes_during_a_migration_leave_the_index_equal_to_the_table(writes):
+def test_writes_during_a_migration_keep_the_index_consistent(writes):
     store = Store(BY_TONS, DOUBLING)
     store.save(dict.fromkeys(range(600), ("a", 1)))
     expected = dict.fromkeys(range(600), 2)
@@ -144,7 +144,7 @@ def test_writes_during_a_migration_leave_the_index_equal_to_the_table(writes):
     assert store.keys("by_tons") == sorted(expected, key=lambda key: (expected[key], key))
 
 
-def test_a_replica_that_adopts_the_state_in_the_middle_of_a_migration_continues_alike():
+def test_a_migration_continues_identically_after_a_state_transfer():
     store = Store(BY_TONS, DOUBLING)
     store.save(dict.fromkeys(range(ROWS), ("a", 1)))
     store.harness.version = 2
@@ -164,7 +164,7 @@ def test_a_replica_that_adopts_the_state_in_the_middle_of_a_migration_continues_
 
 
 @pytest.mark.parametrize("remedy", ["delete the row", "replace the row", "a new version"])
-def test_under_version_2_a_migration_that_raises_waits_at_that_row_until_either_remedy(remedy):
+def test_a_failing_row_blocks_a_migration_until_fixed_in_version_2(remedy):
     store = Store(BY_TONS, DOUBLING, version=3, execution=2)
     store.save({key: ("a", 13 if key == 77 else 1) for key in range(100)})
     store.harness.version = 2
@@ -181,7 +181,7 @@ def test_under_version_2_a_migration_that_raises_waits_at_that_row_until_either_
     assert store.keys("by_tons", "26") == ([] if remedy == "delete the row" else [77])
 
 
-def test_a_migration_cannot_change_a_value_in_an_earlier_index():
+def test_a_migration_cannot_change_a_field_used_by_an_existing_index():
     store = Store("earlier = items.index(lambda row: row.tons)", DOUBLING)
     store.save({1: ("a", 1)})
     store.harness.version = 2
@@ -190,7 +190,7 @@ def test_a_migration_cannot_change_a_value_in_an_earlier_index():
     assert "index earlier" in str(failed.value.__cause__)
 
 
-def test_a_new_unique_index_keeps_and_reports_old_duplicates_and_admits_no_new_one():
+def test_a_new_unique_index_reports_existing_duplicates_and_refuses_new_duplicates():
     store = Store("once = items.index(lambda row: row.tons, unique=True, since=2)")
     store.save({key: ("a", max(key, 1)) for key in range(ROWS)})
     store.harness.version = 2
@@ -202,7 +202,7 @@ def test_a_new_unique_index_keeps_and_reports_old_duplicates_and_admits_no_new_o
     store.save({0: ("b", 1)})
 
 
-def test_a_retired_index_gives_its_space_back():
+def test_the_entries_of_a_retired_index_are_deleted():
     store = Store("gone = items.index(lambda row: row.tons, retired=2)")
     store.save({key: ("a", key) for key in range(10)})
     store.harness.version = 2
@@ -234,7 +234,7 @@ def test_timers_and_a_migration_both_advance():
         ("extra = items.index(lambda row: 1)", "extra = items.index(lambda row: 1, unique=True)", "extra changes"),
     ],
 )
-def test_an_index_changes_only_with_a_version(old, new, advice):
+def test_changing_an_index_requires_a_new_version(old, new, advice):
     with pytest.raises(DeclarationsDiffer, match=advice):
         check_declarations(code(new).Shop, code(old, version=1).Shop)
     check_declarations(code(old, BY_TONS, DOUBLING).Shop, code(old, version=1).Shop)
@@ -246,7 +246,7 @@ def test_a_subclass_cannot_add_an_index_to_the_table_of_its_base():
         type("Derived", (base,), {"extra": base.items.index(lambda row: row.tons)})
 
 
-def test_a_successor_that_adds_the_first_timer_ends_each_slice_at_the_same_row():
+def test_adding_the_first_timer_to_a_release_does_not_alter_migration_progress():
     for length in range(1, 400, 57):
         stores = Store(BY_TONS), Store(BY_TONS, "@timer\ndef later(self, ctx: Context) -> None: pass")
         for store in stores:
@@ -256,13 +256,13 @@ def test_a_successor_that_adds_the_first_timer_ends_each_slice_at_the_same_row()
         assert stores[0].state.root() == stores[1].state.root()
 
 
-def test_a_new_table_cannot_come_with_an_index_that_is_retired_already():
+def test_a_new_table_cannot_declare_a_retired_index():
     with pytest.raises(DeclarationsDiffer, match="the index gone of more is new"):
         check_declarations(code("more = Table[int, int]()", "gone = more.index(int, retired=2)").Shop, code().Shop)
 
 
 @pytest.mark.parametrize("row", ["[0] * 20_000", "[date(2026, 1, 1)] * 1000"])
-def test_rows_that_take_much_work_end_a_page_early(row):
+def test_a_page_of_expensive_rows_ends_early(row):
     more = f"""
     @operation
     def fill(self, ctx: Context, key: str) -> None: self.rows.put(ctx, key, {row})
@@ -276,7 +276,7 @@ def test_rows_that_take_much_work_end_a_page_early(row):
     assert shop.page().cursor is not None
 
 
-def test_a_bound_of_another_type_than_the_entries_is_a_bug_and_selects_nothing():
+def test_an_index_bound_of_the_wrong_type_causes_an_internal_error():
     store = Store()
     store.save({1: ("a",)})
     assert code_of(store.keys, "by_owner", "stop=ctx.now") == "internal"
@@ -288,7 +288,7 @@ def test_an_index_or_a_migration_without_a_name_is_refused(part):
         code(part)
 
 
-def test_a_required_row_is_returned_or_refuses_the_operation():
+def test_require_returns_the_row_or_raises_not_found():
     store = Store()
     store.save({1: ("a", 7)})
     assert store.shop.ask("self.items.require(ctx, 1).tons") == "7"

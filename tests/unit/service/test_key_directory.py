@@ -29,19 +29,19 @@ def harness() -> ServiceHarness:
 
 
 @pytest.mark.parametrize(("client", "expected"), [("west/notary", NEW), ("north/notary", OLD), ("west", OLD)])
-def test_only_the_members_own_client_replaces_its_key(harness, client, expected):
+def test_a_member_key_can_be_replaced_only_by_that_member(harness, client, expected):
     harness.service(Market, client=client).set_key(NEW)
     assert harness.service(Market).key("west") == expected
 
 
 @pytest.mark.parametrize(("client", "user"), [("west/clerk", None), ("west/notary", "mallory")])
-def test_neither_a_user_nor_a_client_without_the_role_sets_a_key(harness, client, user):
+def test_users_and_clients_without_the_key_role_cannot_set_a_key(harness, client, user):
     with pytest.raises(ApplicationError) as refused:
         harness.service(Market, client=client, user=user).set_key(NEW)
     assert refused.value.code == "permission_denied"
 
 
-def test_an_existing_service_gains_the_directory_only_in_a_new_version():
+def test_adding_the_key_directory_to_a_service_requires_a_new_version():
     class Later(Market):
         version = 2
         keys_since = 2

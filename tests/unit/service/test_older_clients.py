@@ -32,7 +32,7 @@ def clients(head: str = KINDS["Record"][0]):
     return old, harness.service(old.Shop), new, harness.service(new.Shop)
 
 
-def test_new_values_and_members_arrive_as_unknown_in_results_and_events():
+def test_an_older_client_reads_new_enum_and_union_values_as_unknown():
     old, older, new, newer = clients()
     newer.put(new.Row(1, "m", new.Status.B, "y", new.Voucher("v")))
     expected = old.Row(1, Unknown("b"), "y", Unknown({"type": "Voucher", "code": "v"}))
@@ -40,7 +40,7 @@ def test_new_values_and_members_arrive_as_unknown_in_results_and_events():
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_record_that_is_read_changed_and_sent_back_keeps_what_the_class_lacks(kind):
+def test_an_older_client_preserves_unknown_fields_when_it_updates_a_record(kind):
     head, replace = KINDS[kind]
     _, older, new, newer = clients(head)
     stored = new.Row(1, "m", new.Status.B, "y", new.Voucher("v"))
@@ -50,7 +50,7 @@ def test_a_record_that_is_read_changed_and_sent_back_keeps_what_the_class_lacks(
     assert newer.get() == [replace(stored, a=2)]
 
 
-def test_a_record_with_newer_fields_looks_like_any_other():
+def test_unknown_fields_do_not_affect_the_repr_or_equality_of_a_record():
     old, older, new, newer = clients()
     newer.put(new.Row(1, "m"))
     (read,) = older.get()
@@ -58,7 +58,7 @@ def test_a_record_with_newer_fields_looks_like_any_other():
     assert old.Row(1) == read != old.Row(2)
 
 
-def test_a_client_that_builds_the_record_anew_is_warned_that_it_resets_the_newer_fields():
+def test_rebuilding_a_record_warns_that_newer_fields_will_be_reset():
     old, older, new, newer = clients()
     newer.put(new.Row(1, "m"))
     (read,) = older.get()
@@ -66,7 +66,7 @@ def test_a_client_that_builds_the_record_anew_is_warned_that_it_resets_the_newer
         older.put(old.Row(read.a + 1))
 
 
-def test_a_value_beyond_the_old_bound_is_read():
+def test_an_older_client_can_read_a_value_beyond_its_own_bound():
     old = release("Annotated[int, Meta(le=3)]")
     new = release("Annotated[int, Meta(le=9), since(2, before=Meta(le=3))]", version=2)
     harness = ServiceHarness(new.Shop())
@@ -74,7 +74,7 @@ def test_a_value_beyond_the_old_bound_is_read():
     assert harness.service(old.Shop).get() == [9]
 
 
-def test_an_event_that_the_class_cannot_read_does_not_end_the_subscription():
+def test_an_undecodable_event_arrives_as_unknown_instead_of_ending_the_subscription():
     old, new = [release("Row", types=f"class Row(Record): {name}: int") for name in "ab"]
     harness = ServiceHarness(new.Shop())
     harness.service(new.Shop).put(new.Row(1))

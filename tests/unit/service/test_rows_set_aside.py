@@ -19,12 +19,12 @@ def upgraded(*members: str, tons: tuple[int, ...] = (12, 13, 14)) -> Store:
     return store
 
 
-def test_a_row_that_is_too_long_for_a_new_index_is_missing_only_from_that_index():
+def test_an_unindexable_row_is_missing_only_from_the_new_index():
     store = upgraded(TOO_LONG_FOR_13)
     assert (store.keys("once"), store.keys("by_owner"), store.shop.row(1).tons) == ([0, 2], [0, 1, 2], 13)
 
 
-def test_other_rows_can_be_inserted():
+def test_an_unindexable_row_does_not_block_other_inserts():
     store = upgraded(TOO_LONG_FOR_13)
     store.save({3: ("b", 15)})
     assert store.keys("once", "'15'") == [3]
@@ -32,7 +32,7 @@ def test_other_rows_can_be_inserted():
 
 @pytest.mark.parametrize("members", [[TOO_LONG_FOR_13], [UNIQUE_TONS, DOUBLING]], ids=["too long", "raises"])
 @pytest.mark.parametrize("remedy", ["overwrite", "delete"])
-def test_the_row_is_reported_until_it_is_overwritten_or_deleted(members, remedy):
+def test_an_unmigrated_row_is_reported_until_it_is_overwritten_or_deleted(members, remedy):
     store = upgraded(*members)
     assert store.state.reads.migrations()[0].set_aside_keys == [f"items/{1:020d}"]
     if remedy == "delete":
@@ -43,18 +43,18 @@ def test_the_row_is_reported_until_it_is_overwritten_or_deleted(members, remedy)
     assert store.keys("once") == ([0, 2] if remedy == "delete" else [0, 2, 1])
 
 
-def test_nobody_reads_a_row_whose_conversion_raises():
+def test_reading_a_row_whose_conversion_fails_returns_an_internal_error():
     assert code_of(upgraded(DOUBLING).shop.row, 1) == "internal"
 
 
-def test_the_next_version_converts_the_row_and_no_other_row_twice():
+def test_the_next_version_retries_only_the_rows_that_failed_to_migrate():
     store = upgraded(BY_TONS, DOUBLING)
     store.harness.version = 3
     store.harness.wait(1)
     assert [store.keys("by_tons", tons) for tons in ("24", "26", "28")] == [[0], [1], [2]]
 
 
-def test_the_next_version_leaves_the_row_aside_if_another_has_taken_its_unique_value():
+def test_a_row_stays_unmigrated_if_its_unique_value_has_been_taken():
     store = upgraded(UNIQUE_TONS, DOUBLING)
     store.save({7: ("b", 26)})
     store.harness.version = 3
@@ -62,6 +62,6 @@ def test_the_next_version_leaves_the_row_aside_if_another_has_taken_its_unique_v
     assert (store.keys("once", "26"), store.state.reads.migrations()[0].set_aside) == ([7], 1)
 
 
-def test_all_such_rows_are_counted_and_the_first_are_listed():
+def test_the_migration_report_counts_all_failed_rows_and_lists_only_some():
     (report,) = upgraded(DOUBLING, tons=(13,) * 40).state.reads.migrations()
     assert (report.is_complete, report.set_aside, len(report.set_aside_keys)) == (True, 40, SET_ASIDE_LISTED_MAX)

@@ -57,7 +57,7 @@ class Bank(Service):
         return [name for name, _ in self.paid.items(ctx)]
 
 
-def test_a_refused_inner_operation_leaves_no_write_no_event_and_no_timer():
+def test_a_refused_inner_operation_rolls_back_its_writes_events_and_timers():
     harness = ServiceHarness(Bank())
     bank = harness.service(Bank)
     assert bank.pay_all(["a", "nobody", "b"]) == ["no_account"]
@@ -66,14 +66,14 @@ def test_a_refused_inner_operation_leaves_no_write_no_event_and_no_timer():
     assert [(event.offset, event.value) for event in bank.payments.subscribe()] == [(1, "a"), (2, "b")]
 
 
-def test_under_version_1_the_writes_of_a_refused_inner_operation_stay_as_in_0_1():
+def test_version_1_keeps_the_writes_of_a_refused_inner_operation():
     state = ReplicatedState(Bank())
     state.set_initial_versions(FIRST)
     state.apply(Bank.pay_all.encode(["nobody"]), client=b"", client_name="ada", seq=1, time_ns=1)
     assert state.reads.query(Bank.names.encode(), client=b"", client_name="ada") == b'\0["nobody"]'
 
 
-def test_a_suspended_operation_is_refused_also_when_another_one_calls_it():
+def test_a_suspended_operation_is_refused_even_when_called_by_another_operation():
     harness = ServiceHarness(Bank())
     harness.suspend("pay", "names")
     bank = harness.service(Bank)
@@ -137,7 +137,7 @@ STEP = st.recursive(PLAIN, lambda step: st.tuples(st.just("block"), st.lists(ste
 
 
 @given(st.lists(STEP, max_size=8))
-def test_a_block_that_fails_leaves_the_state_as_if_it_had_never_run(steps):
+def test_a_failed_atomic_block_leaves_the_state_unchanged(steps):
     seen = []
     for skips in (False, True):
         state = ReplicatedState(Scripted(steps, skips=skips))
@@ -148,7 +148,7 @@ def test_a_block_that_fails_leaves_the_state_as_if_it_had_never_run(steps):
     assert seen[0] == seen[1]
 
 
-def test_a_range_that_began_in_an_undone_block_skips_the_blocks_keys():
+def test_an_open_range_skips_the_keys_of_a_rolled_back_block():
     class Ranging(StateMachine):
         def apply(self, ctx: Context, operation: bytes) -> bytes:
             with suppress(ApplicationError), ctx.atomic():

@@ -54,7 +54,7 @@ def as_gateway_sends(declared: str, text: object) -> object:
         (f"dict[str, tuple[int, list[{MONEY} | None]]]", {"a": (1, [None, Decimal(1)])}, {"a": [1, [None, "1.00"]]}),
     ],
 )
-def test_a_value_has_one_text_in_calls_rows_and_results(declared, value, text):
+def test_a_scalar_has_the_same_encoding_in_calls_and_results(declared, value, text):
     harness, shop = shop_of(declared)
     shop.put(value)
     assert json.loads(shop.put.encode(value))[1]["row"] == text
@@ -72,7 +72,7 @@ def test_a_value_has_one_text_in_calls_rows_and_results(declared, value, text):
         (MONEY, "07.500", "7.50"),
     ],
 )
-def test_a_gateway_normalises_the_usual_texts_and_a_replica_takes_only_the_one(declared, sent, canonical):
+def test_the_gateway_normalizes_scalars_while_replicas_accept_only_the_canonical_form(declared, sent, canonical):
     assert as_gateway_sends(declared, sent) == canonical
     with pytest.raises(ApplicationError, match="canonical JSON"):
         shop_of(declared)[0].call(b'["put",{"row":"%s"}]' % sent.encode())
@@ -90,7 +90,7 @@ def test_a_gateway_normalises_the_usual_texts_and_a_replica_takes_only_the_one(d
         ("Annotated[Decimal, places(2, gt=0)]", "0.00"),
     ],
 )
-def test_a_text_that_is_no_such_value_is_refused(declared, sent):
+def test_an_invalid_scalar_argument_is_rejected(declared, sent):
     with pytest.raises(ApplicationError, match=r"put\.row must be"):
         shop_of(declared)[0].call(
             json.dumps(["put", {"row": sent}], separators=(",", ":"), ensure_ascii=False).encode()
@@ -107,7 +107,7 @@ def test_a_text_that_is_no_such_value_is_refused(declared, sent):
         ("UUID", "''"),
     ],
 )
-def test_a_service_cannot_store_a_value_that_would_be_rounded_or_guessed(declared, value):
+def test_a_service_cannot_store_an_inexact_or_ambiguous_scalar(declared, value):
     _, shop = shop_of(
         declared, more=f"@operation\ndef slip(self, ctx: Context) -> None: self.rows.put(ctx, '', {value})"
     )
@@ -117,7 +117,7 @@ def test_a_service_cannot_store_a_value_that_would_be_rounded_or_guessed(declare
 
 @pytest.mark.parametrize("declared", VALUES)
 @given(data=st.data())
-def test_keys_sort_as_their_values_do(declared, data):
+def test_scalar_keys_sort_in_value_order(declared, data):
     values = data.draw(st.lists(VALUES[declared], unique=True, max_size=6))
     more = f"""
     keyed = Table[tuple[{declared}, int], int]()
@@ -129,7 +129,7 @@ def test_keys_sort_as_their_values_do(declared, data):
     assert shop_of("int", more=more)[1].order(values) == sorted(values)
 
 
-def test_arithmetic_depends_neither_on_the_process_nor_on_an_earlier_call():
+def test_decimal_arithmetic_is_isolated_from_the_process_and_earlier_calls():
     more = """
     @query
     def third(self, ctx: ReadContext) -> str:
@@ -143,12 +143,12 @@ def test_arithmetic_depends_neither_on_the_process_nor_on_an_earlier_call():
         assert decimal.getcontext().prec == 5
 
 
-def test_other_places_are_another_type():
+def test_changing_the_decimal_places_is_an_incompatible_type_change():
     with pytest.raises(DeclarationsDiffer, match="at most 2 places to a decimal number with at most 18 places"):
         check_declarations(release(COINS).Shop, release(MONEY).Shop)
 
 
-def test_a_later_decimal_costs_nothing_until_its_version_is_in_force():
+def test_a_new_decimal_field_costs_nothing_until_its_version_is_active():
     more = "@operation\ndef work(self, ctx: Context) -> int: self.rows.put(ctx, '', Row()); return ctx.store.work"
     _, old = shop_of("Row", types="class Row(Record): a: int = 0", more=more)
     later = f"class Row(Record): a: int = 0; b: Annotated[{MONEY}, since(2)] = Decimal(1)"
@@ -157,7 +157,7 @@ def test_a_later_decimal_costs_nothing_until_its_version_is_in_force():
     assert new.work() == old.work()
 
 
-def test_an_older_client_sends_a_small_decimal_back_beside_a_newer_field():
+def test_an_older_client_round_trips_a_tiny_decimal_and_an_unknown_field():
     old = release("Row", types=f"class Row(Record): a: {COINS}")
     types = f"class Row(Record): a: {COINS}; b: Annotated[date | None, since(2)] = None"
     harness, shop = shop_of("Row", version=2, types=types)
@@ -167,7 +167,7 @@ def test_an_older_client_sends_a_small_decimal_back_beside_a_newer_field():
     assert (shop.get()[0].a, shop.get()[0].b) == (Decimal("1e-18"), date(2026, 3, 1))
 
 
-def test_a_refused_decimal_leaves_no_flag_that_a_later_call_could_see():
+def test_a_rejected_decimal_does_not_leak_context_flags_to_later_calls():
     more = "@query\ndef flags(self, ctx: ReadContext) -> bool: return any(decimal.getcontext().flags.values())"
     harness, shop = shop_of(MONEY, more=more)
     with pytest.raises(ApplicationError, match="must be a decimal"):
@@ -181,7 +181,7 @@ def test_an_error_names_the_field_with_the_wrong_value():
         module.Shop.put.encode(module.Row(Decimal(1), Decimal("0.195")))
 
 
-def test_the_two_clocks_of_the_harness_differ_so_that_a_test_notices_the_wrong_one():
+def test_the_harness_keeps_its_wall_clock_and_agreed_clock_far_apart():
     harness, _ = shop_of("int")
     harness.wait(timedelta(days=1))
     assert harness.now == datetime(2027, 2, 2, tzinfo=UTC)

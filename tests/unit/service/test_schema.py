@@ -91,17 +91,17 @@ class Page(Record, Generic[T]):
         (Annotated[str, Meta(pattern="^(?i:a)$")], "a pattern must begin with"),
     ],
 )
-def test_a_type_on_which_replicas_could_disagree_is_refused_with_its_place(declared, reason):
+def test_an_unsupported_type_is_rejected_with_its_location_and_the_reason(declared, reason):
     with pytest.raises(TypeError, match=f"^here.*{reason}"):
         Codec(declared, "here")
 
 
 @pytest.mark.parametrize("declared", [Page[int], Annotated[str, Meta(pattern=r"^(?:a|\\d)\.$")], tuple[()]])
-def test_an_unusual_type_with_one_encoding_is_accepted(declared):
+def test_unusual_but_deterministic_types_are_accepted(declared):
     assert Codec(declared, "here").schema(1)
 
 
-def test_a_type_has_as_many_levels_as_a_call_leaves_room_for():
+def test_a_type_can_be_nested_at_most_14_levels_deep():
     declared: Any = int
     for _ in range(14):
         declared = list[declared]
@@ -110,13 +110,13 @@ def test_a_type_has_as_many_levels_as_a_call_leaves_room_for():
         Codec(list[declared], "here")
 
 
-def test_a_schema_does_not_depend_on_the_order_of_a_union_which_python_caches():
+def test_a_schema_does_not_depend_on_the_order_of_union_members():
     members: Any = (None, Square, str, Circle, Literal[2], Literal[1])
     union: Any = Union
     assert SchemaWriter(1).of(union[members], "here") == SchemaWriter(1).of(union[members[::-1]], "here")
 
 
-def test_null_may_stand_twice_in_a_union():
+def test_null_may_appear_twice_in_a_union():
     assert conform(None, SchemaWriter(1).of(Literal["a", None] | None, "x"), "x") is None  # noqa: PYI061
 
 
@@ -151,12 +151,12 @@ def test_null_may_stand_twice_in_a_union():
         ({"place": {"town": "", "\u202e": 1}}, "x.place has no '\\u202e'; it takes town, floor"),
     ],
 )
-def test_a_refusal_names_the_place_and_the_rule_in_our_own_words(fields, text):
+def test_a_validation_error_states_the_field_and_the_violated_rule(fields, text):
     with pytest.raises(Mismatch) as refused:
         conform({"count": 1} | fields, SchemaWriter(1).of(Item, "x"), "x")
     assert str(refused.value) == text
 
 
-def test_the_end_of_a_pattern_does_not_match_before_a_line_feed():
+def test_a_pattern_does_not_accept_a_trailing_newline():
     with pytest.raises(Mismatch, match="must match"):
         conform("south\n", SchemaWriter(1).of(Name, "x"), "x")

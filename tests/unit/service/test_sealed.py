@@ -15,7 +15,7 @@ SOUTH, WEST = SealingKey.generate(), SealingKey.generate()
 READERS = {"south": SOUTH.public, "west": WEST.public}
 
 
-def test_each_reader_opens_the_value_also_after_it_has_replaced_its_key(tmp_path):
+def test_every_reader_can_unseal_a_value_even_after_rotating_its_key(tmp_path):
     sealed, opening = seal(PRICE, 70, PLACE, READERS)
     WEST.save(tmp_path / "key")
     assert unseal(PRICE, sealed, PLACE, SOUTH) == (70, opening)
@@ -26,12 +26,12 @@ def test_each_reader_opens_the_value_also_after_it_has_replaced_its_key(tmp_path
     ("kind", "place", "key"),
     [(PRICE, PLACE, SealingKey.generate()), (PRICE, ("vase", "east"), SOUTH), (Seal("fee", int), PLACE, SOUTH)],
 )
-def test_nothing_is_opened_with_another_key_at_another_place_or_as_another_kind(kind, place, key):
+def test_unsealing_fails_with_the_wrong_key_place_or_kind(kind, place, key):
     with pytest.raises(VerificationFailed, match="not sealed for these keys"):
         unseal(kind, seal(PRICE, 70, PLACE, READERS)[0], place, key)
 
 
-def test_a_box_with_another_value_than_the_commitment_is_noticed():
+def test_unsealing_detects_a_value_that_does_not_match_its_commitment():
     low, high = [seal(PRICE, price, PLACE, READERS)[0] for price in (1, 99)]
     with pytest.raises(VerificationFailed, match="forged"):
         unseal(PRICE, Sealed(low.commitment, high.boxes), PLACE, SOUTH)
@@ -57,7 +57,7 @@ def test_a_sealed_value_of_another_type_is_refused():
         unseal(PRICE, seal(Seal("price", str), "70", PLACE, READERS)[0], PLACE, SOUTH)
 
 
-def test_equal_values_have_different_commitments_and_different_values_have_boxes_of_equal_length():
+def test_sealing_reveals_neither_the_equality_nor_the_length_of_values():
     one, _ = seal(PRICE, 1, PLACE, READERS)
     same, _ = seal(PRICE, 1, PLACE, READERS)
     large, _ = seal(PRICE, 10**100, PLACE, READERS)
@@ -65,12 +65,12 @@ def test_equal_values_have_different_commitments_and_different_values_have_boxes
     assert len(one.boxes["south"]) == len(large.boxes["south"])
 
 
-def test_a_member_that_has_published_an_unusable_key_is_named():
+def test_the_error_for_an_unusable_sealing_key_identifies_the_member():
     with pytest.raises(InvalidArgument, match="key of east"):
         seal(PRICE, 70, PLACE, {"east": bytes(32)})
 
 
-def test_the_type_of_a_seal_cannot_change_with_a_version():
+def test_a_sealed_type_cannot_have_versioned_fields():
     class Bid(Record):
         note: Annotated[str, since(2)] = ""
 

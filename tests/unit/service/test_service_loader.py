@@ -53,7 +53,7 @@ def test_the_built_in_service_is_found():
         ("services_of_this_test:Picky", "size"),
     ],
 )
-def test_an_unusable_name_is_explained_in_one_line(module, name, says):
+def test_an_invalid_service_name_raises_a_one_line_error(module, name, says):
     with pytest.raises(ServiceNotFound) as caught:
         load_service(name)
     assert says in str(caught.value)
@@ -61,13 +61,13 @@ def test_an_unusable_name_is_explained_in_one_line(module, name, says):
     assert "\n" not in str(caught.value)
 
 
-def test_a_service_is_made_with_the_options_of_the_cluster(module):
+def test_a_service_is_constructed_with_the_configured_options(module):
     service = load_service(f"{module}:Sized", {"size": 3})
     assert vars(service) == {"size": 3}
     with pytest.raises(ServiceNotFound, match="sizes"):
         load_service(f"{module}:Sized", {"sizes": 3})
 
 
-def test_options_that_the_key_value_service_cannot_work_with_are_named():
+def test_the_error_for_an_invalid_service_option_identifies_the_option():
     with pytest.raises(ServiceNotFound, match="history_seconds"):
         load_service("bft.kv:KeyValue", {"history_seconds": -1})

@@ -82,27 +82,27 @@ def yard() -> Transcript:
     ],
     ids=["root", "no role", "root selects", "no selection", "not the gateway's roles", "not a gateway"],
 )
-def test_nobody_reads_without_an_explicit_grant(yard, by, user, roles):
+def test_reading_a_table_requires_an_explicit_grant(yard, by, user, roles):
     assert ask(yard, for_user(CRATES, user, roles), by) == "permission_denied"
 
 
-def test_nobody_reads_while_access_control_is_off():
+def test_table_queries_are_denied_while_access_control_is_disabled():
     script = stocked()
     script.step("", *script.policy(*POLICY[1:]))
     assert ask(script, CRATES) == "permission_denied"
 
 
-def test_the_right_to_one_table_reveals_nothing_of_another(yard):
+def test_access_to_one_table_reveals_nothing_about_other_tables(yard):
     assert [each["name"] for each in ask(yard, encode_query(LIST), "eve")] == ["crates"]
     assert ask(yard, encode_query(PAGE, table="oddities"), "eve") == "permission_denied"
     assert ask(yard, encode_query(PAGE, table="crates", index="by_all"), "eve") == "bad_argument"
 
 
-def test_version_2_refuses_the_rule_so_a_rollback_stays_possible():
+def test_version_2_refuses_table_read_rules_so_rollback_stays_possible():
     assert stocked(version=2).state.in_force.policy.rules == ()
 
 
-def test_the_right_survives_the_policy_file():
+def test_table_read_rules_round_trip_through_the_policy_file():
     assert read_policy(policy_document(Policy(POLICY)), "policy") == Policy(POLICY)
 
 
@@ -124,7 +124,7 @@ def test_a_policy_file_must_list_names_of_tables(tables):
         ({("grant", "ada", "analyst"), ("grant", "ada", "clerk")}, "ada keeps the right to read every row of crates"),
     ],
 )
-def test_approvers_see_who_gains_or_loses_a_table(toggled, line):
+def test_approvers_see_who_gains_or_loses_access_to_a_table(toggled, line):
     now = Policy(POLICY)
     assert line in policy_effects(now, now.change_to(Policy(set(POLICY) ^ toggled)), ["owner"])
 
@@ -132,7 +132,7 @@ def test_approvers_see_who_gains_or_loses_a_table(toggled, line):
 # --- rows
 
 
-def test_a_page_has_the_bytes_and_about_the_cost_of_a_declared_one():
+def test_a_built_in_page_matches_a_declared_query_in_bytes_and_cost():
     script = stocked(count=101)
     declared = answer(script, Yard.tables.encode())
     work = script.state.reads._workspace.keys.work
@@ -140,13 +140,13 @@ def test_a_page_has_the_bytes_and_about_the_cost_of_a_declared_one():
     assert script.state.reads._workspace.keys.work == pytest.approx(work, rel=0.15)
 
 
-def test_a_key_of_scalars_finds_its_row_even_if_that_is_null(yard):
+def test_get_by_a_scalar_key_finds_a_row_with_a_null_value(yard):
     key = [as_part(each) for each in SCALARS]
     assert ask(yard, encode_query(GET, table="oddities", key=key)) == {"key": key, "row": None}
 
 
 @pytest.mark.parametrize("rest", [(b"\xff", True, None, "7"), ("/w==", "true", "null", "7")], ids=["values", "words"])
-def test_an_index_is_searched_by_values_of_every_type(yard, rest):
+def test_an_index_can_be_queried_with_values_of_every_type(yard, rest):
     leading = [as_part(each) for each in (*SCALARS, *rest)]
     assert len(ask(yard, encode_query(PAGE, table="oddities", index="by_all", leading=leading))["items"]) == 1
 
@@ -163,11 +163,11 @@ def test_an_index_is_searched_by_values_of_every_type(yard, rest):
     ],
     ids=str,
 )
-def test_parts_and_bounds_select_rows(yard, selection, expected):
+def test_key_prefixes_and_bounds_select_the_expected_rows(yard, selection, expected):
     assert numbers(yard, **selection) == expected
 
 
-def test_parts_that_are_longer_than_any_entry_are_refused(yard):
+def test_oversized_key_parts_are_rejected(yard):
     leading = ["2020-01-01", "a" * 3000, "a" * 3000]
     assert ask(yard, encode_query(PAGE, table="crates", index="by_due", leading=leading)) == "bad_key"
 
@@ -177,7 +177,7 @@ PARTS = st.sampled_from(EXTREMES) | st.none() | st.integers() | st.text()
 
 
 @given(st.integers(0, 5), PARTS, st.sampled_from([None, "by_all"]), st.none() | st.binary().map(bytes.hex))
-def test_no_part_or_cursor_causes_an_internal_error(yard, valid, part, index, cursor):
+def test_arbitrary_key_parts_and_cursors_never_cause_an_internal_error(yard, valid, part, index, cursor):
     leading = [*map(as_part, SCALARS[:valid]), part]
     assert ask(yard, encode_query(PAGE, table="oddities", index=index, leading=leading, cursor=cursor)) != "internal"
 
@@ -185,7 +185,7 @@ def test_no_part_or_cursor_causes_an_internal_error(yard, valid, part, index, cu
 # --- migrations and releases
 
 
-def test_rows_are_migrated_at_once_and_a_failing_row_blocks_no_page():
+def test_a_page_converts_rows_on_read_and_flags_unconvertible_rows():
     script = stocked()
     set_version(script.state, 2)
     items = ask(script, CRATES)["items"]
@@ -193,7 +193,7 @@ def test_rows_are_migrated_at_once_and_a_failing_row_blocks_no_page():
     assert [item["key"][1] for item in items if item.get("unconverted")] == [DAMAGED]
 
 
-def test_a_new_index_is_refused_until_it_is_built():
+def test_querying_a_new_index_is_refused_until_it_is_built():
     script = stocked()
     set_version(script.state, 2)
     assert ask(script, encode_query(PAGE, table="crates", index="by_label")) == "migrating"
@@ -207,7 +207,7 @@ class LargerYard(Yard):
     barrels = Table[int, str]()
 
 
-def test_a_successor_with_a_new_table_answers_ordered_queries_identically():
+def test_a_pending_release_with_a_new_table_answers_ordered_queries_identically():
     files = {b"": b"second"}
     approval = ReleaseCommand(Versions(3, 1), digest_of(files), bytes(32), b"for approvers")
     queries = [

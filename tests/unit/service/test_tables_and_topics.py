@@ -62,7 +62,7 @@ def test_a_row_has_the_documented_key_and_bytes():
     assert executed(body)[0] == {b"numbered/-99999999999999999999": b'{"numbers":[7]}', b"pairs/a%2F%25/b/%": b"1"}
 
 
-def test_the_rows_under_a_first_part_are_its_own_and_no_other_tables():
+def test_a_prefix_scan_returns_only_rows_with_that_prefix_and_table():
     def body(shop: Shop, ctx: Context) -> object:
         for key in product(HOSTILE, HOSTILE):
             shop.pair.put(ctx, key, 1)
@@ -74,7 +74,7 @@ def test_the_rows_under_a_first_part_are_its_own_and_no_other_tables():
     assert executed(body)[0] == (own, len(HOSTILE) ** 2)
 
 
-def test_a_page_after_a_key_of_another_first_part_stays_within_its_own():
+def test_a_cursor_from_another_prefix_cannot_escape_the_requested_prefix():
     def body(shop: Shop, ctx: Context) -> object:
         for first in "abc":
             shop.pairs.put(ctx, (first, "x"), 1)
@@ -90,7 +90,7 @@ def test_numbers_in_keys_sort_as_numbers():
 
 
 @pytest.mark.parametrize("key", [10**20, -(10**20) - 1])
-def test_a_number_that_would_not_sort_is_refused(key):
+def test_an_integer_key_over_20_digits_is_rejected(key):
     with pytest.raises(ApplicationError, match="at most 20 digits"):
         numbered(lambda *_: None, [key])
 
@@ -107,7 +107,7 @@ def test_a_deleted_row_is_gone():
     assert numbered(body) == (True, False, False, "nothing")
 
 
-def test_a_change_of_a_row_does_not_last_without_put():
+def test_modifying_a_row_has_no_effect_without_a_put():
     def body(table: Table[int, Row], ctx: Context) -> object:
         table.get(ctx, 1, Row([])).numbers.append(1)
         return table.get(ctx, 1)
@@ -115,12 +115,12 @@ def test_a_change_of_a_row_does_not_last_without_put():
     assert numbered(body) == Row([])
 
 
-def test_a_row_of_another_type_is_not_stored():
+def test_a_row_of_the_wrong_type_is_rejected():
     with pytest.raises(ApplicationError, match="TypeError"):
         numbered(lambda table, ctx: table.put(ctx, 1, Row(["1"])))  # type: ignore[list-item]
 
 
-def test_a_row_is_stored_without_the_further_fields_of_a_subclass():
+def test_extra_fields_of_a_subclass_are_not_stored():
     class Secret(Row):
         password: str
 
@@ -131,7 +131,7 @@ def test_a_row_is_stored_without_the_further_fields_of_a_subclass():
     assert numbered(body, []) == [b'{"numbers":[]}']
 
 
-def test_each_item_of_a_large_row_is_paid_for_when_it_is_written_and_when_it_is_read():
+def test_reading_and_writing_a_large_row_is_charged_per_item():
     def body(table: Table[int, Row], ctx: Context) -> object:
         table.put(ctx, 1, Row([0] * 1000))
         written = ctx.store.work
@@ -141,7 +141,7 @@ def test_each_item_of_a_large_row_is_paid_for_when_it_is_written_and_when_it_is_
     assert numbered(body, []) > 1000 * 64
 
 
-def test_a_subscriber_of_a_key_gets_the_events_of_no_other_key_or_topic():
+def test_a_subscriber_receives_only_the_events_of_its_key_and_topic():
     def body(shop: Shop, ctx: Context) -> None:
         for number, key in enumerate(HOSTILE):
             shop.sales.emit(ctx, key, number)

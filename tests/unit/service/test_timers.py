@@ -61,21 +61,21 @@ def test_a_timer_runs_once_and_not_before_its_time(harness):
     assert labels(harness) == ["a"]
 
 
-def test_timers_run_in_the_order_of_their_times_and_leave_nothing_behind(harness):
+def test_timers_fire_in_time_order_and_leave_no_records_behind(harness):
     for client, seconds in (("alice", 3), ("bob", 4), ("alice", 1), ("bob", 2), ("alice", 5)):
         harness.service(Alarms, client=client).set(str(seconds), seconds)
     harness.wait(10)
     assert (labels(harness), harness.service(Alarms).other_keys()) == (list("12345"), 0)
 
 
-def test_a_timer_has_the_name_and_the_roles_of_the_client_that_scheduled_it(harness):
+def test_a_timer_runs_as_the_client_that_scheduled_it(harness):
     harness.grant("north/bob", "ringer")
     harness.service(Alarms, client="north/bob").set("guarded", 1)
     harness.wait(2)
     assert harness.service(Alarms).log() == [("north/bob", "guarded")]
 
 
-def test_equal_calls_are_one_only_for_one_client(harness):
+def test_identical_timers_are_deduplicated_per_client(harness):
     for client in ("north/alice", "north/alice", "north/bob"):
         harness.service(Alarms, client=client).set("a", 1)
     harness.wait(2)
@@ -89,7 +89,7 @@ def test_a_refused_operation_schedules_nothing(harness):
     assert labels(harness) == []
 
 
-def test_a_time_beyond_the_clock_never_comes(harness):
+def test_a_timer_beyond_the_range_of_the_clock_never_fires(harness):
     harness.service(Alarms).set("a", 10**100)
     harness.wait(10**6)
     assert labels(harness) == []
@@ -104,7 +104,7 @@ def test_a_failing_timer_is_rolled_back_and_does_not_stop_the_others(harness):
     assert labels(harness) == ["a"]
 
 
-def test_a_failing_timer_is_tried_again_after_a_pause_that_doubles():
+def test_a_failing_timer_is_retried_with_exponential_backoff():
     harness = ServiceHarness(alarms := Alarms())
     harness.service(Alarms).set("broken", 1)
     for _ in range(4):
@@ -128,18 +128,18 @@ def rung_by_batch(scheduled: list[tuple[str, str, int]], batches: int) -> list[s
 
 
 @pytest.mark.parametrize(("label", "batches"), [("light", 1), ("heavy", 2)])
-def test_a_tenants_timer_waits_for_one_timer_of_another_tenant_however_many_names_it_has(label, batches):
+def test_tenants_take_turns_running_their_timers(label, batches):
     flood = [(f"north/{number}", label, 1) for number in range(300)]
     assert rung_by_batch([*flood, ("south/bob", "a", 2)], batches)[1] == "south/bob"
 
 
-def test_a_time_in_the_past_does_not_put_a_timer_ahead_of_those_that_are_due():
+def test_a_timer_scheduled_in_the_past_is_clamped_to_the_present():
     state = ReplicatedState(Alarms())
     state.apply(Alarms.set.encode("a", -5), client=bytes(32), client_name="alice", seq=1, time_ns=10 * SECOND)
     assert state.timers.due_ns == 10 * SECOND + 1
 
 
-def test_under_version_1_the_error_for_a_time_of_another_type_keeps_the_text_of_release_0_1():
+def test_version_1_keeps_its_original_error_text_for_a_mistyped_timer_time():
     class Catching(Alarms):
         @operation
         def attempt(self, ctx: Context) -> str:

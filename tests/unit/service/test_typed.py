@@ -77,7 +77,7 @@ async def waiting(self: Any, ctx: Context) -> None: ...
         (waiting, "a plain method"),
     ],
 )
-def test_a_wrong_method_is_refused_when_the_class_is_defined(method, reason):
+def test_an_invalid_method_signature_is_rejected_at_class_definition(method, reason):
     with pytest.raises(TypeError, match=f"^Wrong.pay.*{reason}"):
         type("Wrong", (Service,), {"pay": operation(method)})
 
@@ -98,12 +98,12 @@ def test_a_wrong_method_is_refused_when_the_class_is_defined(method, reason):
         (dict.fromkeys(["a", "b"], Table[str, int]()), "the same object as a"),
     ],
 )
-def test_a_wrong_member_is_refused_when_the_class_is_defined(members, reason):
+def test_an_invalid_class_attribute_is_rejected_at_class_definition(members, reason):
     with pytest.raises(TypeError, match=f"Wrong.*{reason}"):
         type("Wrong", (Service,), members)
 
 
-def test_a_base_class_that_is_no_service_contributes_its_operations_and_tables():
+def test_a_mixin_contributes_its_operations_and_tables():
     class Marking:
         marks = Table[str, bool]()
 
@@ -141,16 +141,16 @@ def harness() -> ServiceHarness:
         pytest.param(b'["names",{"x":%s}]' % (b"[" * 10_000 + b"]" * 10_000), id="nested"),
     ],
 )
-def test_a_call_in_another_encoding_is_refused(harness, call):
+def test_a_malformed_or_non_canonical_call_is_rejected(harness, call):
     assert refusal(harness.call, call) == ("bad_operation", malformed_call().message)
 
 
-def test_an_unknown_operation_is_refused_with_the_known_ones_and_a_timer_is_none_of_them(harness):
+def test_calling_a_timer_is_refused_with_the_list_of_available_operations(harness):
     known = "no such operation; the service has audit, echo, find, names, register, remove, shapes"
     assert refusal(harness.call, b'["expire",{"name":"a"}]') == ("bad_operation", known)
 
 
-def test_a_field_that_the_service_would_not_see_is_refused(harness):
+def test_an_unknown_field_in_an_argument_is_rejected(harness):
     call = b'["shapes",{"shapes":{"a":{"type":"square","side":5,"paid":true}}}]'
     assert refusal(harness.call, call) == ("bad_argument", "shapes.shapes['a'] has no 'paid'; it takes type, side")
 
@@ -159,28 +159,28 @@ def test_a_line_feed_does_not_slip_past_a_pattern(harness):
     assert refusal(harness.call, b'["find",{"name":"a\\n"}]') == ("bad_argument", "find.name must match ^[a-z]+$")
 
 
-def test_the_client_refuses_an_argument_in_the_replicas_words(harness):
+def test_client_and_replica_reject_an_invalid_argument_with_the_same_error(harness):
     assert refusal(Registry.find.encode, "A") == refusal(harness.call, b'["find",{"name":"A"}]')
 
 
-def test_the_client_refuses_a_string_that_has_no_encoding():
+def test_the_client_rejects_a_string_with_invalid_unicode():
     assert refusal(Registry.echo.encode, "\ud800")[0] == "bad_argument"
 
 
-def test_a_result_that_does_not_fit_the_clients_class_is_told_from_a_refusal():
+def test_an_undecodable_result_raises_an_error_that_confirms_execution():
     operation_of: Any = Registry.find
     with pytest.raises(UnreadableResult) as unreadable:
         operation_of.decode(b"{}")
     assert (unreadable.value.executed, unreadable.value.value) == ("yes", b"{}")
 
 
-def test_an_operation_with_a_role_is_for_the_clients_that_have_it(harness):
+def test_an_operation_with_a_required_role_is_denied_to_other_clients(harness):
     harness.grant("alice", "keeper")
     assert harness.service(Registry).audit() == 0
     assert refusal(harness.service(Registry, client="bob").audit)[0] == "permission_denied"
 
 
-def test_an_operation_that_may_write_is_no_query(harness):
+def test_a_writing_operation_cannot_be_sent_as_a_query(harness):
     text = "register may write, so it is no query: call it"
     assert refusal(harness.query, Registry.register.encode("a", Item(1))) == ("bad_operation", text)
 
@@ -221,37 +221,37 @@ def test_a_query_that_is_sent_as_a_call_cannot_write():
     assert refusal(ServiceHarness(Probe()).call, Probe.sneak.encode()) == ("internal", "AttributeError")
 
 
-def test_a_short_call_with_many_items_pays_for_their_check():
+def test_argument_validation_is_charged_per_item():
     probe = ServiceHarness(Probe()).service(Probe)
     assert probe.work([0] * 100) > probe.work([]) + 100 * 500
 
 
-def test_a_call_that_takes_too_long_to_check_is_refused_before_the_check():
+def test_a_call_too_expensive_to_validate_is_refused_before_validation():
     assert refusal(ServiceHarness(Probe()).call, b'["work",' + b"," * 100_000)[0] == "too_much_work"
 
 
-def test_a_records_own_check_refuses_in_our_words():
+def test_a_post_init_failure_is_reported_with_a_deterministic_message():
     refused = refusal(ServiceHarness(Probe()).call, b'["half",{"even":{"number":1}}]')
     assert refused == ("bad_argument", "half does not accept these arguments")
 
 
 @pytest.mark.parametrize("exponent", [256, 5000])
-def test_a_result_with_too_many_digits_is_refused_on_either_side_of_pythons_own_limit(exponent):
+def test_a_result_with_too_many_digits_is_refused(exponent):
     probe = ServiceHarness(Probe()).service(Probe)
     assert probe.power(255) == 10**255
     assert refusal(probe.power, exponent)[0] == "bad_value"
 
 
-def test_a_result_of_another_type_is_a_bug_of_the_service():
+def test_a_result_of_the_wrong_type_causes_an_internal_error():
     assert refusal(ServiceHarness(Probe()).service(Probe).wrong) == ("internal", "TypeError")
 
 
-def test_the_description_is_written_once_however_often_clients_ask(harness):
+def test_the_service_description_is_cached(harness):
     assert Registry.describe(1, documented=True) is Registry.describe(1, documented=True)
     assert harness.query(DESCRIBE) == Registry.describe(1, documented=True)
 
 
-def test_under_version_1_a_call_is_executed_after_its_service_has_caught_too_much_work():
+def test_version_1_continues_a_call_after_a_caught_work_limit_error():
     class Wrapper(Service):
         @operation
         def ping(self, ctx: Context) -> int:

@@ -123,12 +123,12 @@ def test_a_client_with_the_new_class_can_call_before_the_upgrade(harness):
     assert harness.service(New).write(Note("a", 1), "", [])[0] == Note("a", 10)
 
 
-def test_a_value_in_a_new_field_is_refused_before_the_upgrade_and_not_dropped(harness):
+def test_setting_a_new_field_before_the_upgrade_is_refused(harness):
     with pytest.raises(ApplicationError, match=r"write\.note has no 'author'"):
         harness.service(New).write(Note("a", 1, "bob"), "", [])
 
 
-def test_an_old_row_has_the_default_in_a_new_field_and_a_new_row_keeps_the_field(harness):
+def test_a_new_field_has_its_default_only_in_old_rows(harness):
     service = harness.service(New)
     service.write(Note("a"), "", [])
     harness.version = 2

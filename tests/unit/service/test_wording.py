@@ -37,12 +37,12 @@ def missing_lease(version: int) -> tuple[bytes, bytes]:
     return state.apply(kv.encode_lease_revoke(7), client=b"", client_name="ada", seq=1, time_ns=1), state.root()
 
 
-def test_a_result_of_version_2_has_the_name_and_the_fields():
+def test_a_version_2_refusal_encodes_its_name_and_fields():
     assert as_0_1_0_reads(missing_lease(2)[0]) == ["no_lease", 'bft:lease_missing {"lease":7}']
 
 
 @pytest.mark.parametrize(("version", "shown"), [(1, "there is no lease 7, or it is over"), (2, "lease 7 is gone")])
-def test_a_reworded_sentence_changes_no_result_and_is_shown_from_version_2_on(monkeypatch, version, shown):
+def test_rewording_an_error_message_does_not_change_results_or_the_state(monkeypatch, version, shown):
     before = missing_lease(version)
     monkeypatch.setitem(SENTENCES, RefusalKind.LEASE_MISSING, "lease {lease} is gone")
     assert missing_lease(version) == before
@@ -50,7 +50,7 @@ def test_a_reworded_sentence_changes_no_result_and_is_shown_from_version_2_on(mo
 
 
 @KINDS
-def test_every_refusal_is_shown_as_its_sentence(kind):
+def test_every_refusal_decodes_to_its_formatted_message(kind):
     fields = dict.fromkeys(fields_in(kind.template), 7)
     shown = decode_result(encode_refusal(kind.error(**fields), RULES[2]))
     assert shown == NotOk(kind.code, SENTENCES[kind].format_map(fields))
@@ -58,7 +58,7 @@ def test_every_refusal_is_shown_as_its_sentence(kind):
 
 @KINDS
 @pytest.mark.parametrize("long", ["x" * 5000, "\U0001fa77" * 300, "\\" * 300, "\ud800" * 300], ids=ascii)
-def test_long_fields_are_cut_so_that_both_releases_read_the_refusal(kind, long):
+def test_long_refusal_fields_are_truncated_for_both_old_and_new_clients(kind, long):
     result = encode_refusal(kind.error(**dict.fromkeys(fields_in(kind.template), long)), RULES[2])
     assert len(as_0_1_0_reads(result)[1]) <= 256
     shown = decode_result(result)
@@ -68,31 +68,31 @@ def test_long_fields_are_cut_so_that_both_releases_read_the_refusal(kind, long):
 
 
 @given(st.sampled_from(["", "bft:", "bft:text ", "bft:text bft:", "bft:internal"]), st.text(max_size=300))
-def test_a_services_own_refusal_keeps_its_text(beginning, rest):
+def test_a_custom_service_error_keeps_its_message(beginning, rest):
     result = encode_refusal(ApplicationError("internal", beginning + rest), RULES[2])
     assert decode_result(result) == NotOk("internal", (beginning + rest)[:256])
     assert as_0_1_0_reads(result)
 
 
 @pytest.mark.parametrize("changed", [{"code": "own"}, {"message": "my own words"}])
-def test_a_service_may_make_a_refusal_of_the_framework_its_own(changed):
+def test_a_framework_error_modified_by_a_service_is_encoded_as_plain_text(changed):
     error = RefusalKind.LEASE_MISSING.error(lease=7)
     vars(error).update(changed)
     assert encode_refusal(error, RULES[2]) == encode_refusal(error, RULES[1])
 
 
-def test_an_error_of_the_framework_looks_as_if_a_service_had_made_it():
+def test_a_framework_error_looks_like_an_ordinary_application_error():
     error = RefusalKind.LEASE_MISSING.error(lease=7)
     made = ApplicationError(error.code, error.message)
     assert (type(error), error.args, str(error)) == (type(made), made.args, str(made))
     assert vars(error).items() >= vars(made).items()
 
 
-def test_the_longest_own_text_fits_the_decoder_of_0_1_0():
+def test_the_oldest_client_can_decode_the_longest_custom_error_message():
     assert as_0_1_0_reads(encode_refusal(ApplicationError("own", "bft:" + "\U0001fa77" * 300), RULES[2]))
 
 
-def test_a_typed_refusal_has_its_promised_text_for_clients_of_both_releases():
+def test_a_validation_error_stays_readable_for_old_clients():
     result = encode_refusal(TypedRefusal.NOT_GREATER.error(where="pay.amount", bound=0), RULES[2])
     assert as_0_1_0_reads(result) == ["bad_argument", "pay.amount must be greater than 0"]
 
@@ -110,5 +110,5 @@ def test_a_typed_refusal_has_its_promised_text_for_clients_of_both_releases():
         "bft:internal",  # under another code
     ],
 )
-def test_a_message_that_is_not_a_known_refusal_is_shown_as_it_is(message):
+def test_an_unrecognized_refusal_message_is_shown_verbatim(message):
     assert decode_result(encode_error("no_lease", message)) == NotOk("no_lease", message)

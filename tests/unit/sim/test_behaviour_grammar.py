@@ -33,7 +33,7 @@ class DropMessages(Behaviour):
         return [Send(target, effect.message) for target in context.others[: self._spared]]
 
 
-def test_a_custom_behaviour_is_named_by_its_class():
+def test_a_custom_behaviour_is_specified_by_module_and_class_name():
     assert said(parse(f"{__name__}:DropMessages")) == []
     assert said(parse(f"until(2s, {__name__}:DropMessages(spared=1)) + no_replies")) == TO_EACH[:1]
 
@@ -47,12 +47,12 @@ def test_a_custom_behaviour_is_named_by_its_class():
         ("collections:OrderedDict", "not a subclass of bft.sim.byzantine.Behaviour"),
     ],
 )
-def test_an_invalid_custom_behaviour_is_refused_with_the_reason(text, says):
+def test_an_invalid_custom_behaviour_is_rejected_with_a_reason(text, says):
     with pytest.raises(ValueError, match=says):
         parse(text)
 
 
-def test_after_a_time_the_replica_is_faulty():
+def test_the_after_combinator_starts_a_fault_at_the_given_time():
     behaviour = parse("after(2s, silent)")
     assert said(behaviour, now_s=1) == SAID
     assert behaviour.wake_ns == 3 * SECOND
@@ -60,20 +60,20 @@ def test_after_a_time_the_replica_is_faulty():
     assert said(behaviour, now_s=3) == []
 
 
-def test_until_a_time_the_replica_is_faulty():
+def test_the_until_combinator_ends_a_fault_at_the_given_time():
     behaviour = parse("until(500ms, silent)")
     assert said(behaviour, now_s=1) == []
     assert said(behaviour, now_s=1.5) == SAID
 
 
-def test_then_one_behaviour_follows_the_other():
+def test_the_then_combinator_switches_from_one_behaviour_to_another():
     behaviour = parse("then(silent, 2s, drop_to(targets=2))")
     assert said(behaviour) == []
     assert said(behaviour, now_s=2) == TO_EACH[:1]
 
 
 @pytest.mark.parametrize(("views", "faulty_in"), [("1", {1}), ("0|2..3", {0, 2, 3}), ("2..", {2, 3, 4})])
-def test_in_some_views_the_replica_is_faulty(views, faulty_in):
+def test_a_fault_can_be_limited_to_certain_views(views, faulty_in):
     behaviour = parse(f"in_view({views}, silent)")
     assert {view for view in range(5) if said(behaviour, view=view) == []} == faulty_in
 
@@ -81,25 +81,25 @@ def test_in_some_views_the_replica_is_faulty(views, faulty_in):
 @pytest.mark.parametrize(
     ("targets", "reached"), [("1|2", [3]), ("f", [1, 2]), ("half", [1, 2]), ("clients", [1, 2, 3]), ("1|f", [2])]
 )
-def test_towards_some_the_replica_is_faulty(targets, reached):
+def test_a_fault_can_be_limited_to_certain_peers(targets, reached):
     assert [effect.to for effect in said(parse(f"only_to({targets}, silent)"))] == reached
 
 
 @pytest.mark.parametrize(("targets", "answered"), [("1", True), ("1|clients", False)])
-def test_clients_are_lied_to_only_where_it_says_so(targets, answered):
+def test_a_targeted_fault_affects_clients_only_if_they_are_listed(targets, answered):
     reply = SendReply(b"c" * 32, Refusal(1, 1, "no"))
     sent = parse(f"only_to({targets}, silent)").transform([reply], context())
     assert (sent == [reply]) is answered
 
 
-def test_with_some_probability_the_replica_is_faulty():
+def test_a_fault_can_occur_with_a_given_probability():
     behaviour = parse("with_probability(0.5, silent)")
     one = context()
     outcomes = [bool(behaviour.transform(SAID, one)) for _ in range(100)]
     assert 20 < sum(outcomes) < 80
 
 
-def test_on_a_signal_the_replica_becomes_faulty_and_on_the_next_correct_again():
+def test_a_signal_toggles_a_fault_on_and_off():
     behaviour = parse("only_to(1|2|3, on_signal(silent))")
     assert said(behaviour) == TO_EACH
     pull_trigger(behaviour)
@@ -112,13 +112,13 @@ def test_on_a_signal_the_replica_becomes_faulty_and_on_the_next_correct_again():
     ("text", "faulty_at_s"),
     [("silent@signal", []), ("silent@after=1.5", [2, 3]), ("silent@2s", [2, 3]), ("silent + silent@1s..3s", [1, 2])],
 )
-def test_the_short_forms_say_when(text, faulty_at_s):
+def test_a_time_suffix_controls_when_a_fault_is_active(text, faulty_at_s):
     behaviour = parse(text)
     assert [now_s for now_s in range(4) if said(behaviour, now_s=now_s) == []] == faulty_at_s
 
 
 @pytest.mark.parametrize("text", ["drop_to(targets=2)", "drop_to:targets=2", " only_to( 2|3 ,silent ) "])
-def test_settings_are_written_either_way(text):
+def test_equivalent_spellings_of_a_behaviour_have_the_same_effect(text):
     assert [effect.to for effect in said(parse(text))] == [1]
 
 
@@ -151,12 +151,12 @@ def test_settings_are_written_either_way(text):
         ("after(1s," * 30 + "silent" + ")" * 30, "nested at most 20"),
     ],
 )
-def test_a_syntax_error_is_one_line_that_shows_the_valid_form(text, says):
+def test_invalid_syntax_raises_a_one_line_error_showing_the_valid_form(text, says):
     with pytest.raises(ValueError, match=r"^invalid behaviour ") as refused:
         parse(text)
     assert says in str(refused.value)
     assert "\n" not in str(refused.value)
 
 
-def test_a_context_without_parameters_has_those_of_four_replicas():
+def test_the_default_context_has_parameters_for_four_replicas():
     assert context().parameters.n == 4

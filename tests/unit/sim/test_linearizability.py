@@ -140,29 +140,29 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("history", ACCEPTED.values(), ids=ACCEPTED)
-def test_accepted(history):
+def test_linearizable_histories_are_accepted(history):
     verdict = check(history)
     assert verdict.judgement is Judgement.LINEARIZABLE, str(verdict)
 
 
 @pytest.mark.parametrize("history", REFUSED.values(), ids=REFUSED)
-def test_refused(history):
+def test_non_linearizable_histories_are_rejected(history):
     assert check(history).judgement is Judgement.NOT_LINEARIZABLE
 
 
-def test_the_order_in_which_a_history_is_written_down_does_not_matter():
+def test_the_order_in_which_operations_are_listed_does_not_matter():
     assert check(list(reversed(ACCEPTED["an unknown put that takes effect late"])))
     assert not check(list(reversed(REFUSED["a stale read"])))
 
 
-def test_a_history_may_begin_with_values():
+def test_a_history_may_start_from_initial_values():
     history = [op(GetAction(X), 0, 1, b"1"), op(DeleteAction(X), 2, 3, True)]
     assert check(history, initial={X: b"1"})
     assert not check(history)
     assert not check([op(RangeAction(b"a"), 0, 1, Listing(()))], initial={X: b"1"})
 
 
-def test_a_result_of_the_wrong_kind_is_the_callers_mistake():
+def test_a_malformed_operation_raises_an_error():
     with pytest.raises(TypeError):
         check([op(DeleteAction(X), 0, 1, None)])
     with pytest.raises(ValueError, match="before it was invoked"):
@@ -179,7 +179,7 @@ def hard_history(values):
     return [*writes, *reads, op(GetAction(X), 999, 999, b"never written")]
 
 
-def test_when_the_budget_ends_there_is_no_verdict_and_that_is_no_success():
+def test_an_exhausted_search_budget_does_not_count_as_success():
     history = hard_history(6)
     verdict = check(history, budget=50)
     assert verdict.judgement is Judgement.NO_VERDICT
@@ -188,7 +188,7 @@ def test_when_the_budget_ends_there_is_no_verdict_and_that_is_no_success():
     assert check(history).judgement is Judgement.NOT_LINEARIZABLE
 
 
-def test_a_key_that_is_at_fault_decides_although_another_has_no_verdict():
+def test_a_violation_on_one_key_is_reported_even_if_another_is_undecided():
     history = [*hard_history(6), op(GetAction(Y), 0, 1, b"never written")]
     verdict = check(history, budget=50)
     assert verdict.judgement is Judgement.NOT_LINEARIZABLE
@@ -196,7 +196,7 @@ def test_a_key_that_is_at_fault_decides_although_another_has_no_verdict():
     assert verdict.counterexample.key == Y
 
 
-def test_the_counterexample_is_the_few_operations_that_have_no_order():
+def test_a_counterexample_contains_only_the_conflicting_operations():
     noise = [op(PutAction(X, b"n%d" % i), 10 * i, 10 * i + 5) for i in range(50)]
     noise += [op(GetAction(X), 10 * i + 6, 10 * i + 9, b"n%d" % i) for i in range(50)]
     stale = [op(PutAction(X, b"1"), 1000, 1001), op(PutAction(X, b"2"), 1002, 1003), op(GetAction(X), 1004, 1005, b"1")]
@@ -207,14 +207,14 @@ def test_the_counterexample_is_the_few_operations_that_have_no_order():
     assert found.operations == tuple(stale)
 
 
-def test_a_counterexample_keeps_the_write_of_what_was_read():
+def test_a_counterexample_includes_the_write_whose_value_was_read():
     """Without the put of 1 the read would seem to return a value that was never written."""
     found = check(REFUSED["a stale read"]).counterexample
     assert found is not None
     assert found.operations == tuple(REFUSED["a stale read"])
 
 
-def test_a_counterexample_reads_as_a_list_of_operations():
+def test_a_counterexample_is_printed_as_a_list_of_operations():
     history = [
         op(PutAction(X, b"1"), 5_000_000, 6_000_000, client="alice"),
         op(DeleteAction(X), 6_500_000, None, client="bob"),
@@ -230,7 +230,7 @@ def test_a_counterexample_reads_as_a_list_of_operations():
 # --- checking by witness order, which is the order of execution that the cluster reported
 
 
-def test_the_witness_order_explains_what_real_time_allows():
+def test_a_witness_order_consistent_with_real_time_is_accepted():
     history = [
         op(PutAction(X, b"1"), 0, 10, at=(2, 1)),
         op(PutAction(X, b"2"), 0, 10, at=(1, 1)),
@@ -239,7 +239,7 @@ def test_the_witness_order_explains_what_real_time_allows():
     assert check_by_witness(history)
 
 
-def test_a_witness_order_that_does_not_explain_the_results_is_refused_though_another_order_would():
+def test_a_wrong_witness_order_is_rejected_even_if_another_order_would_fit():
     history = [
         op(PutAction(X, b"1"), 0, 10, at=(1, 1)),
         op(PutAction(X, b"2"), 0, 10, at=(2, 1)),
@@ -252,7 +252,7 @@ def test_a_witness_order_that_does_not_explain_the_results_is_refused_though_ano
     assert verdict.counterexample.operations == tuple(history)
 
 
-def test_a_witness_order_against_real_time_is_refused_also_between_keys():
+def test_a_witness_order_that_contradicts_real_time_across_keys_is_rejected():
     history = [op(PutAction(X, b"1"), 0, 1, at=(2, 1)), op(PutAction(Y, b"1"), 2, 3, at=(1, 1))]
     assert check(history)
     found = check_by_witness(history).counterexample
@@ -261,14 +261,14 @@ def test_a_witness_order_against_real_time_is_refused_also_between_keys():
     assert found.key is None
 
 
-def test_two_operations_cannot_have_one_place():
+def test_two_operations_cannot_share_a_position_in_the_order():
     history = [op(PutAction(X, b"1"), 0, 5, at=(1, 1)), op(PutAction(Y, b"1"), 0, 5, at=(1, 1))]
     found = check_by_witness(history).counterexample
     assert found is not None
     assert "same place" in found.reason
 
 
-def test_operations_without_index_may_be_anywhere_in_their_batch_but_not_outside():
+def test_an_operation_without_an_index_may_be_anywhere_within_its_batch():
     def history(read_at):
         return [
             op(PutAction(X, b"1"), 0, 10, at=(1, 1)),
@@ -281,7 +281,7 @@ def test_operations_without_index_may_be_anywhere_in_their_batch_but_not_outside
     assert not check_by_witness(history((1, 3)))
 
 
-def test_an_operation_that_returned_earlier_is_in_an_earlier_batch_or_has_the_lower_index():
+def test_consecutive_operations_must_have_increasing_witness_positions():
     first, second = op(GetAction(X), 0, 1, None, at=1), op(GetAction(X), 2, 3, None, at=1)
     assert not check_by_witness([first, second])
     assert not check_by_witness([first, replace(second, witness=Witness(1, 1))])
@@ -289,7 +289,7 @@ def test_an_operation_that_returned_earlier_is_in_an_earlier_batch_or_has_the_lo
     assert check_by_witness([first, replace(second, witness=Witness(2))])
 
 
-def test_an_operation_with_unknown_outcome_needs_no_witness_and_one_with_known_outcome_does():
+def test_only_operations_with_a_known_outcome_need_a_witness():
     unknown = op(PutAction(X, b"1"), 5, None)
     assert check_by_witness([unknown, op(GetAction(X), 6, 7, None, at=1), op(GetAction(X), 8, 9, b"1", at=2)])
     assert not check_by_witness([unknown, op(GetAction(X), 6, 7, b"1", at=1), op(GetAction(X), 8, 9, None, at=2)])
@@ -298,7 +298,7 @@ def test_an_operation_with_unknown_outcome_needs_no_witness_and_one_with_known_o
         check_by_witness([op(GetAction(X), 0, 1)])
 
 
-def test_only_the_witness_order_sees_that_a_range_mixed_two_moments():
+def test_only_the_witness_check_detects_a_non_atomic_range_read():
     history = [
         op(PutAction(X, b"1"), 0, 10, at=(1, 1)),
         op(PutAction(Y, b"1"), 11, 20, at=(2, 1)),
@@ -416,7 +416,7 @@ def any_histories(draw):
 
 
 @given(any_histories())
-def test_search_agrees_with_trying_every_order(history):
+def test_the_search_agrees_with_a_brute_force_checker(history):
     verdict = check(history)
     assert bool(verdict) == has_an_order(history, {})
     if verdict.counterexample is not None:
@@ -434,13 +434,13 @@ def forged(history, data):
 
 
 @given(executions(st.integers(1, 5), actions), st.data())
-def test_a_forged_result_is_found_if_it_is_impossible(history, data):
+def test_a_forged_result_is_detected_exactly_when_no_order_explains_it(history, data):
     history = forged(history, data)
     assert bool(check(history)) == has_an_order(history, {})
 
 
 @given(executions(st.integers(1, 5), actions | st.just(RangeAction(b"a"))), st.data())
-def test_a_forged_result_is_found_if_it_contradicts_the_witness_order(history, data):
+def test_a_forged_result_is_detected_if_it_contradicts_the_witness_order(history, data):
     history = forged(history, data)
     if all(o.witness is None or o.witness.index is not None for o in history):
         verdict = check_by_witness(history)

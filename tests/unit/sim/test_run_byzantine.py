@@ -35,12 +35,12 @@ def sends(effects: list[Effect]) -> list[Effect]:
     return [effect for effect in effects if isinstance(effect, Send | Broadcast)]
 
 
-def test_the_cores_effects_pass_through_the_behaviour():
+def test_outgoing_effects_pass_through_the_behaviour():
     assert sends(replica(Behaviour()).step(Start(), NOW))
     assert sends(replica(parse("silent")).step(Start(), NOW)) == []
 
 
-def test_the_cores_events_pass_through_the_behaviour():
+def test_incoming_events_pass_through_the_behaviour():
     class Deaf(Behaviour):
         def hear(self, event: Event, context: BehaviourContext):
             return ()
@@ -48,7 +48,7 @@ def test_the_cores_events_pass_through_the_behaviour():
     assert replica(Deaf()).step(Start(), NOW) == []
 
 
-def test_the_next_deadline_includes_the_behaviours_wake_time():
+def test_the_next_deadline_includes_the_wake_time_of_the_behaviour():
     faulty = replica(parse("delay(ms=5)"))
     faulty.step(Start(), NOW)
     assert faulty.next_deadline_ns == NOW.monotonic_ns + 5_000_000
@@ -69,14 +69,14 @@ def test_a_query_may_be_answered_from_an_old_state():
 
 
 @pytest.mark.parametrize("spec", ["nonsense", "silent@soon", "after(2s)"])
-def test_a_senseless_behaviour_is_one_line_and_exit_code_3(tmp_path, capsys, spec):
+def test_an_invalid_behaviour_exits_with_code_3_and_a_one_line_error(tmp_path, capsys, spec):
     assert main([str(tmp_path), "--behaviour", spec]) == ExitCode.CONFIGURATION
     err = capsys.readouterr().err
     assert err.startswith(f"error: invalid behaviour '{spec}'")
     assert err.count("\n") == 1
 
 
-def test_garbage_keeps_its_statement_and_loses_its_signature():
+def test_the_garbage_signatures_behaviour_changes_only_the_signature():
     statement = Registry(4).mint(Commit(0, 1, b"d" * 32, 0))
     signer = SymbolicSigner(Registry(4), 0)
     context = BehaviourContext(0, 4, signer, random.Random(0), 0)

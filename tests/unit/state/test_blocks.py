@@ -11,7 +11,7 @@ from bft.state.working_tree import WorkingTree
 from tests.unit.state.trees import CountingStore, content_of, key, names_of_kind, snapshot_of
 
 
-def test_a_missing_block_is_damage_that_no_handler_of_exceptions_catches_and_that_is_remembered():
+def test_a_missing_block_raises_state_damage_as_a_base_exception():
     blocks = Blocks()
     with pytest.raises(StateDamage, match="abcd is missing") as raised:
         blocks.read(b"\xab\xcd")
@@ -30,7 +30,7 @@ def test_a_failed_write_is_remembered():
     assert blocks.failure is raised.value
 
 
-def test_a_full_cache_evicts_the_node_that_was_read_longest_ago(monkeypatch):
+def test_a_full_cache_evicts_the_least_recently_used_node(monkeypatch):
     monkeypatch.setattr(blocks_module, "CACHE_BYTES_MAX", 30_000)
     blocks = Blocks(counted := CountingStore())
     hot, *others = names_of_kind(snapshot_of(content_of(100), blocks), "leaf")
@@ -43,14 +43,14 @@ def test_a_full_cache_evicts_the_node_that_was_read_longest_ago(monkeypatch):
     assert counted.reads == 1 + 2 * len(others)
 
 
-def test_a_node_that_was_taken_for_a_change_is_not_read_from_the_cache_again():
+def test_a_node_taken_for_modification_is_removed_from_the_cache():
     snapshot = snapshot_of({b"k": b"value"})
     snapshot.blocks.node(snapshot.name)
     snapshot.blocks.take_node(snapshot.name).keys.clear()
     assert snapshot.blocks.node(snapshot.name).keys == [b"k"]
 
 
-def test_the_store_in_memory_lists_the_next_names_in_order():
+def test_the_in_memory_store_lists_block_names_in_order():
     store = MemoryBlockStore()
     for name in (b"d", b"a", b"c", b"b"):
         store.put(name, b"")
@@ -65,7 +65,7 @@ def test_a_failed_read_is_remembered(monkeypatch):
     assert blocks.failure is raised.value
 
 
-def test_a_block_that_is_no_node_where_a_node_is_due_is_damage():
+def test_an_undecodable_tree_node_raises_state_damage():
     blocks = Blocks()
     blocks.write(b"name", b"changed before the checksum was made")
     with pytest.raises(StateDamage, match="not a valid tree node"):
@@ -84,7 +84,7 @@ def test_the_cache_and_the_changed_nodes_share_one_budget(monkeypatch):
     assert tree.changed_bytes > 2 << 20
 
 
-def test_a_leaf_that_is_overwritten_many_times_is_read_and_written_once_for_each_snapshot():
+def test_a_frequently_overwritten_leaf_is_written_only_once_per_snapshot():
     base = snapshot_of({key(number): bytes(100) for number in range(2000)}, Blocks(counted := CountingStore()))
     blocks = len(list(base.export()))
     base.blocks.clear_cache()

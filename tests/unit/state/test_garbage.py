@@ -20,7 +20,7 @@ def collect_all(store: Store) -> set[bytes]:
 
 
 @pytest.mark.parametrize("seed", some_of(6))
-def test_exactly_the_blocks_of_the_kept_snapshots_remain(seed):
+def test_garbage_collection_keeps_exactly_the_blocks_of_retained_snapshots(seed):
     chance, store = random.Random(seed), Store()
     for seq in range(25):
         for _ in range(chance.randrange(4)):
@@ -51,7 +51,7 @@ def test_snapshots_can_be_released_in_any_order(order):
 
 @pytest.mark.parametrize("checkpoints", [(), (0,), (1,), (0, 1)], ids=str)
 @pytest.mark.parametrize("between", [None, b"short", LONG + b"2"], ids=["deleted", "short", "long"])
-def test_a_block_that_is_written_again_is_not_deleted_for_its_first_life(checkpoints, between):
+def test_a_dropped_block_is_not_collected_if_it_is_written_again(checkpoints, between):
     store = Store()
     for step, value in enumerate((LONG, between, LONG)):
         operate(store, {b"k": value})
@@ -62,7 +62,7 @@ def test_a_block_that_is_written_again_is_not_deleted_for_its_first_life(checkpo
     assert collect_all(store) == reachable(latest)
 
 
-def test_the_garbage_does_not_grow_under_a_load_that_drops_many_blocks_between_two_calls():
+def test_garbage_collection_keeps_up_with_a_heavy_overwrite_load():
     store = Store()
     for turn in range(8):
         operate(store, {b"%d" % i: LONG + b"%d" % turn for i in range(300)})
@@ -71,7 +71,7 @@ def test_the_garbage_does_not_grow_under_a_load_that_drops_many_blocks_between_t
         assert stored(store.blocks) == reachable(latest)
 
 
-def test_a_release_is_worked_off_in_slices():
+def test_a_released_snapshot_is_collected_incrementally():
     store = Store()
     operate(store, {b"%d" % i: LONG for i in range(1000)})
     store.pinned[1] = store.checkpoint()
@@ -84,7 +84,7 @@ def test_a_release_is_worked_off_in_slices():
     assert len(collect_all(store)) == 1
 
 
-def test_names_beyond_the_bound_on_memory_are_left_to_the_scrub(monkeypatch):
+def test_garbage_beyond_the_memory_limit_is_left_to_the_scrub(monkeypatch):
     monkeypatch.setattr(garbage, "WAITING_BYTES_MAX", 400)
     store = Store()
     operate(store, content_of(100))
@@ -96,7 +96,7 @@ def test_names_beyond_the_bound_on_memory_are_left_to_the_scrub(monkeypatch):
     assert stored(store.blocks) == reachable(latest)
 
 
-def test_the_bound_on_memory_is_for_all_snapshots_together_and_the_longest_list_gives_way(monkeypatch):
+def test_the_longest_garbage_list_is_truncated_at_the_shared_memory_limit(monkeypatch):
     monkeypatch.setattr(garbage, "WAITING_BYTES_MAX", 100 * NAME_BYTES)
     collector = garbage.GarbageCollector(blocks := Blocks())
     for generation, count in ((1, 90), (2, 20)):
@@ -109,7 +109,7 @@ def test_the_bound_on_memory_is_for_all_snapshots_together_and_the_longest_list_
     assert [generation_of(name) for name in stored(blocks)] == [1] * 45
 
 
-def test_a_dropped_block_stays_if_the_adopted_state_has_the_block():
+def test_a_dropped_block_is_kept_if_the_adopted_state_uses_it():
     store = Store()
     operate(store, content_of(50))
     first = store.checkpoint()

@@ -30,7 +30,7 @@ def test_a_range_shows_the_writes_of_the_open_operation(space, reverse):
     assert list(space.range(b"a", b"z", reverse=reverse)) == sorted(expected, reverse=reverse)
 
 
-def test_a_deleted_key_does_not_count_for_the_limit_of_a_range(space):
+def test_a_deleted_key_does_not_count_towards_the_range_limit(space):
     space.delete(b"b")
     assert [each for each, _ in space.range(limit=2)] == [b"d", b"f"]
 
@@ -44,7 +44,7 @@ def test_a_running_range_shows_changed_values_and_skips_deleted_and_new_keys(spa
     assert list(records) == [(b"f", b"new"), (b"h", b"old")]
 
 
-def test_an_operation_can_delete_a_range_of_many_leaves_while_reading_the_range():
+def test_an_operation_can_delete_a_large_range_while_iterating_over_it():
     store = Store()
     operate(store, content_of(100))
     space = store.application
@@ -70,7 +70,7 @@ def test_a_read_after_a_commit_sees_the_committed_value(space):
     assert space.get(b"b") == b"older"
 
 
-def test_a_count_has_the_writes_of_the_open_operation(space):
+def test_a_count_includes_uncommitted_writes(space):
     space.put(b"c", b"new")
     space.put(b"d", b"longer")
     space.delete(b"f")
@@ -83,7 +83,7 @@ def test_a_count_has_the_writes_of_the_open_operation(space):
     assert (space.count(b"c", b"z"), space.count()) == counted
 
 
-def test_a_range_that_ends_before_its_start_counts_nothing(space):
+def test_an_inverted_range_has_a_count_of_zero(space):
     assert space.count(b"h", b"b") == (0, 0)
 
 
@@ -99,7 +99,7 @@ def test_a_count_costs_the_same_for_any_range():
 
 
 @pytest.mark.parametrize("value", [b"new", LONG])
-def test_a_value_counts_as_the_given_size_also_after_a_restart(value):
+def test_an_overridden_value_size_survives_a_restart(value):
     plain, store, restarted = Store(), Store(), Store()
     operate(plain, {b"k": bytes(9000)})
     store.application.begin()
@@ -114,12 +114,12 @@ def test_a_value_counts_as_the_given_size_also_after_a_restart(value):
 
 
 @pytest.mark.parametrize("size", [-1, STORE_VALUE_BYTES_MAX + 1, 1.5, True])
-def test_a_value_counts_as_no_impossible_size(space, size):
+def test_an_invalid_size_override_is_rejected(space, size):
     with pytest.raises(ValueError, match="counts as"):
         space.put(b"k", b"", counts_as=size)
 
 
-def test_a_long_key_is_more_work_than_a_short_key(space):
+def test_a_long_key_costs_more_work_than_a_short_key(space):
     space.work = 0
     space.put(b"k", b"")
     short, space.work = space.work, 0
@@ -127,7 +127,7 @@ def test_a_long_key_is_more_work_than_a_short_key(space):
     assert space.work > short + STORE_KEY_BYTES_MAX // 4
 
 
-def test_nothing_is_written_outside_an_operation(space):
+def test_writing_outside_an_operation_raises(space):
     space.commit()
     with pytest.raises(RuntimeError, match="during `apply` only"):
         space.put(b"k", b"")
@@ -155,7 +155,7 @@ def test_a_range_is_charged_for_the_deleted_keys_that_it_skips(space):
     assert work_of_range(b"z") > work_of_range(b"c") > work_of_range(b"a")
 
 
-def test_an_operation_is_refused_at_the_call_that_exceeds_the_work(space):
+def test_the_call_that_exceeds_the_work_limit_raises(space):
     space.get(b"b")
     space.work_max = 2 * space.work
     space.get(b"b")
@@ -163,7 +163,7 @@ def test_an_operation_is_refused_at_the_call_that_exceeds_the_work(space):
         space.get(b"b")
 
 
-def test_the_work_does_not_depend_on_caches_on_stored_nodes_or_on_the_shape_of_the_tree():
+def test_work_is_independent_of_caching_persistence_and_tree_shape():
     def work_in(space: KeySpace) -> int:
         space.begin()
         space.get(key(10))

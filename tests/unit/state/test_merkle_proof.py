@@ -22,7 +22,7 @@ def is_refused(sought: bytes, proof: tuple[bytes, ...], root: bytes = SNAPSHOT.r
     return False
 
 
-def test_every_value_and_every_gap_is_provable_also_between_leaves_and_subtrees():
+def test_presence_or_absence_is_provable_for_every_key():
     assert height_of(SNAPSHOT) >= 2
     for each in (b"", *map(key, range(80)), b"z"):
         assert verify_proof(SNAPSHOT.root, each, SNAPSHOT.prove(each)) == CONTENT.get(each)
@@ -35,18 +35,18 @@ def test_absence_is_provable_where_leaves_and_subtrees_were_deleted(gone):
         assert verify_proof(snapshot.root, key(number), snapshot.prove(key(number))) is None
 
 
-def test_an_empty_value_is_not_taken_for_absence():
+def test_a_proof_distinguishes_an_empty_value_from_a_missing_key():
     snapshot = snapshot_of({b"k": b""})
     assert verify_proof(snapshot.root, b"k", snapshot.prove(b"k")) == b""
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_proof_contains_no_other_value(case):
+def test_a_proof_does_not_reveal_other_values(case):
     shown = b"".join(SNAPSHOT.prove(CASES[case]))
     assert shown.count(b"value-") == (CASES[case] in CONTENT)
 
 
-def test_a_proof_contains_no_other_key_than_the_neighbours_of_an_absent_key():
+def test_a_proof_reveals_only_the_requested_key_or_its_two_neighbours():
     for sought, keys in ((key(30), [key(30)]), (key(31), [key(30), key(32)])):
         shown = b"".join(SNAPSHOT.prove(sought))
         assert [each for each in CONTENT if each in shown] == keys
@@ -56,30 +56,30 @@ def test_a_proof_contains_no_other_key_than_the_neighbours_of_an_absent_key():
 
 
 @pytest.mark.parametrize("claimed", [b"", b"value-2;", b"value-1;x"])
-def test_another_value_is_refused(claimed):
+def test_a_proof_with_a_forged_value_is_rejected(claimed):
     assert is_refused(key(2), (*PATHS[key(2)], claimed))
     assert is_refused(key(2), (*PATHS[key(2)][:-1], record_outline(key(2), claimed), claimed))
 
 
-def test_the_proof_of_one_key_shows_nothing_about_a_present_key_but_that_key():
+def test_a_proof_is_invalid_for_any_other_existing_key():
     for number in range(80):
         proof = SNAPSHOT.prove(key(number))
         assert all(is_refused(each, proof) for each in CONTENT if each != key(number))
 
 
-def test_two_paths_show_absence_only_if_they_are_neighbours_in_order():
+def test_an_absence_proof_requires_two_adjacent_paths_in_order():
     """Any other pair would hide the keys between the two paths."""
     for left, right in product(range(0, 80, 2), repeat=2):
         proof = PATHS[key(left)] + PATHS[key(right)]
         assert is_refused(key(min(left, right) + 1), proof) == (right != left + 2)
 
 
-def test_neighbours_show_no_absence_outside_their_gap():
+def test_an_absence_proof_is_invalid_for_keys_outside_its_gap():
     proof = SNAPSHOT.prove(key(31))
     assert all(is_refused(key(number), proof) for number in (29, 30, 32, 33))
 
 
-def test_one_path_shows_absence_only_before_the_first_and_after_the_last_key():
+def test_a_single_path_proves_absence_only_at_the_edges_of_the_tree():
     for number in range(0, 80, 2):
         path = PATHS[key(number)]
         assert is_refused(b"", path) == (number != 0)
@@ -114,7 +114,7 @@ def test_a_proof_against_another_root_is_refused(case):
     assert is_refused(CASES[case], SNAPSHOT.prove(CASES[case]), other.root)
 
 
-def test_only_the_empty_snapshot_is_shown_as_empty():
+def test_a_forged_proof_of_an_empty_tree_is_rejected():
     empty, one = snapshot_of({}), snapshot_of({b"k": b"value"})
     assert is_refused(b"k", empty.prove(b"k"), one.root)
     assert is_refused(b"k", one.prove(b"k")[:1], one.root)

@@ -42,7 +42,7 @@ def test_an_inner_node_is_stored_and_named_as_documented():
     assert (3).to_bytes(8) + digest(shown + digest(hidden)) == INNER_NAME
 
 
-def test_a_node_decodes_to_what_was_encoded():
+def test_a_node_round_trips_through_its_encoding():
     assert encode_node(decode_node(INNER_BLOCK)) == (INNER_NAME, INNER_BLOCK)
 
 
@@ -68,7 +68,7 @@ def test_a_leaf_refers_to_the_blocks_of_its_long_values_only():
     assert names_in(snapshot.blocks.read(snapshot.name)) == [name_of(1, hash_of(encode_record(b"long", LONG)))]
 
 
-def test_names_sort_by_generation():
+def test_block_names_sort_by_generation():
     names = [name_of(255, b"\xff" * 32), name_of(256, bytes(32))]
     assert [generation_of(name) for name in sorted(names)] == [255, 256]
 

@@ -23,7 +23,7 @@ def test_a_key_counts_towards_exactly_the_prefixes_that_it_starts_with():
             assert {prefix for prefix, used, _ in quotas if used.keys} == expected
 
 
-def test_of_several_exceeded_quotas_the_outermost_is_reported():
+def test_the_outermost_exceeded_quota_is_reported():
     """The prefix is part of the refusal, and therefore of the replicated result."""
     quotas = empty_quotas([b"abc", b"a", b"ab"])
     quotas.count(b"abcd", 1, 1)

@@ -16,7 +16,7 @@ from tests.unit.state.trees import ANY_BYTES, LONG, CountingStore, key, names_of
 KEYS = 300
 
 
-class Cluster:
+class SourceReplicas:
     """The other replicas, which keep every checkpoint."""
 
     def __init__(self, keys: int = KEYS) -> None:
@@ -73,7 +73,7 @@ class Laggard:
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return SourceReplicas()
 
 
 @pytest.fixture
@@ -86,7 +86,7 @@ def laggard():
 
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize("saves", [False, True])
-def test_transfers_in_a_row_leave_only_the_saved_and_the_latest_state(cluster, laggard, saves, crashes):
+def test_repeated_transfers_leave_only_the_saved_and_the_latest_state(cluster, laggard, saves, crashes):
     laggard.fetch(cluster.newest)
     laggard.save()
     for _ in range(5):
@@ -102,7 +102,7 @@ def test_transfers_in_a_row_leave_only_the_saved_and_the_latest_state(cluster, l
 @pytest.mark.parametrize(
     "parts", [[50] * 20, range(90, 0, -15), range(5, 95, 5), [0] * 60], ids=["equal", "less", "more", "none"]
 )
-def test_targets_that_are_never_completed_take_the_space_of_about_one_state(cluster, laggard, parts, crashes):
+def test_abandoned_transfers_use_about_as_much_space_as_one_state(cluster, laggard, parts, crashes):
     size = len(reachable(cluster.newest))
     for percent in parts:
         assert not laggard.fetch(cluster.change(range(KEYS)), max(10, size * percent // 100))
@@ -113,7 +113,7 @@ def test_targets_that_are_never_completed_take_the_space_of_about_one_state(clus
     assert laggard.settled() == reachable(cluster.newest)
 
 
-def test_the_list_of_remnants_is_gone_once_the_replica_has_moved_on(cluster, laggard):
+def test_the_list_of_transfer_remnants_is_deleted_after_the_next_checkpoint(cluster, laggard):
     laggard.fetch(cluster.newest)
     operate(laggard.store, {key(0): None})
     latest = laggard.store.checkpoint()
@@ -121,14 +121,14 @@ def test_the_list_of_remnants_is_gone_once_the_replica_has_moved_on(cluster, lag
     assert laggard.disk.get(REMNANTS) is None
 
 
-def test_the_list_of_remnants_is_bounded_though_each_target_gets_less_far(cluster, laggard, monkeypatch):
+def test_the_list_of_remnants_stays_bounded_over_many_abandoned_transfers(cluster, laggard, monkeypatch):
     monkeypatch.setattr(remnants, "_UNFINISHED_MAX", 3)
     for blocks in range(300, 20, -30):
         laggard.fetch(cluster.change(range(KEYS)), blocks)
     assert len(laggard.store.remnants._all) <= 3 + 2  # with the target and the empty state in use
 
 
-def test_a_sweep_deletes_a_slice(cluster, laggard):
+def test_transfer_remnants_are_deleted_incrementally(cluster, laggard):
     laggard.fetch(cluster.newest)
     laggard.fetch(cluster.change(range(KEYS)))
     before = stored(laggard.store.blocks)
@@ -140,9 +140,9 @@ def test_a_sweep_deletes_a_slice(cluster, laggard):
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_turn_to_a_newer_target_reads_hardly_more_of_a_state_that_is_ten_times_as_large(crashes):
+def test_the_cost_of_switching_targets_barely_depends_on_the_state_size(crashes):
     def reads_of_a_turn(keys: int) -> int:
-        cluster, laggard = Cluster(keys), Laggard()
+        cluster, laggard = SourceReplicas(keys), Laggard()
         laggard.fetch(cluster.newest, keys)
         if crashes:
             laggard.restart()
@@ -155,7 +155,7 @@ def test_a_turn_to_a_newer_target_reads_hardly_more_of_a_state_that_is_ten_times
 
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize("seed", some_of(4))
-def test_a_transfer_that_is_faster_than_the_changes_ends_and_fetches_no_block_twice(cluster, laggard, seed, crashes):
+def test_a_transfer_that_outpaces_writes_completes_without_refetching_blocks(cluster, laggard, seed, crashes):
     """Each target gets a tenth of the blocks, and some get nothing."""
     chance, needed = random.Random(seed), reachable(cluster.newest)
     for turns in range(60):
@@ -168,7 +168,7 @@ def test_a_transfer_that_is_faster_than_the_changes_ends_and_fetches_no_block_tw
     assert laggard.fetched <= len(needed)
 
 
-def test_a_turn_to_an_older_target_and_back_keeps_the_blocks_that_both_have(cluster, laggard):
+def test_switching_between_transfer_targets_keeps_their_shared_blocks(cluster, laggard):
     older, newer = cluster.newest, cluster.change(range(0, KEYS, 30))
     for target in (newer, older, newer, older):
         assert not laggard.fetch(target, 80)
@@ -181,9 +181,9 @@ def test_a_turn_to_an_older_target_and_back_keeps_the_blocks_that_both_have(clus
 
 
 @pytest.mark.parametrize("seed", some_of(12))
-def test_the_kept_snapshots_and_the_result_are_whole_after_a_crash_between_any_two_deletions(seed):
+def test_a_crash_during_garbage_collection_loses_no_needed_blocks(seed):
     """The targets come in any order."""
-    chance, cluster, laggard = random.Random(seed), Cluster(100), Laggard()
+    chance, cluster, laggard = random.Random(seed), SourceReplicas(100), Laggard()
     targets = [cluster.change(chance.sample(range(100), chance.choice((1, 5, 60)))) for _ in range(8)]
     laggard.fetch(targets[0])
     laggard.save()
@@ -207,7 +207,7 @@ def test_the_kept_snapshots_and_the_result_are_whole_after_a_crash_between_any_t
         assert laggard.settled() >= reachable(target, targets[0])
 
 
-def test_a_block_that_is_outstanding_at_a_turn_is_fetched_for_the_next_target(cluster, laggard):
+def test_an_unanswered_block_is_fetched_after_the_target_changes(cluster, laggard):
     first = cluster.newest
     laggard.fetch(first, 100)
     laggard.sync.missing(1, ANY_BYTES)  # never answered
@@ -218,7 +218,7 @@ def test_a_block_that_is_outstanding_at_a_turn_is_fetched_for_the_next_target(cl
     assert laggard.store.latest.is_complete()
 
 
-def test_a_repair_looks_below_every_block(cluster, laggard):
+def test_a_repair_verifies_every_stored_block(cluster, laggard):
     laggard.fetch(cluster.newest)
     laggard.disk.put(names_of_kind(cluster.newest, "record")[0], b"wrong")
     laggard.store.remnants.distrust()
@@ -226,9 +226,9 @@ def test_a_repair_looks_below_every_block(cluster, laggard):
     assert list(laggard.store.latest.export()) == list(cluster.newest.export())
 
 
-def test_the_working_tree_deletes_no_block_that_a_remnant_counts_on(laggard):
+def test_the_working_tree_keeps_blocks_needed_by_an_earlier_transfer(laggard):
     """After a restart, the WAL replay drops a value that is written again before the fetched checkpoint."""
-    cluster = Cluster(50)
+    cluster = SourceReplicas(50)
     laggard.fetch(cluster.newest)
     laggard.restart()
     for value in (LONG + b"1", None):

@@ -38,11 +38,11 @@ def slices_of(scrub: Scrub, bytes_max: int = 1000) -> int:
     return slices
 
 
-def test_a_slice_is_bounded_and_always_gets_on(store):
+def test_a_scrub_with_a_minimal_budget_visits_one_block_per_step(store):
     assert slices_of(store.scrub(), 1) == len(stored(store.blocks)) + 1
 
 
-def test_a_pass_ends_without_alarm_although_more_blocks_are_written_and_deleted_than_it_visits(store):
+def test_a_scrub_finishes_cleanly_under_heavy_concurrent_writes(store):
     scrub = store.scrub()
     for i in range(len(stored(store.blocks)) + 1):
         scrub.advance(1)
@@ -54,7 +54,7 @@ def test_a_pass_ends_without_alarm_although_more_blocks_are_written_and_deleted_
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_block_that_changed_before_the_checksum_was_made_is_found(store, kind):
+def test_the_scrub_detects_a_block_that_does_not_match_its_hash(store, kind):
     name = names_of_kind(store.latest, kind)[0]
     block = store.blocks.read(name)
     if kind == "record":
@@ -69,7 +69,7 @@ def test_a_block_that_changed_before_the_checksum_was_made_is_found(store, kind)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_pass_does_not_end_without_alarm_after_a_key_has_changed(store, kind):
+def test_the_scrub_detects_a_corrupted_key(store, kind):
     name = names_of_kind(store.latest, kind)[0]
     store.blocks.store.put(name, store.blocks.read(name).replace(b"kk", b"kK", 1))
     with pytest.raises(StateDamage):
@@ -78,28 +78,28 @@ def test_a_pass_does_not_end_without_alarm_after_a_key_has_changed(store, kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("at", [0, -1])
-def test_a_lost_block_is_found(store, kind, at):
+def test_the_scrub_detects_a_missing_block(store, kind, at):
     lost = names_of_kind(store.latest, kind)[at]
     store.blocks.store.delete(lost)
     with pytest.raises(StateDamage, match=f"{lost.hex()} is missing"):
         slices_of(store.scrub())
 
 
-def test_the_loss_of_all_blocks_is_found(store):
+def test_the_scrub_detects_the_loss_of_all_blocks(store):
     for name in stored(store.blocks):
         store.blocks.store.delete(name)
     with pytest.raises(StateDamage, match="is missing"):
         slices_of(store.scrub())
 
 
-def test_a_value_that_changed_in_the_cache_is_not_read_after_the_next_pass_has_begun(store):
+def test_starting_a_scrub_discards_corrupted_cache_entries(store):
     leaf, places = next(store.latest.runs(application_key(key(2)), None))
     leaf.values[places[0]] = b"changed"
     store.scrub()
     assert store.application.get(key(2)) == b"value-1;"
 
 
-def test_a_pass_deletes_the_blocks_that_no_kept_snapshot_holds(store):
+def test_the_scrub_deletes_blocks_outside_all_retained_snapshots(store):
     snapshots = []
     for i in range(4):
         operate(store, {key(10 * i): LONG, key(100): b"%d" % i})
@@ -111,21 +111,21 @@ def test_a_pass_deletes_the_blocks_that_no_kept_snapshot_holds(store):
     assert scrub.unheld == len(before - kept) > 0
 
 
-def test_a_pass_deletes_no_block_of_the_working_tree(store):
+def test_the_scrub_keeps_the_blocks_of_the_working_tree(store):
     operate(store, {key(i): LONG for i in range(50)})
     store.digest()
     slices_of(store.scrub())
     assert store.checkpoint().is_complete()
 
 
-def test_a_pass_deletes_no_block_of_a_working_tree_that_has_no_snapshot_yet():
+def test_the_scrub_keeps_working_tree_blocks_before_the_first_snapshot():
     store = Store()
     operate(store, content_of(20))
     slices_of(store.scrub())
     assert store.checkpoint().is_complete()
 
 
-def test_a_pass_deletes_no_block_of_the_working_tree_after_an_older_state_was_adopted(store):
+def test_the_scrub_keeps_working_tree_blocks_after_loading_an_older_state(store):
     older = store.latest
     operate(store, {key(0): None})
     store.checkpoint()
@@ -136,7 +136,7 @@ def test_a_pass_deletes_no_block_of_the_working_tree_after_an_older_state_was_ad
     assert store.checkpoint().is_complete()
 
 
-def test_a_pass_deletes_no_block_that_a_state_transfer_has_received(store):
+def test_the_scrub_keeps_blocks_received_by_a_state_transfer(store):
     source = snapshot_of(content_of(30))  # the same generation, as in a repair
     sync = StateSync(source.root, store.remnants)
     received: set[bytes] = set()

@@ -23,13 +23,13 @@ EXPORT = list(snapshot_of(content_of(40)).export())
 
 
 @pytest.mark.parametrize("name", [b"", bytes(32), bytes(41)])
-def test_a_malformed_name_is_refused(name):
+def test_a_malformed_snapshot_name_is_rejected(name):
     with pytest.raises(ValueError, match="malformed"):
         Snapshot(Blocks(), name)
 
 
 @pytest.mark.parametrize("count", [0, 1, 100])
-def test_an_export_makes_the_same_snapshot_of_the_same_blocks_and_no_others(count):
+def test_importing_an_export_reproduces_the_snapshot_exactly(count):
     source = changed(snapshot_of(content_of(count)), {key(0): None})
     copy = copy_of(source)
     assert (copy.name, list(copy.items())) == (source.name, list(source.items()))
@@ -41,7 +41,7 @@ def test_an_export_has_each_block_once():
     assert sorted(name for name, _ in named_blocks(source.export())) == sorted(reachable(source))
 
 
-def test_an_export_with_any_block_changed_left_out_repeated_or_moved_is_refused():
+def test_an_export_with_a_changed_missing_duplicated_or_moved_block_is_rejected():
     for at in range(1, len(EXPORT)):
         before, block, after = EXPORT[:at], EXPORT[at], EXPORT[at + 1 :]
         for wrong in (
@@ -71,12 +71,12 @@ def test_an_export_that_ends_early_is_refused(count):
     ],
     ids=["no block", "a record", "a record that decodes as a node"],
 )
-def test_an_export_that_begins_with_no_node_is_refused(top):
+def test_an_export_must_begin_with_a_tree_node(top):
     with pytest.raises(ValueError):  # noqa: PT011
         list(named_blocks([top]))
 
 
-def test_a_wrong_block_of_an_export_is_not_stored():
+def test_a_corrupt_block_in_an_export_is_not_stored():
     blocks = Blocks()
     with pytest.raises(ValueError, match="does not match"):
         Snapshot.from_export(blocks, [EXPORT[0], EXPORT[1] + b"?"])
@@ -84,7 +84,7 @@ def test_a_wrong_block_of_an_export_is_not_stored():
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_snapshot_that_lacks_a_block_is_not_complete(kind):
+def test_a_snapshot_with_a_missing_block_is_incomplete(kind):
     snapshot = snapshot_of(content_of(100))
     assert snapshot.is_complete()
     snapshot.blocks.store.delete(names_of_kind(snapshot, kind)[0])

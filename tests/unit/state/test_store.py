@@ -27,11 +27,11 @@ def roots_with(execute: Callable[[Store, Changes], object] = operate, *, restart
 # --- the root
 
 
-def test_the_root_does_not_depend_on_the_order_of_the_writes_in_an_operation():
+def test_the_root_is_independent_of_the_write_order_within_an_operation():
     assert roots_with(lambda store, changes: operate(store, dict(reversed(changes.items())))) == roots_with()
 
 
-def test_the_root_does_not_depend_on_writes_that_an_operation_takes_back():
+def test_the_root_is_unaffected_by_temporary_writes_within_an_operation():
     def execute(store: Store, changes: Changes) -> None:
         space = store.application
         space.begin()
@@ -60,7 +60,7 @@ def test_the_root_does_not_depend_on_operations_that_were_rolled_back():
     [Store.digest, Store.collect_garbage, lambda store: store.hash_ahead(0), lambda s: s.scrub().advance(1 << 30)],
     ids=["digest", "garbage", "hashing ahead", "scrub"],
 )
-def test_the_root_does_not_depend_on_upkeep(upkeep):
+def test_the_root_does_not_depend_on_background_maintenance(upkeep):
     def execute(store: Store, changes: Changes) -> None:
         upkeep(store)
         operate(store, changes)
@@ -69,7 +69,7 @@ def test_the_root_does_not_depend_on_upkeep(upkeep):
     assert roots_with(execute) == roots_with()
 
 
-def test_a_digest_does_not_give_the_system_records_to_the_tree():
+def test_computing_a_digest_does_not_flush_system_records_to_the_tree():
     def root_after(look: Callable[[Store], object]) -> bytes:
         store = Store()
         store.checkpoint()
@@ -85,7 +85,7 @@ def test_the_root_does_not_depend_on_restarts():
     assert roots_with(restarts=True) == roots_with()
 
 
-def test_the_digest_changes_with_every_write_and_is_the_root_right_after_a_checkpoint():
+def test_the_digest_changes_with_writes_and_equals_the_root_at_a_checkpoint():
     store = Store()
     store.system.set(b"record", b"0")
     digests = [store.checkpoint().root]
@@ -101,7 +101,7 @@ def test_the_digest_changes_with_every_write_and_is_the_root_right_after_a_check
 # --- the two key spaces
 
 
-def test_no_key_of_a_service_reaches_a_system_record():
+def test_service_keys_cannot_collide_with_system_records():
     store = Store()
     store.system.set(b"record", b"of the framework")
     store.checkpoint()
@@ -113,7 +113,7 @@ def test_no_key_of_a_service_reaches_a_system_record():
 # --- another state
 
 
-def test_a_loaded_state_replaces_content_and_size():
+def test_loading_a_state_replaces_the_contents_and_the_size():
     source, store = Store((b"free",)), Store((b"free",))
     operate(source, content_of(50) | {b"free/1": LONG})
     operate(store, {b"other": b"value"})
@@ -124,7 +124,7 @@ def test_a_loaded_state_replaces_content_and_size():
 
 
 @pytest.mark.parametrize("stray", [b"", b"b", b"z"])
-def test_a_state_with_a_key_of_no_key_space_is_refused_and_changes_nothing(stray):
+def test_loading_a_state_with_an_unknown_key_space_fails_without_effect(stray):
     store = Store()
     operate(store, {b"k": b"value"})
     with pytest.raises(ValueError, match="no key space"):

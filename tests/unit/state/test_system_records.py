@@ -12,11 +12,11 @@ from tests.restored import restored_content
 WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_OFFSETS, SystemRecord.JOURNAL_FOLLOWS)
 
 
-def test_no_kind_of_record_lies_under_the_prefix_of_another():
+def test_system_record_prefixes_do_not_overlap():
     assert not [(a, b) for a, b in permutations(SystemRecord, 2) if a.prefix.startswith(b.prefix)]
 
 
-def test_the_records_of_one_kind_come_in_order_and_without_those_of_other_kinds():
+def test_system_records_are_listed_by_kind_in_key_order():
     records = SystemRecords(Store().system)
     for kind in SystemRecord:
         records.put(kind, b"other")
@@ -26,12 +26,12 @@ def test_the_records_of_one_kind_come_in_order_and_without_those_of_other_kinds(
 
 
 @pytest.mark.parametrize("kind", [kind for kind in SystemRecord if kind not in WRITTEN_ANEW])
-def test_a_restore_keeps_a_record_if_and_only_if_the_table_says_so(kind):
+def test_a_restore_keeps_exactly_the_system_records_marked_to_survive(kind):
     key = kind.tree_key(b"7" if kind.prefix.endswith(b"/") else b"")
     assert (key in restored_content([(key, bytes(8))], now_ns=0)) is kind.survives_restore
 
 
 @pytest.mark.parametrize("key", [b"of-newer-code", b"policy-of-newer-code"])
-def test_a_restore_refuses_a_record_that_is_not_in_the_table_instead_of_losing_it(key):
+def test_a_restore_fails_on_an_unknown_system_record(key):
     with pytest.raises(ValueError, match="unknown system record"):
         restored_content([(system_key(key), b"value")], now_ns=0)

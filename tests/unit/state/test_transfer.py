@@ -63,7 +63,7 @@ def after_top(source: Snapshot, blocks: Blocks | None = None) -> StateSync:
 
 
 @pytest.mark.parametrize("name", [b"head", b"\x00", bytes(40), b"\xff" * 40, b"\x01" * 5000])
-def test_a_source_has_no_answer_and_no_damage_for_a_name_of_no_block(source, name):
+def test_a_request_for_an_unknown_block_is_ignored_without_reporting_damage(source, name):
     source.blocks.store.put(b"head", b"no block")
     assert answer_for(source, name) is None
     assert source.blocks.failure is None
@@ -85,12 +85,12 @@ def test_an_empty_replica_fetches_each_block_once(count):
     assert sync.progress == (len(asked), 0)
 
 
-def test_the_state_that_a_replica_has_needs_no_block(source):
+def test_a_sync_to_the_current_state_fetches_nothing(source):
     older = copy_of(source)
     assert fetch_all(sync_of(source.root, older.blocks, older), source) == []
 
 
-def test_a_sync_fetches_only_the_blocks_that_differ_and_does_not_search_the_shared_subtrees(source):
+def test_a_sync_fetches_only_changed_blocks_and_skips_shared_subtrees(source):
     older = copy_of(source, Blocks(counted := CountingStore()))
     newer = changed(source, {key(2): b"changed", key(4): None})
     sync, counted.reads = sync_of(newer.root, older.blocks, older), 0
@@ -103,7 +103,7 @@ def test_a_sync_fetches_only_the_blocks_that_differ_and_does_not_search_the_shar
 
 @pytest.mark.parametrize("kind", KINDS[1:])
 @pytest.mark.parametrize("is_changed", [False, True])
-def test_a_block_that_is_missing_or_changed_below_a_stored_parent_is_fetched_and_no_other(source, kind, is_changed):
+def test_a_sync_refetches_only_the_missing_or_corrupt_block(source, kind, is_changed):
     blocks, name = copy_of(source).blocks, names_of_kind(source, kind)[0]
     blocks.store.delete(name)
     if is_changed:
@@ -111,7 +111,7 @@ def test_a_block_that_is_missing_or_changed_below_a_stored_parent_is_fetched_and
     assert fetch_all(sync_of(source.root, blocks), source) == [TOP, name]
 
 
-def test_a_sync_after_a_restart_fetches_no_stored_block_again_but_the_top(source):
+def test_a_restarted_sync_fetches_only_the_root_and_the_missing_blocks(source):
     sync = after_top(source, blocks := Blocks())
     for _ in range(10):
         serve(sync, source, 5)
@@ -119,7 +119,7 @@ def test_a_sync_after_a_restart_fetches_no_stored_block_again_but_the_top(source
     assert sorted(fetch_all(sync_of(source.root, blocks), source)) == sorted({TOP, *lacking})
 
 
-def test_the_result_of_an_incomplete_sync_is_refused(source):
+def test_requesting_the_result_of_an_incomplete_sync_raises(source):
     for sync in (sync_of(source.root), after_top(source)):
         sync.missing(100, ANY_BYTES)
         with pytest.raises(RuntimeError, match="not complete"):
@@ -140,7 +140,7 @@ def test_the_result_of_an_incomplete_sync_is_refused(source):
         lambda block: b"\xff" * 512,
     ],
 )
-def test_a_lie_about_any_block_is_refused_and_changes_nothing(lie: Callable[[bytes], bytes]):
+def test_a_forged_block_is_rejected_without_effect(lie: Callable[[bytes], bytes]):
     source = snapshot_of(content_of(40))
     sync = sync_of(source.root, blocks := Blocks())
     while names := list(sync.missing(1, ANY_BYTES)):
@@ -151,14 +151,14 @@ def test_a_lie_about_any_block_is_refused_and_changes_nothing(lie: Callable[[byt
     assert sync.complete
 
 
-def test_the_block_of_another_name_is_refused(source):
+def test_a_block_sent_under_the_wrong_name_is_rejected(source):
     sync = after_top(source)
     first, second = sync.missing(2, ANY_BYTES)
     assert not sync.accept(first, answer(source, second))
     assert not sync_of(source.root).accept(TOP, answer(source, second))
 
 
-def test_a_sound_block_that_is_not_wanted_is_refused(source):
+def test_a_valid_but_unrequested_block_is_rejected(source):
     sync = after_top(source, blocks := Blocks())
     foreign = snapshot_of({b"k": b"value"})
     assert not sync.accept(foreign.name, answer(foreign, TOP))
@@ -177,7 +177,7 @@ def test_a_block_is_accepted_once(source):
 # --- a source that does not answer
 
 
-def test_a_name_is_handed_out_once_until_it_is_requeued(source):
+def test_a_block_is_not_requested_again_until_it_is_requeued(source):
     sync = after_top(source)
     names = sync.missing(100, ANY_BYTES)
     assert sync.missing(100, ANY_BYTES) == {}
@@ -185,7 +185,7 @@ def test_a_name_is_handed_out_once_until_it_is_requeued(source):
     assert sync.missing(100, ANY_BYTES) == names
 
 
-def test_every_source_is_asked_for_the_top(source):
+def test_every_source_is_asked_for_the_root_block(source):
     sync = sync_of(source.root)
     assert list(sync.missing(5, ANY_BYTES)) == list(sync.missing(5, ANY_BYTES)) == [TOP]
 
@@ -197,7 +197,7 @@ def test_requeueing_names_that_are_not_outstanding_does_nothing(source):
     assert sync.progress == progress
 
 
-def test_an_answer_after_its_requeue_is_accepted_and_not_asked_for_again(source):
+def test_a_late_reply_for_a_requeued_block_is_accepted(source):
     sync = after_top(source)
     (name,) = sync.missing(1, ANY_BYTES)
     sync.requeue([name])
@@ -208,7 +208,7 @@ def test_an_answer_after_its_requeue_is_accepted_and_not_asked_for_again(source)
 # --- another target
 
 
-def test_a_sync_whose_root_changes_again_and_again_fetches_no_block_twice(source):
+def test_a_sync_with_a_moving_target_fetches_no_block_twice(source):
     older = snapshot_of({b"other": b"state"})
     sync, asked = sync_of(source.root, older.blocks, older), []
     for i in range(10):
@@ -220,7 +220,7 @@ def test_a_sync_whose_root_changes_again_and_again_fetches_no_block_twice(source
     assert len(below_tops) == len(set(below_tops))
 
 
-def test_a_sync_that_begins_again_and_again_for_the_same_root_completes(source):
+def test_a_repeatedly_restarted_sync_still_completes(source):
     """On a slow link, the sync restarts before each answer arrives."""
     sync = sync_of(source.root)
     for _ in reachable(source):
@@ -234,12 +234,12 @@ def test_a_sync_that_begins_again_and_again_for_the_same_root_completes(source):
 
 
 @pytest.mark.parametrize(("bytes_max", "count"), [(0, 1), (250_000, 2), (ANY_BYTES, 5)])
-def test_a_query_has_as_many_long_values_as_fit_and_at_least_one(bytes_max, count):
+def test_a_block_request_respects_the_byte_limit_but_is_never_empty(bytes_max, count):
     sync = after_top(snapshot_of({b"%d" % number: bytes(100_000) for number in range(5)}))
     assert len(sync.missing(100, bytes_max)) == count
 
 
-def test_the_names_in_memory_are_those_of_a_few_paths():
+def test_the_queue_of_missing_blocks_is_bounded_by_the_tree_height():
     source = snapshot_of(content_of(1000))
     sync, widest = sync_of(source.root), 0
     while serve(sync, source, 2):
@@ -247,7 +247,7 @@ def test_the_names_in_memory_are_those_of_a_few_paths():
     assert widest <= 2 * 7 * (height_of(source) + 1)
 
 
-def test_the_search_in_the_own_blocks_is_bounded_for_each_query_and_still_completes(source, monkeypatch):
+def test_a_sync_searches_local_blocks_in_bounded_steps(source, monkeypatch):
     monkeypatch.setattr(transfer, "_SEARCHED_BYTES_MAX", 10 * transfer._VISIT_BYTES)
     sync = sync_of(source.root, copy_of(source, Blocks(counted := CountingStore())).blocks)
     while serve(sync, source, 7):

@@ -17,7 +17,7 @@ def inside(low: bytes, high: bytes | None) -> list[bytes]:
     return [each for each in CONTENT if low <= each and (high is None or each < high)]
 
 
-def test_a_key_has_its_value_and_any_other_key_has_none():
+def test_get_returns_the_stored_value_or_none():
     keys = [b"", *map(key, range(201)), b"z"]
     assert [SNAPSHOT.get(each) for each in keys] == [CONTENT.get(each) for each in keys]
 
@@ -33,13 +33,13 @@ def test_a_range_that_ends_before_it_begins_is_empty():
     assert list(SNAPSHOT.items(key(150), key(20))) == []
 
 
-def test_the_usage_of_a_range_is_that_of_its_keys_and_values():
+def test_range_usage_is_the_total_size_and_count_of_its_entries():
     for low, high in RANGES:
         keys = inside(low, high)
         assert SNAPSHOT.usage(low, high) == (sum(len(each) + len(CONTENT[each]) for each in keys), len(keys))
 
 
-def test_counting_a_range_reads_two_paths_and_not_the_range():
+def test_counting_a_range_reads_only_two_tree_paths():
     snapshot = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
     counted.reads = 0
     assert snapshot.usage(key(10), key(590)).keys == 290
@@ -47,7 +47,7 @@ def test_counting_a_range_reads_two_paths_and_not_the_range():
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_the_beginning_of_a_range_reads_one_path(reverse):
+def test_starting_a_range_scan_reads_only_one_tree_path(reverse):
     snapshot = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
     snapshot.blocks.clear_cache()
     counted.reads = 0

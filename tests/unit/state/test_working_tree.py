@@ -42,7 +42,7 @@ def random_changes(chance: random.Random) -> dict[bytes, bytes | None]:
 
 
 @pytest.mark.parametrize("seed", some_of(6))
-def test_every_snapshot_is_well_formed_and_keeps_its_content_through_later_writes(seed):
+def test_every_snapshot_is_well_formed_and_unaffected_by_later_writes(seed):
     chance, tree = random.Random(seed), WorkingTree(Blocks())
     model: dict[bytes, bytes] = {}
     taken = []
@@ -57,7 +57,7 @@ def test_every_snapshot_is_well_formed_and_keeps_its_content_through_later_write
 
 
 @pytest.mark.parametrize("seed", some_of(4))
-def test_records_that_count_as_other_sizes_have_these_sizes_and_one_root_whether_or_not_their_keys_are_hot(seed):
+def test_size_overrides_behave_the_same_for_cached_and_stored_nodes(seed):
     """Few keys, values and sizes, so that a write often changes only the value, only the size, or nothing."""
     chance, hot, stored = random.Random(seed), WorkingTree(Blocks()), WorkingTree(Blocks())
     model: dict[bytes, tuple[bytes, int]] = {}
@@ -106,7 +106,7 @@ ORDERS: dict[str, Callable[[int], list[int]]] = {
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_the_longest_keys_in_any_order_leave_a_low_tree_of_bounded_nodes(order):
+def test_the_longest_keys_keep_tree_height_and_node_size_bounded(order):
     snapshot = snapshot_of({bytes(4090) + b"%06d" % i: bytes(512) for i in ORDERS[order](400)})
     check_structure(snapshot)
     assert height_of(snapshot) < math.log(400, 4)
@@ -114,13 +114,13 @@ def test_the_longest_keys_in_any_order_leave_a_low_tree_of_bounded_nodes(order):
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_each_part_of_a_split_has_at_least_four_entries(order):
+def test_every_node_has_at_least_four_entries_after_a_split(order):
     """The bound on the tree's height depends on this minimum."""
     snapshot = snapshot_of({key(i): b"" for i in ORDERS[order](200)})
     assert min(len(snapshot.blocks.node(name).keys) for name in reachable(snapshot) - {snapshot.name}) >= 4
 
 
-def test_a_client_that_deletes_what_it_inserted_cannot_make_the_tree_high():
+def test_alternating_inserts_and_deletes_cannot_inflate_the_tree_height():
     tree = WorkingTree(Blocks())
     for i in range(1000):
         tree.put(key(i), b"")
@@ -136,21 +136,21 @@ def test_a_node_of_short_keys_fits_a_page(order):
     assert max(map(len, snapshot.export())) <= 4096 - 64
 
 
-def test_values_that_grow_split_their_leaf():
+def test_a_leaf_splits_when_its_values_grow():
     small = snapshot_of({b"%d" % i: b"" for i in range(50)})
     grown = changed(small, {b"%d" % i: bytes(512) for i in range(50)})
     assert max(len(block) for block in grown.export() if not is_record(block)) <= 4096
 
 
 @pytest.mark.parametrize("later_keys", [0, 3])
-def test_keys_that_come_in_order_leave_well_filled_leaves(later_keys):
+def test_sequential_inserts_produce_well_filled_leaves(later_keys):
     content = {b"z%d" % i: b"" for i in range(later_keys)} | {b"%08d" % i: bytes(20) for i in range(2000)}
     snapshot = snapshot_of(content)
     sizes = [len(snapshot.blocks.read(name)) for name in names_of_kind(snapshot, "leaf")]
     assert sum(sizes) / len(sizes) > 0.75 * 4096
 
 
-def test_inner_nodes_hold_only_as_much_of_a_key_as_separates_two_leaves():
+def test_inner_nodes_store_only_short_separator_prefixes():
     snapshot = snapshot_of({b"%03d" % i + bytes(1000): b"" for i in range(100)})
     assert max(map(len, snapshot.blocks.node(snapshot.name).keys)) <= 3
 
@@ -158,14 +158,14 @@ def test_inner_nodes_hold_only_as_much_of_a_key_as_separates_two_leaves():
 # --- cost
 
 
-def test_one_change_writes_one_path():
+def test_one_change_writes_only_the_path_from_leaf_to_root():
     base = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
     counted.writes = 0
     changed(base, {key(2): b"changed"})
     assert counted.writes == height_of(base) + 1
 
 
-def test_many_changes_of_one_leaf_store_its_ancestors_once_and_the_leaf_at_most_twice():
+def test_repeated_changes_to_one_leaf_are_coalesced_before_writing():
     base = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
     tree, counted.writes = WorkingTree(base.blocks, base), 0
     for i in range(50):
@@ -182,7 +182,7 @@ def test_writing_the_present_values_and_deleting_absent_keys_changes_nothing():
 
 
 @pytest.mark.parametrize("deletes", [False, True])
-def test_only_a_bounded_number_of_changed_nodes_waits_in_memory(monkeypatch, deletes):
+def test_the_number_of_unwritten_nodes_in_memory_is_bounded(monkeypatch, deletes):
     monkeypatch.setattr(working_tree, "CHANGED_BYTES_MAX", 20_000)
     blocks = Blocks(counted := CountingStore())
     tree = WorkingTree(blocks, snapshot_of(content_of(300), blocks) if deletes else None)
@@ -193,7 +193,7 @@ def test_only_a_bounded_number_of_changed_nodes_waits_in_memory(monkeypatch, del
 
 
 @pytest.mark.parametrize(("key_bytes", "value_bytes"), [(4000, 512), (3, 2), (16, 100)])
-def test_changed_nodes_take_no_more_memory_than_they_count(key_bytes: int, value_bytes: int) -> None:
+def test_the_memory_estimate_for_changed_nodes_covers_their_real_usage(key_bytes: int, value_bytes: int) -> None:
     chance = random.Random(0)
     tree = WorkingTree(Blocks())
     with traced() as memory:
@@ -209,7 +209,7 @@ def test_changed_nodes_take_no_more_memory_than_they_count(key_bytes: int, value
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_size_that_decides_on_splits_follows_from_a_nodes_entries_whatever_was_done_to_it(seed: int) -> None:
+def test_the_tracked_size_of_a_node_always_matches_its_entries(seed: int) -> None:
     chance, tree = random.Random(seed), WorkingTree(Blocks())
     keys = [b"k" * chance.choice((0, 300, 600)) + chance.randbytes(chance.randint(1, 300)) for _ in range(400)]
     for step in range(3000):
@@ -254,15 +254,15 @@ def test_the_root_does_not_depend_on_the_cache():
     assert roots_with(lambda tree: tree.blocks.clear_cache()) == roots_with()
 
 
-def test_the_root_does_not_depend_on_asking_for_the_top():
+def test_computing_intermediate_roots_does_not_affect_later_roots():
     assert roots_with(WorkingTree.top_name) == roots_with()
 
 
-def test_a_tree_that_begins_with_a_copy_of_a_snapshot_continues_with_the_same_roots():
+def test_a_tree_reopened_from_a_snapshot_produces_the_same_roots():
     assert roots_with(after_snapshot=reopened) == roots_with()
 
 
-def test_a_second_snapshot_without_a_change_has_no_influence_on_later_roots():
+def test_a_redundant_snapshot_does_not_affect_later_roots():
     def again(tree: WorkingTree, snapshot: Snapshot) -> WorkingTree:
         assert tree.snapshot().name == snapshot.name
         return tree
@@ -270,7 +270,7 @@ def test_a_second_snapshot_without_a_change_has_no_influence_on_later_roots():
     assert roots_with(after_snapshot=again) == roots_with()
 
 
-def test_the_roots_of_the_empty_tree_and_of_a_tree_of_several_levels_are_pinned():
+def test_root_hashes_match_their_golden_values():
     """Replicas with different roots cannot run together, so changing these values needs a new execution version."""
     mixed = {b"%d" % (i * 7919 % 3001): bytes(i % 9 * 64 + i % 2) for i in range(1500)}
     first = snapshot_of(mixed | content_of(100))
@@ -290,7 +290,7 @@ def test_a_deleted_key_does_not_stay_as_a_separator():
 
 
 @pytest.mark.parametrize("last", [b"4", b"", b"longer", LONG, None])
-def test_a_key_that_is_written_again_and_again_gives_the_root_of_a_tree_that_stores_each_write(last):
+def test_coalescing_writes_to_a_hot_key_does_not_change_the_root(last):
     roots = []
     for left in (0, 1000):
         tree = WorkingTree(Blocks())
@@ -313,7 +313,7 @@ def tree_of_tiny_leaves(count: int) -> WorkingTree:
     return tree
 
 
-def test_tiny_changed_leaves_count_for_little_disk_space():
+def test_tiny_changed_leaves_have_a_small_estimated_disk_cost():
     """They used to count as 32 KiB each, so a tenant could make all replicas trim their journals."""
     assert tree_of_tiny_leaves(500).unstored_bytes < 500 * 4096
 
@@ -324,7 +324,7 @@ def test_the_number_of_changed_nodes_is_bounded_however_small_they_are(monkeypat
     assert len(tree_of_tiny_leaves(500)._changed) <= 110
 
 
-def test_a_leaf_of_many_small_records_counts_as_several_nodes_to_hash():
+def test_the_hashing_budget_counts_a_dense_leaf_as_several_nodes():
     tree = WorkingTree(Blocks())
     write(tree, {b"%04d" % number: b"" for number in range(5000)})
     tree.store_nodes(len(tree._changed))
@@ -341,7 +341,7 @@ def tree_with_full_memory(monkeypatch) -> WorkingTree:
     return tree
 
 
-def test_a_leaf_that_finds_the_memory_full_is_stored_and_evicts_no_other(monkeypatch):
+def test_a_newly_changed_leaf_is_written_through_when_memory_is_full(monkeypatch):
     tree = tree_with_full_memory(monkeypatch)
     before = [node for node in tree._changed if not node.height]
     write(tree, {key(number): b"b" * 500 for number in range(3000, 3200, 10)})
@@ -350,7 +350,7 @@ def test_a_leaf_that_finds_the_memory_full_is_stored_and_evicts_no_other(monkeyp
 
 
 @pytest.mark.parametrize("has_room", [True, False])
-def test_a_leaf_that_is_stored_immediately_is_cached_only_in_unused_memory(monkeypatch, has_room: bool):
+def test_a_written_through_leaf_is_cached_only_if_memory_is_free(monkeypatch, has_room: bool):
     tree = tree_with_full_memory(monkeypatch)
     if not has_room:
         monkeypatch.setattr("bft.state.blocks.CACHE_BYTES_MAX", tree.blocks._cached_bytes + tree.blocks._lent_bytes)
@@ -360,7 +360,7 @@ def test_a_leaf_that_is_stored_immediately_is_cached_only_in_unused_memory(monke
     assert (tree._leaf_for(key(3000)) is leaf) == has_room
 
 
-def test_a_leaf_that_is_written_often_stays_in_memory_although_the_memory_is_full(monkeypatch):
+def test_a_hot_leaf_stays_in_memory_even_when_memory_is_full(monkeypatch):
     tree = tree_with_full_memory(monkeypatch)
     for number in range(40):
         tree.put(key(3000), b"%500d" % number)

@@ -34,7 +34,7 @@ def archive(history, tmp_path):
     return tmp_path / "archive"
 
 
-def test_a_reader_begins_in_the_middle_without_the_beginning(history, archive):
+def test_later_batches_are_readable_without_the_first_segment(history, archive):
     (archive / "private/segments/000").unlink()
     opened = Archive.open(archive, history.epochs)
     assert [batch.entry.encode() for batch in opened.batches(60, 130)] == history.leaves[59:130]
@@ -42,20 +42,20 @@ def test_a_reader_begins_in_the_middle_without_the_beginning(history, archive):
     assert opened.root_at(77) == merkle.root(history.leaves[:77])
 
 
-def test_a_reader_yields_nothing_that_only_another_history_has(history, other, archive):
+def test_a_reader_does_not_return_batches_from_a_forked_history(history, other, archive):
     (archive / "private/segments/001").write_bytes(other.segments[33])
     opened = Archive.open(archive, history.epochs)
     assert [entry.encode() for entry in opened.entries(33, 64)] == history.leaves[32:64]
     assert [each for each in opened.read(33, 64) if isinstance(each, range)] == [range(41, 42)]
 
 
-def test_an_archive_does_not_open_under_the_checkpoint_of_another_history(history, other, archive):
+def test_an_archive_with_a_checkpoint_from_another_history_fails_to_open(history, other, archive):
     (archive / "public/checkpoint").write_bytes(other.note(64))
     with pytest.raises(VerificationFailed, match="does not match the archive's entries"):
         Archive.open(archive, history.epochs)
 
 
-def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
+def test_a_range_that_ends_in_an_unsigned_root_fails_verification(history, archive):
     (proven_range,) = Published.load(archive / "public", history.epochs, []).proven_ranges
     forged = proven_range._replace(end=Edge(320, (bytes(32), bytes(32))))
     for folder in ("public", "private"):
@@ -65,7 +65,7 @@ def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
     assert Archive.open(archive, history.epochs).root_at(320) == merkle.root(history.leaves)
 
 
-def test_a_reader_proves_both_sides_of_a_gap_and_nothing_in_it(history, tmp_path):
+def test_a_reader_verifies_both_sides_of_a_gap_but_cannot_read_inside(history, tmp_path):
     sync(tmp_path, history.replicas(last=64))
     sync(tmp_path, history.replicas(129))
     opened = Archive.open(tmp_path, history.epochs)
@@ -75,7 +75,7 @@ def test_a_reader_proves_both_sides_of_a_gap_and_nothing_in_it(history, tmp_path
         list(opened.batches(60, 130))
 
 
-def test_everybody_may_read_the_public_part_and_only_the_owner_the_records_whatever_the_umask(history, tmp_path):
+def test_public_files_are_world_readable_and_private_files_are_owner_only(history, tmp_path):
     umask = os.umask(0o077)
     try:
         sync(tmp_path / "archive", history.replicas())
@@ -87,7 +87,7 @@ def test_everybody_may_read_the_public_part_and_only_the_owner_the_records_whate
     assert not any(b"value 1" in content for content in files_in(tmp_path / "archive/public").values())
 
 
-def test_an_archive_takes_one_sync_at_a_time(history, archive):
+def test_an_archive_allows_only_one_sync_at_a_time(history, archive):
     lock = DirectoryLock.acquire(archive / "private")
     with pytest.raises(EnvironmentFailure, match="only one sync"):
         sync(archive, history.replicas())
@@ -144,7 +144,7 @@ class PowerLosses:
                     (copy / name).chmod(0o600)
 
 
-def test_a_power_loss_during_the_first_sync_leaves_no_checkpoint_without_its_batches(tmp_path, monkeypatch):
+def test_a_power_loss_never_leaves_a_published_checkpoint_without_its_batches(tmp_path, monkeypatch):
     history = History(make_world(tmp_path / "cluster", 128), 128)
     losses = PowerLosses(tmp_path / "archive", tmp_path / "copies", monkeypatch)
     sync(tmp_path / "archive", history.replicas())
@@ -153,7 +153,7 @@ def test_a_power_loss_during_the_first_sync_leaves_no_checkpoint_without_its_bat
     assert {verify_archive(copy, history.epochs).coverage.batches for copy in published} == {128}
 
 
-def test_after_a_power_loss_at_any_point_the_archive_holds_and_the_next_sync_completes_it(tmp_path, monkeypatch):
+def test_an_archive_stays_valid_and_resumable_after_any_power_loss(tmp_path, monkeypatch):
     world = make_world(tmp_path / "cluster", 128)
     history = History(world, 384, epochs=with_west_replaced(world))
     losses = PowerLosses(tmp_path / "archive", tmp_path / "copies", monkeypatch)

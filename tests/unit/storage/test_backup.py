@@ -60,7 +60,7 @@ def certificate(root: bytes = STATE.root, *, signers=(0, 1, 2), seq: int = 128) 
     return encode_body(m.StableCheckpoint(m.CheckpointCertificate(votes)))[1]
 
 
-def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
+def test_a_backup_can_be_verified_with_public_keys_alone(config, tmp_path):
     backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     found = backup.verify(tmp_path / "b", config)
     assert (found.certificate.seq, found.root) == (128, STATE.root)
@@ -68,7 +68,7 @@ def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
 
 
 @pytest.mark.parametrize("forgery", FORGERIES)
-def test_only_the_certified_blocks_in_their_order_are_a_backup(config, tmp_path, forgery):
+def test_a_backup_with_forged_missing_or_reordered_blocks_fails_verification(config, tmp_path, forgery):
     backup.write(tmp_path / "b", PROVENANCE, certificate(), FORGERIES[forgery])
     with pytest.raises(VerificationFailed, match=r"the file is damaged|the certificate requires"):
         backup.verify(tmp_path / "b", config)
@@ -84,7 +84,7 @@ def test_a_backup_that_changes_after_it_was_verified_is_not_restored(config, tmp
         found.load(Blocks())
 
 
-def test_a_file_is_never_overwritten_and_an_interrupted_one_leaves_nothing(tmp_path):
+def test_a_backup_never_overwrites_a_file_or_leaves_a_partial_file(tmp_path):
     (tmp_path / "b").write_bytes(b"precious")
     with pytest.raises(FileExistsError):
         backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
@@ -99,7 +99,7 @@ def test_a_file_is_never_overwritten_and_an_interrupted_one_leaves_nothing(tmp_p
     assert (tmp_path / "b").read_bytes() == b"precious"
 
 
-def test_a_backup_is_on_disk_before_it_has_its_name_and_when_it_is_told_of(tmp_path, monkeypatch):
+def test_a_backup_is_synced_before_and_after_being_linked_into_place(tmp_path, monkeypatch):
     done = []
     monkeypatch.setattr(os, "fsync", lambda _: done.append("synced"))
     monkeypatch.setattr(os, "link", lambda *_: done.append("named"))
@@ -107,7 +107,7 @@ def test_a_backup_is_on_disk_before_it_has_its_name_and_when_it_is_told_of(tmp_p
     assert done == ["synced", "named", "synced"]
 
 
-def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there(tmp_path, monkeypatch):
+def test_a_backup_works_without_hard_links_and_still_never_overwrites(tmp_path, monkeypatch):
     """On a USB stick, a backup used to read the whole state and then fail with "Operation not permitted"."""
 
     def refused(*_: object) -> None:
@@ -126,13 +126,13 @@ def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there
     [certificate(signers=(0, 1)), certificate(signers=(0, 1, 1)), certificate(bytes(32)), b"", b"\xc1"],
     ids=["too few", "one twice", "another root", "none", "garbage"],
 )
-def test_a_state_that_no_quorum_certified_is_refused(config, tmp_path, forged):
+def test_a_backup_without_a_valid_quorum_certificate_is_rejected(config, tmp_path, forged):
     backup.write(tmp_path / "b", PROVENANCE, forged, BLOCKS)
     with pytest.raises(VerificationFailed):
         backup.verify(tmp_path / "b", config)
 
 
-def test_any_flipped_bit_or_missing_end_is_detected(config, tmp_path):
+def test_a_flipped_bit_or_truncation_in_a_backup_is_detected(config, tmp_path):
     backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     whole = (tmp_path / "b").read_bytes()
     for position in [*range(0, 400, 11), *range(400, len(whole), 101), *range(len(whole) - 8, len(whole))]:
@@ -144,7 +144,7 @@ def test_any_flipped_bit_or_missing_end_is_detected(config, tmp_path):
             backup.verify(tmp_path / "b", config)
 
 
-def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session(tmp_path):
+def test_a_genesis_state_keeps_service_data_and_time_but_drops_sessions(tmp_path):
     time_and_versions = (11).to_bytes(8) + (1).to_bytes(4) + (1).to_bytes(4)
     position = (7).to_bytes(8) + (9).to_bytes(8) + time_and_versions
     items = {
@@ -164,13 +164,13 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
     }
 
 
-def test_a_genesis_that_was_cut_short_is_damage_of_the_data_directory(tmp_path):
+def test_a_truncated_genesis_file_raises_a_data_directory_error(tmp_path):
     backup.write_genesis(tmp_path / "g", BLOCKS)
     os.truncate(tmp_path / "g", 1000)
     with pytest.raises(DataDirectoryError, match="end of file"):
         list(backup.read_genesis(tmp_path / "g"))
 
 
-def test_a_missing_genesis_is_said(tmp_path):
+def test_a_missing_genesis_file_is_reported(tmp_path):
     with pytest.raises(EnvironmentFailure, match="specifies a genesis_root"):
         list(backup.read_genesis(tmp_path / "g"))

@@ -38,12 +38,12 @@ def test_a_batch_that_a_quorum_signed_is_read_back(tmp_path, batch):
 
 
 @pytest.mark.parametrize("forgery", FORGERIES)
-def test_a_file_with_a_batch_that_no_quorum_signed_is_refused_by_name(tmp_path, forgery):
+def test_an_uncertified_batch_is_rejected_with_the_backup_file_name(tmp_path, forgery):
     with pytest.raises(VerificationFailed, match=f"^{tmp_path}/b: "):
         verified(tmp_path / "b", FORGERIES[forgery])
 
 
-def test_any_changed_byte_of_a_batch_is_refused_or_changes_nothing(tmp_path, monkeypatch):
+def test_a_changed_byte_in_a_batch_is_either_rejected_or_harmless(tmp_path, monkeypatch):
     """The checksum is right, as a Byzantine survivor would write it."""
     sound = prepared(1, 10)
     entry = sound.encode()

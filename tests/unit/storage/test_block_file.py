@@ -51,20 +51,20 @@ def scatter_gaps(file: BlockFile, count: int, length: int = 1000) -> None:
 
 
 @pytest.mark.parametrize("length", [600, 1400, 2100, 4200, 12_000])
-def test_a_block_of_any_length_takes_little_more_than_that(tmp_path, length):
+def test_the_storage_overhead_is_small_for_any_block_size(tmp_path, length):
     with opened(tmp_path) as file:
         commit(file, {name(number): os.urandom(length) for number in range(1000)})
         assert file.sizes.files == sum(path.stat().st_size for path in tmp_path.iterdir())
         assert file.sizes.files < 1000 * (1.01 * length + 230)
 
 
-def test_a_block_that_compresses_takes_less_but_at_least_half(tmp_path):
+def test_compression_shrinks_a_block_to_no_less_than_half_its_size(tmp_path):
     with opened(tmp_path) as file:
         commit(file, {name(0): bytes(1 << 20)})
         assert (tmp_path / "blocks").stat().st_size == 1 << 19
 
 
-def test_the_file_stops_growing_while_blocks_of_mixed_lengths_replace_each_other(tmp_path):
+def test_the_file_size_stays_bounded_when_mixed_size_blocks_are_replaced(tmp_path):
     chance, live, numbers = random.Random(0), list(range(1000)), itertools.count(1000)
     with opened(tmp_path) as file:
         commit(file, {name(number): chance.randbytes(chance.randrange(600, 6000)) for number in live})
@@ -78,7 +78,7 @@ def test_the_file_stops_growing_while_blocks_of_mixed_lengths_replace_each_other
         assert (tmp_path / "blocks").stat().st_size < 1.3 * before
 
 
-def test_the_gaps_of_small_blocks_join_and_take_a_large_block(tmp_path):
+def test_adjacent_gaps_are_merged_and_reused_for_a_large_block(tmp_path):
     with opened(tmp_path) as file:
         scatter_gaps(file, 100)
         size = (tmp_path / "blocks").stat().st_size
@@ -97,7 +97,7 @@ def test_gaps_that_are_too_short_for_a_node_are_counted_as_slivers(tmp_path):
 # --- calls
 
 
-def test_a_long_block_is_one_read_of_its_own_bytes_also_between_gaps(tmp_path, monkeypatch):
+def test_a_long_block_needs_only_one_read_in_a_fragmented_file(tmp_path, monkeypatch):
     reads, pread, long = [], os.pread, os.urandom(1 << 20)
     with opened(tmp_path) as file:
         scatter_gaps(file, 500, 5000)
@@ -119,7 +119,7 @@ class Counted:
         return (lambda: Counted(found(), self._calls)) if method == "cursor" else found
 
 
-def test_a_large_write_does_the_same_work_however_many_gaps_there_are(tmp_path, monkeypatch):
+def test_the_cost_of_a_large_write_is_independent_of_fragmentation(tmp_path, monkeypatch):
     def work_with(gaps: int) -> Counter[str]:
         calls, real = Counter[str](), block_file.Gaps  # type: ignore[attr-defined]
         with opened(tmp_path / f"{gaps}") as file, monkeypatch.context() as patch:
@@ -136,7 +136,7 @@ def test_a_large_write_does_the_same_work_however_many_gaps_there_are(tmp_path, 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_power_loss_during_a_commit_leaves_the_commit_before_or_this_one(tmp_path, monkeypatch, seed):
+def test_a_commit_is_atomic_under_power_loss(tmp_path, monkeypatch, seed):
     """The file of blocks loses any of the sectors that were not synced, with the old index and with the new one."""
     chance, state, crashed = random.Random(seed), tmp_path / "state", tmp_path / "crashed"
     synced = [b""]
@@ -165,7 +165,7 @@ def test_a_power_loss_during_a_commit_leaves_the_commit_before_or_this_one(tmp_p
             assert after_a_crash((state / "data.mdb").read_bytes(), synced[-1]) == saved
 
 
-def test_the_index_does_not_name_blocks_whose_sync_has_failed(tmp_path, monkeypatch):
+def test_blocks_are_not_indexed_if_their_sync_failed(tmp_path, monkeypatch):
     def fail(_):
         raise OSError(errno.EIO, "Input/output error")
 
@@ -177,7 +177,7 @@ def test_the_index_does_not_name_blocks_whose_sync_has_failed(tmp_path, monkeypa
 
 
 @pytest.mark.parametrize(("renames", "found"), [(0, b"old"), (1, b"new"), (2, b"new"), (3, b"new")])
-def test_a_crash_while_a_copy_replaces_the_files_leaves_both_old_or_both_new(tmp_path, monkeypatch, renames, found):
+def test_replacing_the_index_and_block_files_is_atomic_under_a_crash(tmp_path, monkeypatch, renames, found):
     for content in (b"old", b"new"):
         with opened(tmp_path / content.decode()) as file:
             file.put(HEAD, content)
@@ -194,7 +194,7 @@ def test_a_crash_while_a_copy_replaces_the_files_leaves_both_old_or_both_new(tmp
 # --- damage
 
 
-def test_an_unreadable_sector_is_a_missing_block(tmp_path, monkeypatch):
+def test_an_unreadable_sector_is_treated_as_a_missing_block(tmp_path, monkeypatch):
     def fail(*_):
         raise OSError(errno.EIO, "Input/output error")
 
@@ -205,7 +205,7 @@ def test_an_unreadable_sector_is_a_missing_block(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("damage", ["longer gap", "lost totals", "changed totals"])
-def test_a_damaged_list_of_gaps_is_found_before_it_costs_a_block(tmp_path, damage):
+def test_a_damaged_free_list_is_detected_before_any_block_is_overwritten(tmp_path, damage):
     with opened(tmp_path) as file:
         scatter_gaps(file, 3)
         before = blocks_in(file)
@@ -222,7 +222,7 @@ def test_a_damaged_list_of_gaps_is_found_before_it_costs_a_block(tmp_path, damag
         assert blocks_in(file) == before
 
 
-def test_the_deletion_of_a_block_with_a_damaged_row_frees_no_other_block(tmp_path):
+def test_deleting_a_block_with_a_damaged_index_row_frees_no_other_block(tmp_path):
     with opened(tmp_path) as file:
         commit(file, {name(0): b"kept", name(1): b"deleted"})
     with lmdb.open(str(tmp_path), lock=False) as env, env.begin(write=True) as transaction:
@@ -233,7 +233,7 @@ def test_the_deletion_of_a_block_with_a_damaged_row_frees_no_other_block(tmp_pat
         assert blocks_in(file) == {name(0): b"kept", name(2): b"new"}
 
 
-def test_the_pages_of_all_gaps_are_asked_for_before_a_commit_writes_into_any(tmp_path, monkeypatch):
+def test_a_commit_prefetches_gap_pages_before_writing_to_them(tmp_path, monkeypatch):
     """Otherwise the event loop waits for the disk once or twice for each cold gap."""
     asked: set[int] = set()
     write_at, is_read_ahead = files.write_at, []
@@ -251,7 +251,7 @@ def test_the_pages_of_all_gaps_are_asked_for_before_a_commit_writes_into_any(tmp
 
 
 @pytest.mark.parametrize("row", [SPACE, SPACE + b"e", SPACE + b"l"])
-def test_a_check_of_the_files_finds_a_lost_row_about_the_gaps(tmp_path, row):
+def test_the_file_check_detects_a_missing_free_list_row(tmp_path, row):
     blocks = [b"\0" + os.urandom(1000) for _ in range(3)]
     with opened(tmp_path) as file:
         commit(file, {name_of(0, hash_of(block)): block for block in blocks})

@@ -26,7 +26,7 @@ def save(store: SnapshotStore, seq: int, state: Snapshot) -> None:
     store.blocks.flush()
 
 
-def test_the_copy_turns_to_a_state_that_is_saved_meanwhile(tmp_path, monkeypatch):
+def test_a_state_copy_switches_to_a_newer_state_saved_during_the_copy(tmp_path, monkeypatch):
     first, second = [snapshot_of({b"a%d" % key: value * 500 for key in range(100)}) for value in (b"1", b"2")]
     read, calls = RowReader.read, iter(range(1000))
     with closing(SnapshotStore(tmp_path, Identity("trade", 0), Limits.of(CONFIG.parameters), sync=False)) as store:

@@ -43,7 +43,7 @@ def rows(store: SnapshotStore) -> dict[bytes, bytes | None]:
     return {each: store.blocks.get(each) for each in store.blocks.names(b"", 1 << 30)}
 
 
-async def test_the_file_shrinks_to_its_rows(store):
+async def test_defragmentation_shrinks_the_file_to_its_live_data(store):
     before, (size, used, _) = rows(store), store.blocks.sizes
     await store.defragment()
     assert rows(store) == before
@@ -55,7 +55,7 @@ async def test_the_file_shrinks_to_its_rows(store):
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_a_crash_at_any_moment_finds_every_commit_also_those_made_meanwhile(seed, store, tmp_path):
+async def test_a_crash_during_defragmentation_loses_no_commits(seed, store, tmp_path):
     chance, written = random.Random(seed), rows(store)
     commits = {store.blocks.commits: dict(written)}
     running, turns = asyncio.ensure_future(store.defragment()), 0
@@ -78,7 +78,7 @@ async def test_a_crash_at_any_moment_finds_every_commit_also_those_made_meanwhil
     assert rows(store) == written
 
 
-async def test_a_commit_that_ends_when_the_copy_is_complete_is_copied_too(store, monkeypatch):
+async def test_a_commit_at_the_very_end_of_defragmentation_is_preserved(store, monkeypatch):
     take = defragmentation._Copy.slice
 
     def take_and_commit(copy):
@@ -94,9 +94,7 @@ async def test_a_commit_that_ends_when_the_copy_is_complete_is_copied_too(store,
 
 
 @pytest.mark.parametrize(("rewritten", "is_copied"), [(12, True), (60, False)])
-async def test_a_copy_takes_longer_slices_to_keep_up_with_the_writes_or_gives_up(
-    store, monkeypatch, rewritten, is_copied
-):
+async def test_defragmentation_speeds_up_under_write_load_or_gives_up(store, monkeypatch, rewritten, is_copied):
     """A usual slice has two rows, and a commit comes after each of the first 400 slices."""
     take, slices = defragmentation._Copy.slice, itertools.count()
     monkeypatch.setattr(defragmentation, "_SLICE_S", 1000)
@@ -115,7 +113,7 @@ async def test_a_copy_takes_longer_slices_to_keep_up_with_the_writes_or_gives_up
     assert next(slices) < 400
 
 
-async def test_a_cancelled_defragmentation_leaves_the_file_and_no_copy(store):
+async def test_a_cancelled_defragmentation_keeps_the_original_and_removes_the_copy(store):
     before, running = (rows(store), store.blocks.sizes), asyncio.ensure_future(store.defragment())
     await asyncio.sleep(0)
     assert (store.path.parent / "state.tmp").exists()
@@ -126,7 +124,7 @@ async def test_a_cancelled_defragmentation_leaves_the_file_and_no_copy(store):
     assert not (store.path.parent / "state.tmp").exists()
 
 
-async def test_a_copy_that_fails_does_not_stop_the_replica(store, monkeypatch):
+async def test_a_failed_defragmentation_can_be_retried_without_data_loss(store, monkeypatch):
     def fail():
         raise lmdb.Error("Input/output error")
 
@@ -139,7 +137,7 @@ async def test_a_copy_that_fails_does_not_stop_the_replica(store, monkeypatch):
     assert rows(store) == before
 
 
-async def test_the_copy_has_the_rows_that_are_no_blocks_as_they_were_last_written(store):
+async def test_defragmentation_preserves_the_latest_metadata_rows(store):
     store.blocks.put(REMNANTS, b"list")
     store.blocks.put(HEAD, b"first")
     store.blocks.flush()

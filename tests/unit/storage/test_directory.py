@@ -53,26 +53,26 @@ async def test_a_new_replica_starts_from_genesis_and_consumes_the_marker(path):
     assert not (path.parent / FIRST_START).exists()
 
 
-async def test_a_replica_that_said_nothing_yet_lost_nothing(path):
+async def test_a_restart_before_the_first_wal_record_is_not_treated_as_amnesia(path):
     assert not (await recovered(path)).amnesiac
     assert not (await recovered(path)).amnesiac
 
 
-async def test_a_marker_beside_records_hides_none_of_them(path):
+async def test_a_first_start_marker_does_not_hide_existing_wal_records(path):
     """An operator may put the marker back, but the statements in the WAL have still been signed."""
     await write(path, commit(1))
     (path.parent / FIRST_START).touch()
     assert (await recovered(path)).records == [commit(1)]
 
 
-async def test_a_disk_that_is_mounted_over_the_new_directory_hides_no_marker(path):
+async def test_a_first_start_works_on_a_freshly_mounted_disk(path):
     path.rmdir()
     path.mkdir()
     (path / "lost+found").mkdir()
     assert not (await recovered(path)).amnesiac
 
 
-async def test_a_marker_that_is_copied_again_does_not_make_a_lost_disk_a_first_start(path):
+async def test_a_recopied_first_start_marker_does_not_mask_a_lost_disk(path):
     """For example, by an `rsync` of the files from `bft cluster init` after certificates were renewed."""
     await write(path, commit(1))
     (path.parent / FIRST_START).touch()
@@ -80,21 +80,21 @@ async def test_a_marker_that_is_copied_again_does_not_make_a_lost_disk_a_first_s
     assert (await recovered(path)).amnesiac
 
 
-async def test_a_replica_that_lost_its_wal_starts_as_an_amnesiac(path):
+async def test_a_replica_that_lost_its_wal_starts_with_amnesia(path):
     await write(path, commit(1))
     for file in (*path.glob("log-*"), *path.glob("base-*")):
         file.unlink()
     assert (await recovered(path)).amnesiac
 
 
-async def test_a_deleted_directory_starts_as_an_amnesiac(path):
+async def test_a_replica_with_a_deleted_data_directory_starts_with_amnesia(path):
     await write(path, commit(1))
     shutil.rmtree(path)
     found = await recovered(path)
     assert (found.amnesiac, list(found.records)) == (True, [])
 
 
-async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_after_it(path):
+async def test_amnesia_persists_across_restarts_until_the_wal_records_it(path):
     """A crash right after the start leaves an empty WAL, which must not look like a replica that signed nothing."""
     (path.parent / FIRST_START).unlink()
     assert (await recovered(path)).amnesiac
@@ -105,7 +105,7 @@ async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_a
     assert not (path / LOST).exists()
 
 
-async def test_a_wal_that_is_put_back_does_not_end_the_amnesia(path):
+async def test_restoring_an_old_wal_does_not_end_amnesia(path):
     """The WAL may be a copy that is missing the latest votes."""
     await write(path, commit(1))
     copies = {file: file.read_bytes() for file in (*path.glob("log-*"), *path.glob("base-*"))}
@@ -119,7 +119,7 @@ async def test_a_wal_that_is_put_back_does_not_end_the_amnesia(path):
 
 
 @pytest.mark.parametrize("moved", [0, 1, 2])
-async def test_a_repair_interrupted_anywhere_leaves_no_wal_that_merely_lacks_votes(path, monkeypatch, moved):
+async def test_an_interrupted_repair_never_loses_votes_silently(path, monkeypatch, moved):
     """The base holds all votes here: without the base, the segment would pass for a new WAL."""
     (path.parent / FIRST_START).unlink()
     segments.make_base(path, OURS, 1, 0, [encode_record(commit(1))])
@@ -139,7 +139,7 @@ async def test_a_repair_interrupted_anywhere_leaves_no_wal_that_merely_lacks_vot
         assert found.amnesiac or found.records == [commit(1)]
 
 
-async def test_a_memory_replica_is_an_amnesiac_from_its_second_start_on(path):
+async def test_an_in_memory_replica_has_amnesia_after_every_restart(path):
     for amnesiac in (False, True, True):
         data, found = open_directory(path, Durability.MEMORY)
         await data.wal.append([encode_record(commit(1))])
@@ -147,7 +147,7 @@ async def test_a_memory_replica_is_an_amnesiac_from_its_second_start_on(path):
         assert found.amnesiac is amnesiac
 
 
-async def test_memory_does_not_ignore_a_wal_that_is_there(path):
+async def test_memory_durability_refuses_to_start_with_an_existing_wal(path):
     """The replica would forget the votes in the WAL, and could contradict them."""
     data, _ = open_directory(path)
     await data.wal.append([encode_record(commit(1))])
@@ -177,7 +177,7 @@ def test_on_a_full_disk_the_lock_works_without_a_pid(path, monkeypatch):
     lock.release()
 
 
-def test_a_directory_whose_disk_is_full_is_a_failure_of_the_storage(path, monkeypatch):
+def test_opening_a_directory_on_a_full_disk_raises_a_storage_failure(path, monkeypatch):
     def touch(marker: Path) -> None:
         raise OSError(errno.ENOSPC, "No space left on device", str(marker))
 
@@ -187,7 +187,7 @@ def test_a_directory_whose_disk_is_full_is_a_failure_of_the_storage(path, monkey
         open_directory(path)
 
 
-def test_a_wal_that_may_not_be_looked_for_is_not_taken_for_a_lost_one(path, monkeypatch):
+def test_a_permission_error_is_not_mistaken_for_a_lost_wal(path, monkeypatch):
     (path.parent / FIRST_START).unlink()
 
     def refuse(directory: Path) -> None:
@@ -200,12 +200,12 @@ def test_a_wal_that_may_not_be_looked_for_is_not_taken_for_a_lost_one(path, monk
     assert not (path / LOST).exists()
 
 
-def test_a_directory_that_is_not_there_is_a_failure_of_the_environment(tmp_path):
+def test_a_missing_parent_directory_raises_an_environment_failure(tmp_path):
     with pytest.raises(EnvironmentFailure, match="no such directory"):
         open_directory(tmp_path / "none" / "data")
 
 
-async def test_without_a_snapshot_every_record_is_given_back(path):
+async def test_recovery_without_a_snapshot_returns_every_record(path):
     await write(path, commit(1), commit(2))
     assert (await recovered(path)).records == [commit(1), commit(2)]
 
@@ -229,9 +229,7 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
     assert not (path / "base-0000000001").exists()
 
 
-async def test_a_wal_truncated_beyond_the_saved_state_begins_with_its_certificate_and_has_no_leftovers(
-    path, monkeypatch
-):
+async def test_a_wal_truncated_past_the_saved_state_starts_at_the_checkpoint_certificate(path, monkeypatch):
     """Each vote is two batches behind its proposal, so every boundary between segments separates such a pair."""
     monkeypatch.setattr(FileWal, "open", partial(FileWal.open, segment_bytes=300_000))
     monkeypatch.setattr(segments, "_BASE_GROUP_BYTES", 1000)
@@ -247,7 +245,7 @@ async def test_a_wal_truncated_beyond_the_saved_state_begins_with_its_certificat
     assert (await recovered(path)).records == [fx.Stable(stable(24)), *later]
 
 
-async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_was_saved_with_it(path):
+async def test_recovery_starts_from_the_saved_state_and_its_certificate(path):
     await write(path, commit(1), commit(5), saved=stable(4))
     found = await recovered(path)
     assert (found.saved.certificate, found.saved.name) == (stable(4), TOP)
@@ -255,7 +253,7 @@ async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_wa
 
 
 @pytest.mark.parametrize(("durability", "syncs"), [(Durability.FSYNC, True), (Durability.OS, False)])
-async def test_the_saved_state_is_synced_if_the_wal_is(path, durability, syncs):
+async def test_the_saved_state_uses_the_same_sync_setting_as_the_wal(path, durability, syncs):
     """The WAL drops the records that the state covers."""
     data, _ = open_directory(path, durability)
     blocks = data.snapshots.blocks

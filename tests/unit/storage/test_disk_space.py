@@ -53,7 +53,7 @@ async def test_a_replica_starts_on_a_full_disk_and_writes_a_thousand_batches(dis
     await data.close()
 
 
-async def test_the_wal_takes_the_reserve_when_the_disk_becomes_full(disk):
+async def test_the_wal_uses_the_reserved_space_when_the_disk_is_full(disk):
     begin(disk)
     data, _ = open_directory(disk / "data")
     data.wal._next.result()  # the disk does not change any more
@@ -63,7 +63,7 @@ async def test_the_wal_takes_the_reserve_when_the_disk_becomes_full(disk):
     await data.close()
 
 
-async def test_a_wal_that_is_truncated_often_needs_a_single_further_segment_on_a_small_disk(disk):
+async def test_a_frequently_truncated_wal_keeps_few_segments_on_a_small_disk(disk):
     begin(disk)
     data, _ = open_directory(disk / "data")
     for seq in range(1, 100):
@@ -73,7 +73,7 @@ async def test_a_wal_that_is_truncated_often_needs_a_single_further_segment_on_a
     await data.close()
 
 
-def test_unsaved_blocks_and_gaps_are_measured_and_the_reserve_counts_as_used(disk):
+def test_disk_usage_reports_unsaved_blocks_and_gaps_independently_of_the_reserve(disk):
     with closing(opened(disk)) as store:
         empty = store.disk_use()
         store.on_durable()
@@ -89,7 +89,7 @@ def test_unsaved_blocks_and_gaps_are_measured_and_the_reserve_counts_as_used(dis
 
 
 @pytest.mark.parametrize("is_saving", [False, True])
-def test_on_a_full_disk_the_unsaved_blocks_take_no_more_than_two_commits(is_saving, disk):
+def test_unsaved_blocks_use_bounded_memory_when_the_disk_is_full(is_saving, disk):
     def write_much() -> None:
         for number in range(1000):
             file.put(b"%d" % number, bytes(100_000))
@@ -105,7 +105,7 @@ def test_on_a_full_disk_the_unsaved_blocks_take_no_more_than_two_commits(is_savi
             write_much()
 
 
-def test_a_state_that_does_not_fit_takes_no_space_and_is_saved_when_space_is_free(disk):
+def test_a_save_on_a_full_disk_completes_once_space_is_freed(disk):
     # More than the reserve holds, but within the memory of two commits, where each block counts three times.
     large = values(2 * COMMIT_BYTES // 3 // MEGABYTE - 1)
     with closing(opened(disk)) as store:
@@ -121,7 +121,7 @@ def test_a_state_that_does_not_fit_takes_no_space_and_is_saved_when_space_is_fre
         assert content(again) == (8, large)
 
 
-async def test_deletes_are_saved_on_a_full_disk_and_a_defragmentation_gives_it_space(disk):
+async def test_deletes_and_defragmentation_free_space_on_a_full_disk(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(15))
         fill(disk, but=0)
@@ -138,7 +138,7 @@ async def test_deletes_are_saved_on_a_full_disk_and_a_defragmentation_gives_it_s
         assert content(again) == (12, values(1))
 
 
-async def test_a_defragmentation_without_space_for_the_copy_says_how_much_is_lacking(disk):
+async def test_defragmentation_reports_how_much_more_space_it_needs(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(20))
         filler = fill(disk, but=MEGABYTE)
@@ -149,7 +149,7 @@ async def test_a_defragmentation_without_space_for_the_copy_says_how_much_is_lac
         assert content(store) == (4, values(20))
 
 
-def test_a_salvage_on_a_full_disk_keeps_the_head_and_makes_space_for_the_rest(disk):
+def test_salvage_on_a_full_disk_keeps_the_checkpoint_and_frees_space(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(25))
     flip_last_byte_of(disk, values(8)[b"7"][:20])
@@ -161,7 +161,7 @@ def test_a_salvage_on_a_full_disk_keeps_the_head_and_makes_space_for_the_rest(di
         save(again, 8, values(20))
 
 
-def test_a_salvage_on_a_full_disk_keeps_a_sound_file(disk):
+def test_salvage_on_a_full_disk_keeps_an_undamaged_file_intact(disk):
     """One bug may crash all replicas, and then no peer could supply the blocks missing from a partial copy."""
     with closing(opened(disk)) as store:
         save(store, 4, values(25))
@@ -172,7 +172,7 @@ def test_a_salvage_on_a_full_disk_keeps_a_sound_file(disk):
         assert content(again) == (4, values(25))
 
 
-def test_the_reserve_takes_space_and_gives_it_back(disk):
+def test_the_disk_reserve_can_be_allocated_and_released(disk):
     disk_space = DiskSpace(disk)
     before = disk_space.free_bytes
     disk_space.keep_reserve()
@@ -182,7 +182,7 @@ def test_the_reserve_takes_space_and_gives_it_back(disk):
     assert not disk_space.use_reserve()
 
 
-def test_a_disk_with_little_space_is_not_asked_for_a_reserve(disk):
+def test_no_reserve_is_allocated_on_a_nearly_full_disk(disk):
     fill(disk, but=RESERVE_BYTES + MEGABYTE)
     DiskSpace(disk).keep_reserve()
     assert not (disk / RESERVE).exists()

@@ -19,7 +19,7 @@ from bft.storage.wal_format import Identity
 from tests.unit.journal.written import INTERVAL, Written
 
 
-def test_a_reader_of_the_directory_finds_the_sealed_segments_and_not_the_open_one(tmp_path):
+def test_a_journal_reader_sees_only_sealed_segments(tmp_path):
     written = Written(files=JournalWriter(tmp_path, sync=False)).until(10)
     found = JournalDirectory(tmp_path)
     assert found.firsts == [1, 5]
@@ -27,7 +27,7 @@ def test_a_reader_of_the_directory_finds_the_sealed_segments_and_not_the_open_on
     written.files.close()
 
 
-def test_a_start_removes_the_open_segment_and_writes_the_same_bytes_again(tmp_path):
+def test_a_restart_deletes_the_open_segment_and_reproduces_sealed_segments(tmp_path):
     Written(files=JournalWriter(tmp_path, sync=False)).until(4)
     (tmp_path / JOURNAL / "0000000000000005.open").write_bytes(b"torn")
     before = (tmp_path / JOURNAL / "0000000000000001").read_bytes()
@@ -42,7 +42,7 @@ def test_only_the_owner_can_read_the_journal(tmp_path):
     assert [path.stat().st_mode & 0o077 for path in (files.path, *files.path.iterdir())] == [0, 0, 0]
 
 
-async def test_a_data_directory_syncs_a_sealed_segment_and_its_name_once_with_the_states_commit(tmp_path, monkeypatch):
+async def test_a_sealed_segment_is_synced_once_with_the_next_state_commit(tmp_path, monkeypatch):
     begin(tmp_path)
     limits, synced = Limits.of(Parameters(n=4)), []
     data, _ = DataDirectory.open(tmp_path / "data", tmp_path / FIRST_START, Identity("c", 0), Durability.FSYNC, limits)
@@ -67,7 +67,7 @@ def test_an_executed_segment_is_synced_although_no_checkpoint_has_certified_it(t
     assert written.files.path / f"0000000000000001.{written.executor.journal.edge.root.hex()}" in synced
 
 
-def test_the_states_commit_does_not_wait_for_fetched_segments(tmp_path, monkeypatch):
+def test_a_state_commit_does_not_sync_fetched_segments(tmp_path, monkeypatch):
     synced: list[int] = []
     monkeypatch.setattr(os, "fsync", synced.append)
     (tmp_path / JOURNAL).mkdir()
@@ -78,7 +78,7 @@ def test_the_states_commit_does_not_wait_for_fetched_segments(tmp_path, monkeypa
     assert (files.firsts, synced) == ([1], [])
 
 
-def test_execution_goes_on_where_the_journal_cannot_be_written(tmp_path):
+def test_execution_continues_if_the_journal_cannot_be_written(tmp_path):
     (tmp_path / JOURNAL).write_bytes(b"in the way")
     written = Written(files=JournalWriter(tmp_path, sync=True)).until(8)
     assert (written.files.firsts, written.kept.bytes) == ([], 0)
@@ -107,7 +107,7 @@ def on_own_disk(tmp_path):
 
 @pytest.mark.parametrize("options", ["size=400k", "size=10m,nr_inodes=16"])
 @pytest.mark.parametrize("measured_from", [2, 100], ids=["filling", "already full"])
-def test_a_journal_on_a_small_disk_of_its_own_keeps_the_newest_segments(on_own_disk, options, measured_from):
+def test_a_journal_on_a_small_dedicated_disk_keeps_the_newest_segments(on_own_disk, options, measured_from):
     written = on_own_disk(options)
     for seq in range(measured_from, 121):
         written.until(seq, b"x" * 9000).kept.on_measured(AMPLE)
@@ -115,13 +115,13 @@ def test_a_journal_on_a_small_disk_of_its_own_keeps_the_newest_segments(on_own_d
     assert 1 not in written.files.firsts
 
 
-def test_a_journal_on_its_own_disk_stays_when_the_states_disk_is_full(on_own_disk, tmp_path):
+def test_a_full_state_disk_does_not_shrink_a_journal_on_another_disk(on_own_disk, tmp_path):
     on_own_disk("size=1m").until(8).kept.on_measured(FULL)
     give_way(tmp_path, has_room=lambda: False)
     assert JournalDirectory(tmp_path).firsts == [1, 5]
 
 
-def test_a_journal_on_another_volume_of_the_states_pool_gives_way(tmp_path, monkeypatch):
+def test_a_journal_shrinks_when_it_shares_a_full_pool_with_the_state(tmp_path, monkeypatch):
     def statvfs(path: Path) -> os.statvfs_result:
         blocks = 2000 if path == tmp_path else 1000  # ZFS: what the dataset uses, plus the pool's free space
         return os.statvfs_result((4096, 4096, blocks, 900, 900, 0, 0, 0, 0, 255))

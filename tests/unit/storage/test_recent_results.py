@@ -67,7 +67,9 @@ def content(directory: Path) -> dict[str, bytes]:
         (predicted(), predicted(result=b"90")),
     ],
 )
-def test_a_replay_that_differs_is_refused(start: Start, before: BatchTrace, now: BatchTrace) -> None:
+def test_a_replica_refuses_to_start_if_replayed_results_differ(
+    start: Start, before: BatchTrace, now: BatchTrace
+) -> None:
     start().on_batch(before)
     with pytest.raises(ServiceError, match="refusing to start"):
         start(now)
@@ -75,17 +77,19 @@ def test_a_replay_that_differs_is_refused(start: Start, before: BatchTrace, now:
 
 @pytest.mark.parametrize("before", [executed(), predicted()])
 @pytest.mark.parametrize("now", [executed(), predicted()])
-def test_other_code_with_the_same_results_starts(start: Start, before: BatchTrace, now: BatchTrace) -> None:
+def test_a_replica_starts_with_new_code_if_replayed_results_match(
+    start: Start, before: BatchTrace, now: BatchTrace
+) -> None:
     start().on_batch(before)
     assert start(now, runtime=Runtime("CPython 3.14.0", "b" * 40)).trace(1) is not None
 
 
-def test_early_replies_to_a_batch_that_a_view_change_replaced_bind_nothing(start: Start) -> None:
+def test_early_replies_for_a_replaced_batch_are_not_compared_on_replay(start: Start) -> None:
     start().on_batch(predicted(batch=b"y"))
     assert start(executed(result=b"90")).trace(1) == executed(result=b"90")
 
 
-def test_a_batch_that_the_wal_lacks_is_compared_when_it_commits_again(start: Start) -> None:
+def test_a_batch_missing_from_the_wal_is_compared_when_it_commits_again(start: Start) -> None:
     start().on_batch(executed())
     results = start(predicted())
     results.on_batch(predicted())
@@ -93,7 +97,7 @@ def test_a_batch_that_the_wal_lacks_is_compared_when_it_commits_again(start: Sta
         results.on_batch(executed(writes=2))
 
 
-def test_an_execution_that_differs_from_its_own_dry_run_stops_no_replica(start: Start) -> None:
+def test_a_dry_run_mismatch_does_not_stop_a_running_replica(start: Start) -> None:
     """The doctor needs running replicas to diagnose a nondeterministic service."""
     results = start()
     results.on_batch(predicted())
@@ -109,7 +113,7 @@ def test_an_execution_that_differs_from_its_own_dry_run_stops_no_replica(start: 
         (RUNTIME, "or the service is not deterministic"),
     ],
 )
-def test_a_refusal_names_the_request_without_arguments_and_the_cause(
+def test_a_replay_mismatch_reports_the_request_and_cause_but_no_arguments(
     start: Start, runtime: Runtime, cause: str
 ) -> None:
     start(executed())
@@ -127,7 +131,7 @@ def test_a_refused_start_changes_no_file(start: Start, tmp_path: Path) -> None:
     assert content(tmp_path) == before
 
 
-def test_accepted_results_bind_the_next_start(start: Start, tmp_path: Path) -> None:
+def test_accepted_results_become_the_baseline_for_the_next_start(start: Start, tmp_path: Path) -> None:
     start(executed())
     forget_results(tmp_path)
     start(executed(result=b"90"))
@@ -135,7 +139,7 @@ def test_accepted_results_bind_the_next_start(start: Start, tmp_path: Path) -> N
         start(executed())
 
 
-def test_the_traces_of_a_wrong_state_bind_nothing_and_those_after_the_repair_do(start: Start) -> None:
+def test_only_traces_recorded_after_a_repair_are_compared_on_replay(start: Start) -> None:
     start(executed(1, result=b"wrong"), executed(5, result=b"wrong"))
     results = start()
     results.disown()
@@ -146,7 +150,7 @@ def test_the_traces_of_a_wrong_state_bind_nothing_and_those_after_the_repair_do(
         start(executed(5, result=b"90"))
 
 
-def test_a_file_that_is_torn_anywhere_costs_only_traces(start: Start, tmp_path: Path) -> None:
+def test_a_torn_trace_file_does_not_prevent_a_start(start: Start, tmp_path: Path) -> None:
     start(executed(1), executed(2))
     (path,) = tmp_path.iterdir()
     whole = path.read_bytes()
@@ -156,14 +160,14 @@ def test_a_file_that_is_torn_anywhere_costs_only_traces(start: Start, tmp_path: 
         assert start().trace(2) == executed(2)
 
 
-def test_one_interval_before_the_saved_checkpoint_is_kept_and_no_more(start: Start, tmp_path: Path) -> None:
+def test_trimming_keeps_one_interval_of_traces_before_the_saved_checkpoint(start: Start, tmp_path: Path) -> None:
     results = start(*map(executed, range(1, 14)))
     results.trim(3 * INTERVAL)
     assert list(results.digests()) == [9, 10, 11, 12, 13]
     assert sorted(content(tmp_path)) == ["results-13", "results-9"]
 
 
-def test_a_replica_goes_on_if_it_cannot_write_a_trace(start: Start, tmp_path: Path) -> None:
+def test_a_replica_continues_if_it_cannot_write_a_trace(start: Start, tmp_path: Path) -> None:
     results = start()
     (tmp_path / "results-1").mkdir()
     results.on_batch(executed(1))

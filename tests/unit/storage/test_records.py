@@ -55,20 +55,20 @@ EVIDENCE = m.Evidence(COMMITS[0], SIGNERS[0].sign(m.Commit(0, 9, bytes(32), 0)))
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_every_record_reads_back_equal(record, seq):
+def test_every_record_type_round_trips_through_its_encoding(record, seq):
     entry = encode_record(record)
     assert entry.seq == seq
     assert decode_record(entry, LIMITS) == record
 
 
-def test_a_later_vote_may_refer_to_the_batch_of_any_record():
+def test_a_vote_can_refer_to_an_accepted_or_fetched_batch():
     accepted, again = accepted_in(0, 1)
     _, batch = fx.batch_in(accepted) or (0, m.NULL_BATCH)
     for first in (accepted, fx.Fetched(m.CertifiedBatch(batch, COMMITS)), fx.FetchedBody(9, batch)):
         assert [*decode_records(map(encode_record, (first, again)), LIMITS, truncated=0)] == [first, again]
 
 
-def test_only_a_truncated_batch_may_be_missing():
+def test_a_vote_without_its_batch_is_an_error_unless_truncated():
     """A replica that forgot a later vote could contradict the vote."""
     _, second = map(encode_record, accepted_in(0, 1))
     assert [*decode_records([second, encode_record(fx.SigningResumed())], LIMITS, truncated=9)] == [fx.SigningResumed()]
@@ -89,6 +89,6 @@ def test_a_record_that_cannot_be_read_is_refused():
 @pytest.mark.parametrize(
     ("type_", "payload"), [(RecordType.FETCHED, pack(((),))), (RecordType.FETCHED_BODY, pack((1, pack(((),)))))]
 )
-def test_a_record_of_a_fetched_batch_without_a_batch_is_refused(type_, payload):
+def test_a_fetched_record_that_contains_no_batch_is_rejected(type_, payload):
     with pytest.raises(ForeignDataError, match="one batch, got 0"):
         decode_record(WalEntry(type_, 1, payload), LIMITS)

@@ -37,7 +37,7 @@ def test_sigterm_removes_the_temporary_files_and_still_ends_the_process(tmp_path
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_next_command_removes_the_files_of_a_killed_command_but_not_of_a_running_one(tmp_path):
+def test_scratch_cleanup_removes_the_files_of_dead_processes_only(tmp_path):
     with paused("blocks", tmp_path) as process:
         with scratch_directory(tmp_path):
             assert len(list(tmp_path.iterdir())) == 2
@@ -46,7 +46,7 @@ def test_the_next_command_removes_the_files_of_a_killed_command_but_not_of_a_run
         assert list(tmp_path.iterdir()) == [own]
 
 
-def test_a_link_with_the_name_of_a_scratch_directory_is_not_followed(tmp_path):
+def test_scratch_cleanup_does_not_follow_symlinks(tmp_path):
     (precious := tmp_path / "precious").mkdir()
     (precious / "file").touch()
     (tmp_path / f"{PREFIX}link").symlink_to(precious)

@@ -48,7 +48,7 @@ def test_a_new_store_holds_nothing(store):
     assert store.load() is None
 
 
-def test_the_latest_saved_state_is_read_with_its_certificate_after_a_restart(store, tmp_path):
+def test_the_latest_saved_state_and_its_certificate_survive_a_restart(store, tmp_path):
     save(store, 4, FIRST)
     save(store, 8, SECOND)
     store.close()
@@ -57,7 +57,7 @@ def test_the_latest_saved_state_is_read_with_its_certificate_after_a_restart(sto
         assert content(again) == (8, SECOND)
 
 
-def test_a_start_reads_no_block(store, monkeypatch):
+def test_loading_the_saved_state_reads_only_the_head_record(store, monkeypatch):
     save(store, 4, FIRST)
     read, get = [], store.blocks.get
     monkeypatch.setattr(store.blocks, "get", lambda name: read.append(name) or get(name))  # type: ignore[func-returns-value]
@@ -65,7 +65,7 @@ def test_a_start_reads_no_block(store, monkeypatch):
     assert read == [b"head"]
 
 
-def test_the_map_grows_with_the_state(tmp_path, monkeypatch):
+def test_the_lmdb_map_grows_with_the_state(tmp_path, monkeypatch):
     monkeypatch.setattr(block_file, "_MAP_BYTES", 1 << 16)
     large = {b"k%d" % i: bytes(1000) for i in range(2000)}
     with closing(opened(tmp_path)) as store:
@@ -118,7 +118,7 @@ def test_a_directory_that_cannot_be_written_is_a_storage_failure(tmp_path):
 @pytest.mark.parametrize(
     ("number", "said"), [(errno.EACCES, "write permission"), (errno.EMFILE, "limit on open files")]
 )
-def test_a_state_that_may_not_be_opened_is_not_taken_for_a_damaged_one(store, tmp_path, monkeypatch, number, said):
+def test_a_failure_to_open_the_state_is_not_mistaken_for_damage(store, tmp_path, monkeypatch, number, said):
     save(store, 4, FIRST)
     store.close()
 
@@ -152,7 +152,7 @@ print(*sorted(outcomes))
 """
 
 
-def test_too_little_memory_is_not_taken_for_damage(store, tmp_path):
+def test_running_out_of_memory_is_not_mistaken_for_damage(store, tmp_path):
     save(store, 4, FIRST)
     store.close()
     command = [sys.executable, "-c", OPEN_WITH_LITTLE_MEMORY, str(tmp_path)]
@@ -167,7 +167,7 @@ def test_the_state_of_another_replica_is_refused(store, tmp_path):
 
 
 @pytest.mark.parametrize(("version", "age"), [(7, "an older"), (9, "a newer")])
-def test_another_format_is_refused(store, monkeypatch, version, age):
+def test_an_unsupported_format_version_is_rejected(store, monkeypatch, version, age):
     with monkeypatch.context() as other:
         other.setattr(snapshot, "FORMAT_VERSION", version)
         save(store, 4, FIRST)
@@ -204,7 +204,7 @@ for position in chance.sample(anywhere, 30) + chance.sample([at for at in anywhe
 
 
 @pytest.mark.parametrize("file", ["data.mdb", "blocks"])
-def test_no_flipped_bit_changes_what_is_read(store, tmp_path, file):
+def test_a_flipped_bit_never_yields_wrong_data(store, tmp_path, file):
     """A flip is harmless in a free page, in the free list, or where LMDB falls back to an older commit."""
     save(store, 4, FIRST)
     save(store, 8, SECOND)
@@ -216,7 +216,7 @@ def test_no_flipped_bit_changes_what_is_read(store, tmp_path, file):
 
 
 @pytest.mark.parametrize("name", ["data.mdb", "blocks"])
-def test_a_file_that_was_cut_short_is_damage_and_no_crash(store, tmp_path, name):
+def test_a_truncated_file_is_reported_as_damage_without_a_crash(store, tmp_path, name):
     save(store, 4, FIRST)
     store.close()
     file = tmp_path / "state" / name
@@ -241,7 +241,7 @@ def test_after_a_salvage_only_the_damaged_part_is_fetched(store, tmp_path):
         assert content(again) == (4, FIRST)
 
 
-def test_the_list_of_remnants_is_no_block_and_no_damage_and_does_not_survive_a_salvage(store, tmp_path):
+def test_the_remnants_list_is_treated_as_metadata_and_dropped_by_a_salvage(store, tmp_path):
     """Otherwise the list would mark a tree as complete even though it has lost blocks."""
     save(store, 4, FIRST)
     store.blocks.put(REMNANTS, b"list")
@@ -255,7 +255,7 @@ def test_the_list_of_remnants_is_no_block_and_no_damage_and_does_not_survive_a_s
         assert again.blocks.get(REMNANTS) is None
 
 
-def test_damage_is_not_healed_again_before_the_salvaged_state_is_replaced(store, tmp_path):
+def test_salvage_is_not_repeated_until_a_new_state_is_saved(store, tmp_path):
     """Otherwise a replica with a failing disk would restart forever."""
     save(store, 4, FIRST)
     store.close()
@@ -283,7 +283,7 @@ def test_a_salvage_keeps_most_blocks_of_a_file_that_lost_a_page(store, tmp_path,
         assert len(names) * 0.8 < len(again.blocks.names(b"", 1 << 30)) < len(names)
 
 
-def test_a_salvage_that_could_not_run_leaves_the_file_and_the_report(store, tmp_path, monkeypatch):
+def test_a_failed_salvage_keeps_the_file_and_the_damage_report(store, tmp_path, monkeypatch):
     save(store, 4, FIRST)
     report_damage(tmp_path, StateDamage("found"))
     monkeypatch.setattr(sys, "executable", shutil.which("false"))
@@ -293,7 +293,7 @@ def test_a_salvage_that_could_not_run_leaves_the_file_and_the_report(store, tmp_
     assert content(store) == (4, FIRST)
 
 
-def test_a_file_that_was_to_take_its_place_is_gone_after_the_next_start(store, tmp_path):
+def test_a_leftover_temporary_copy_is_removed_on_start(store, tmp_path):
     save(store, 4, FIRST)
     store.close()
     (tmp_path / "state.tmp").mkdir()
@@ -303,7 +303,7 @@ def test_a_file_that_was_to_take_its_place_is_gone_after_the_next_start(store, t
     assert not (tmp_path / "state.tmp").exists()
 
 
-def test_a_page_that_lmdb_cannot_follow_is_damage_whoever_reads_it(tmp_path) -> None:
+def test_a_corrupt_lmdb_page_raises_state_damage(tmp_path) -> None:
     """LMDB fails every later read of the transaction, so an answer of "absent" would hide the cause."""
     rows = {b"%040d" % number: b"<%d>" % number for number in range(500)}
     with closing(BlockFile(tmp_path, DiskSpace(tmp_path), sync=False)) as file:

@@ -32,7 +32,7 @@ class Entry(NamedTuple):
     checkpoint: Snapshot | None
 
 
-class Cluster:
+class ReferenceStore:
     """The other replicas: a store in memory that never fails, hashes only at checkpoints and keeps every checkpoint.
 
     There are few keys and few values, so that a state often returns to records that were dropped before.
@@ -100,7 +100,7 @@ class Replica:
 
     def __init__(self, directory: Path, chance: random.Random) -> None:
         self.directory, self.chance = directory, chance
-        self.cluster = Cluster(chance)
+        self.cluster = ReferenceStore(chance)
         self.lives = self.height = 0
         self.crash_chance = 0.04  # after each answer in a state transfer
         self.saves = [(0, 0)]  # the number of the commit that makes a save durable, and the checkpoint; 0: none
@@ -291,7 +291,7 @@ def run(replica: Replica, count: int, **more: int) -> None:
 
 
 @pytest.mark.parametrize("seed", some_of(10))
-def test_a_replica_has_the_content_and_the_roots_of_the_cluster_whatever_happens_and_keeps_no_garbage(replica):
+def test_the_store_matches_the_model_through_crashes_transfers_and_repairs(replica):
     run(replica, 300, scrub=10, crash=2, transfer=1, repair=2)
     replica.settle()
     replica.store.scrub().advance(1 << 60)
@@ -301,7 +301,7 @@ def test_a_replica_has_the_content_and_the_roots_of_the_cluster_whatever_happens
 
 
 @pytest.mark.parametrize("seed", some_of(4))
-def test_without_a_crash_the_garbage_goes_without_a_scrub_also_after_transfers_and_repairs(replica):
+def test_garbage_collection_needs_no_scrub_if_there_is_no_crash(replica):
     replica.crash_chance = 0
     run(replica, 200, transfer=3, repair=2)
     replica.settle()

@@ -63,20 +63,20 @@ async def test_entries_are_read_back_in_the_order_of_writing(tmp_path):
     assert await read_back(tmp_path) == entries(1, 2, 3)
 
 
-async def test_a_wal_is_appended_to_after_it_was_reopened(tmp_path):
+async def test_a_reopened_wal_accepts_further_appends(tmp_path):
     await written(tmp_path, entries(1))
     await written(tmp_path, entries(2))
     assert await read_back(tmp_path) == entries(1, 2)
 
 
-async def test_a_write_that_the_system_splits_is_completed(tmp_path, monkeypatch):
+async def test_a_partial_write_is_continued_until_complete(tmp_path, monkeypatch):
     real = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda descriptor, data, offset: real(descriptor, data[:1000], offset))
     await written(tmp_path, entries(1, 2, payload=bytes(range(256)) * 8))
     assert await read_back(tmp_path) == entries(1, 2, payload=bytes(range(256)) * 8)
 
 
-async def test_appends_that_wait_share_one_sync(tmp_path, monkeypatch):
+async def test_queued_appends_share_one_sync(tmp_path, monkeypatch):
     wal, _ = open_log(tmp_path)
     begun, disk_is_free = threading.Event(), threading.Event()
     syncs = []
@@ -129,7 +129,7 @@ def threads_of_syncs(monkeypatch, *, then=lambda: None) -> list[str]:
     return threads
 
 
-async def test_a_caller_with_time_to_spare_writes_in_its_own_thread(tmp_path, monkeypatch):
+async def test_an_append_is_written_inline_if_the_caller_has_spare_time(tmp_path, monkeypatch):
     wal, _ = open_log(tmp_path)
     await asyncio.to_thread(wal._next.result)
     threads = threads_of_syncs(monkeypatch)
@@ -143,7 +143,7 @@ async def test_a_caller_with_time_to_spare_writes_in_its_own_thread(tmp_path, mo
     assert await read_back(tmp_path) == entries(1, 2, 3)
 
 
-async def test_a_disk_that_takes_longer_than_there_is_time_is_left_to_the_writer_thread(tmp_path, monkeypatch):
+async def test_appends_go_to_the_writer_thread_when_the_disk_is_slow(tmp_path, monkeypatch):
     wal, _ = open_log(tmp_path)
     await asyncio.to_thread(wal._next.result)
     threads = threads_of_syncs(monkeypatch, then=lambda: time.sleep(2 * log_module.SYNC_EXPECTED_NS / 1e9))
@@ -153,7 +153,7 @@ async def test_a_disk_that_takes_longer_than_there_is_time_is_left_to_the_writer
     await wal.close()
 
 
-async def test_a_caller_with_time_to_spare_does_not_overtake_the_writer_thread(tmp_path, monkeypatch):
+async def test_an_inline_append_does_not_overtake_queued_appends(tmp_path, monkeypatch):
     wal, _ = open_log(tmp_path)
     waiting = [wal.append(entries(seq), spare_ns=AGES_NS if seq % 2 == 0 else 0) for seq in range(1, 7)]
     wal.truncate(0)
@@ -163,9 +163,7 @@ async def test_a_caller_with_time_to_spare_does_not_overtake_the_writer_thread(t
     assert await read_back(tmp_path) == entries(*range(1, 8))
 
 
-async def test_a_failed_sync_in_the_callers_own_thread_stops_the_wal_and_nothing_is_written_after_it(
-    tmp_path, monkeypatch
-):
+async def test_a_failed_inline_sync_stops_all_further_wal_writes(tmp_path, monkeypatch):
     wal, _ = open_log(tmp_path)
     await wal.append(entries(1))
     await until_idle(wal)
@@ -192,7 +190,7 @@ def end_of_records(file) -> int:
 
 
 @pytest.mark.parametrize("cut", [1, 5, 20, 40, 60])
-async def test_a_torn_tail_is_cut(tmp_path, cut):
+async def test_a_torn_tail_is_truncated_on_recovery(tmp_path, cut):
     file = await written(tmp_path, entries(1), entries(2), sealed=False)
     whole, end = file.read_bytes(), end_of_records(file)
     file.write_bytes(whole[: end - cut] + bytes(len(whole) - end + cut))
@@ -201,7 +199,7 @@ async def test_a_torn_tail_is_cut(tmp_path, cut):
     assert await read_back(tmp_path) == entries(1, 3)
 
 
-async def test_a_torn_tail_that_holds_a_clients_imitation_of_a_group_is_cut(tmp_path):
+async def test_a_payload_that_imitates_a_record_group_does_not_fool_recovery(tmp_path):
     """The client knows everything but the salt."""
     imitation, _ = encode_group(Key(0, 0), GroupKind.DATA, 2, (), 0)
     to_the_page = bytes(PAGE - 32 - 13)
@@ -215,7 +213,7 @@ async def test_a_torn_tail_that_holds_a_clients_imitation_of_a_group_is_cut(tmp_
     assert await read_back(tmp_path) == entries(1)
 
 
-async def test_no_client_can_know_the_salt_that_a_group_needs(tmp_path):
+async def test_each_wal_has_a_different_salt(tmp_path):
     salts = set()
     for name in ("a", "b"):
         (tmp_path / name).mkdir()
@@ -223,7 +221,7 @@ async def test_no_client_can_know_the_salt_that_a_group_needs(tmp_path):
     assert len(salts) == 2
 
 
-async def test_a_group_that_the_disk_wrote_to_the_place_of_another_is_refused(tmp_path):
+async def test_a_misdirected_write_is_detected_as_damage(tmp_path):
     file = await written(tmp_path, entries(1), entries(2), entries(3))
     first, second = PAGE, 2 * PAGE
     data = file.read_bytes()
@@ -232,7 +230,7 @@ async def test_a_group_that_the_disk_wrote_to_the_place_of_another_is_refused(tm
         open_log(tmp_path)
 
 
-async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
+async def test_a_truncated_segment_is_rejected(tmp_path):
     """The segment had its full size before the first write, so this cannot be a torn tail."""
     file = await written(tmp_path, entries(1), entries(2))
     os.truncate(file, 2 * PAGE)
@@ -240,7 +238,7 @@ async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
         open_log(tmp_path)
 
 
-async def test_damage_to_the_last_group_is_found_once_the_wal_was_idle(tmp_path):
+async def test_damage_to_the_last_write_is_detected_once_the_wal_is_sealed(tmp_path):
     """A seal follows the group, so the group cannot be a write that the crash interrupted."""
     wal, _ = open_log(tmp_path)
     await wal.append(entries(1))
@@ -256,7 +254,7 @@ async def test_damage_to_the_last_group_is_found_once_the_wal_was_idle(tmp_path)
         open_log(tmp_path)
 
 
-async def test_an_old_use_of_a_segment_leaves_no_records_in_the_new_one(tmp_path):
+async def test_a_recycled_segment_yields_no_stale_records(tmp_path):
     wal, _ = open_log(tmp_path, segment_bytes=4 * PAGE)
     for seq in range(1, 60):
         await wal.append(entries(seq))
@@ -296,7 +294,7 @@ async def test_a_failed_sync_stops_the_wal_for_good(tmp_path, monkeypatch):
     await wal.close()
 
 
-async def test_truncation_carries_over_what_is_still_needed_and_uses_the_segments_again(tmp_path):
+async def test_truncation_keeps_needed_records_and_recycles_segments(tmp_path):
     wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     needed = [WalEntry(RecordType.STABLE, 3, b"stable"), WalEntry(RecordType.LEFT_VIEW, 2, b"left")]
     await wal.append(needed)
@@ -314,7 +312,7 @@ async def test_truncation_carries_over_what_is_still_needed_and_uses_the_segment
     assert list(tmp_path.glob("spare-*"))
 
 
-async def test_segments_that_are_needed_stay(tmp_path):
+async def test_truncation_keeps_segments_that_are_still_needed(tmp_path):
     wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     for seq in range(1, 40):
         await wal.append(entries(seq, payload=bytes(4000)))
@@ -324,7 +322,7 @@ async def test_segments_that_are_needed_stay(tmp_path):
     assert [path.name for path in tmp_path.glob("base-*")] == ["base-0000000001"]
 
 
-async def test_when_only_the_oldest_segments_go_the_wal_begins_with_the_next_one(tmp_path):
+async def test_a_partial_truncation_removes_only_the_oldest_segments(tmp_path):
     wal, _ = open_log(tmp_path, segment_bytes=16 * PAGE)
     for seq in range(1, 9):  # each fills a segment
         await wal.append(entries(seq, payload=bytes(12 * PAGE)))
@@ -343,7 +341,7 @@ async def test_a_group_larger_than_a_segment_is_written_and_read_back(tmp_path):
     assert await read_back(tmp_path) == [entry for group in groups for entry in group]
 
 
-async def test_appends_that_wait_are_more_than_a_segment_holds(tmp_path):
+async def test_queued_appends_can_span_several_segments(tmp_path):
     wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     await asyncio.gather(*[wal.append(entries(seq, payload=bytes(3000))) for seq in range(1, 50)])
     await wal.close()
@@ -368,7 +366,7 @@ async def test_a_crash_before_the_old_files_are_gone_loses_nothing(tmp_path):
     assert list(tmp_path.glob("base-*")) == [base]
 
 
-async def test_a_sync_that_works_does_not_acknowledge_entries_of_one_that_failed(tmp_path, monkeypatch):
+async def test_a_later_sync_cannot_acknowledge_entries_after_a_failed_sync(tmp_path, monkeypatch):
     """The operating system forgets a failure after reporting it once."""
     wal, _ = open_log(tmp_path)
     begun, asked_for_more = threading.Event(), threading.Event()
@@ -421,7 +419,7 @@ async def test_a_full_disk_stops_the_wal_only_when_the_segment_is_full(tmp_path,
     await wal.close()
 
 
-async def test_a_failed_sync_of_the_segment_made_ahead_stops_the_wal(tmp_path, monkeypatch):
+async def test_a_failed_sync_of_a_preallocated_segment_stops_the_wal(tmp_path, monkeypatch):
     def fail(descriptor):
         if threading.current_thread().name.startswith("wal-preallocate"):
             raise OSError(errno.EIO, "Input/output error")
@@ -433,7 +431,7 @@ async def test_a_failed_sync_of_the_segment_made_ahead_stops_the_wal(tmp_path, m
     await wal.close()
 
 
-async def test_a_failed_seal_stops_the_wal_though_nobody_waits_for_it(tmp_path, monkeypatch):
+async def test_a_failed_background_seal_stops_the_wal(tmp_path, monkeypatch):
     wal, _ = open_log(tmp_path)
     monkeypatch.setattr(wal, "_sealed", False)
 
@@ -446,9 +444,7 @@ async def test_a_failed_seal_stops_the_wal_though_nobody_waits_for_it(tmp_path, 
     await wal.close()
 
 
-async def test_entries_that_a_crash_left_in_memory_alone_are_written_before_the_replica_acts_on_them(
-    tmp_path, monkeypatch
-):
+async def test_recovery_rewrites_entries_that_may_not_have_reached_the_disk(tmp_path, monkeypatch):
     """After a failed sync, the kernel may treat pages as clean even though they never reached the disk."""
     file = await written(tmp_path, entries(1), entries(2), sealed=False)
     rewritten = []
@@ -464,7 +460,7 @@ async def test_entries_that_a_crash_left_in_memory_alone_are_written_before_the_
     assert (file.read_bytes()[last : last + PAGE], last) in rewritten
 
 
-def test_retention_keeps_the_highest_view_the_certificates_from_the_truncation_on_and_all_evidence():
+def test_retention_keeps_the_highest_view_recent_certificates_and_all_evidence():
     heads = [
         (RecordType.LEFT_VIEW, 1),
         (RecordType.LEFT_VIEW, 4),
@@ -490,7 +486,7 @@ def test_retention_keeps_the_highest_view_the_certificates_from_the_truncation_o
     ]
 
 
-def test_retention_keeps_the_recovery_that_has_not_ended():
+def test_retention_keeps_the_records_of_an_unfinished_recovery():
     asked, amnesia, resumed = (
         (type_, 0) for type_ in (RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED)
     )
@@ -499,7 +495,7 @@ def test_retention_keeps_the_recovery_that_has_not_ended():
 
 
 @pytest.mark.parametrize("spare_ns", [0, AGES_NS], ids=["writer thread", "inline"])
-async def test_a_wal_tells_how_long_the_current_sync_has_taken(tmp_path, monkeypatch, spare_ns):
+async def test_the_wal_reports_how_long_the_current_sync_has_taken(tmp_path, monkeypatch, spare_ns):
     wal, _ = open_log(tmp_path)
     waits_ns = []
     monkeypatch.setattr(files, "sync", lambda _: waits_ns.append(wal.waiting_ns))
@@ -509,7 +505,7 @@ async def test_a_wal_tells_how_long_the_current_sync_has_taken(tmp_path, monkeyp
     await wal.close()
 
 
-def test_retention_keeps_an_orderly_stop_only_until_signing_resumes():
+def test_retention_keeps_the_clean_shutdown_record_until_signing_resumes():
     stopped, asked, resumed = (
         (type_, 0) for type_ in (RecordType.STOPPED, RecordType.ASKED, RecordType.SIGNING_RESUMED)
     )

@@ -34,7 +34,7 @@ def is_read_back(data: Any, record: fx.FetchedBody) -> bool:
     return bool(data.batches.holds(*place) and data.batches.read(*place) == record.batch)
 
 
-async def test_a_batch_is_read_back_before_and_after_it_is_written_and_after_a_restart(path: Path) -> None:
+async def test_a_batch_is_readable_before_writing_after_writing_and_after_a_restart(path: Path) -> None:
     data, _ = open_directory(path)
     records = [body(9, number) for number in range(3)]
     assert not data.batches.holds(9, records[0].batch.digest)
@@ -50,7 +50,7 @@ async def test_a_batch_is_read_back_before_and_after_it_is_written_and_after_a_r
     await data.close()
 
 
-async def test_a_batch_is_read_back_while_truncations_move_it(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_batch_stays_readable_while_truncations_move_it(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FileWal, "open", partial(FileWal.open, segment_bytes=600_000))
     data, _ = open_directory(path)
     await data.wal.append([data.encode(far := body(1000))])
@@ -65,7 +65,7 @@ async def test_a_batch_is_read_back_while_truncations_move_it(path: Path, monkey
     assert not (path / "log-0000000001").exists()
 
 
-async def test_a_batch_that_changed_on_the_disk_is_damage(path: Path) -> None:
+async def test_a_batch_corrupted_on_disk_is_reported_as_damage(path: Path) -> None:
     data, _ = open_directory(path)
     await data.wal.append([data.encode(record := body(9))])
     await data.close()
@@ -76,7 +76,7 @@ async def test_a_batch_that_changed_on_the_disk_is_damage(path: Path) -> None:
         data.batches.read(9, record.batch.digest)
 
 
-async def test_a_start_holds_few_segments_at_a_time(path: Path) -> None:
+async def test_recovery_holds_only_a_few_segments_in_memory(path: Path) -> None:
     data, _ = open_directory(path)
     for seq in range(1, 41):
         await data.wal.append([data.encode(body(seq, size=1_000_000))])

@@ -89,7 +89,7 @@ def a_moment(disk: Disk, chance: random.Random) -> int:
 
 
 @pytest.mark.parametrize("seed", some_of(4))
-async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_one_during_recovery(tmp_path, seed):
+async def test_acknowledged_entries_survive_any_crash_including_a_crash_during_recovery(tmp_path, seed):
     chance = random.Random(seed)
     directory = tmp_path / "0"
     directory.mkdir()
@@ -169,7 +169,7 @@ def is_refused_or_unchanged(directory: Path, entries: list[WalEntry]) -> str | N
     return None
 
 
-async def test_a_flipped_bit_anywhere_is_refused_or_changes_nothing(tmp_path, monkeypatch):
+async def test_a_flipped_bit_in_the_wal_is_either_detected_or_harmless(tmp_path, monkeypatch):
     entries = await full_log(tmp_path, monkeypatch)
     chance = random.Random(0)
     refused = 0
@@ -189,7 +189,7 @@ async def test_a_flipped_bit_anywhere_is_refused_or_changes_nothing(tmp_path, mo
     assert refused > 300
 
 
-async def test_a_lost_page_before_the_last_seal_is_refused(tmp_path, monkeypatch):
+async def test_a_zeroed_page_in_the_wal_is_either_detected_or_harmless(tmp_path, monkeypatch):
     entries = await full_log(tmp_path, monkeypatch)
     for path in parts(tmp_path):
         whole = path.read_bytes()
@@ -199,7 +199,7 @@ async def test_a_lost_page_before_the_last_seal_is_refused(tmp_path, monkeypatch
         path.write_bytes(whole)
 
 
-async def test_a_segment_whose_last_groups_are_lost_is_refused_if_the_wal_goes_on_in_the_next(tmp_path, monkeypatch):
+async def test_a_closed_segment_with_a_lost_tail_is_rejected(tmp_path, monkeypatch):
     await full_log(tmp_path, monkeypatch)
     (_, path), *_ = segments.numbered(tmp_path, segments.SEGMENT)
     whole = path.read_bytes()
@@ -209,7 +209,7 @@ async def test_a_segment_whose_last_groups_are_lost_is_refused_if_the_wal_goes_o
             read(tmp_path)
 
 
-async def test_a_missing_file_is_refused(tmp_path, monkeypatch):
+async def test_a_missing_wal_file_is_an_error_unless_it_was_only_preallocated(tmp_path, monkeypatch):
     entries = await full_log(tmp_path, monkeypatch)
     ahead = segments.numbered(tmp_path, segments.SEGMENT)[-1][1]
     for path in parts(tmp_path):

@@ -12,7 +12,7 @@ IDENTITY = Identity("cluster", 3)
 SEGMENT_BYTES = 1 << 16
 
 
-async def test_a_truncation_does_not_stop_a_wal_that_has_no_space_for_its_next_segment(tmp_path: Path, monkeypatch):
+async def test_truncation_succeeds_without_space_for_a_new_segment(tmp_path: Path, monkeypatch):
     last = CLOSED_MIN + 1
     make_segment = segments.make_segment
 

@@ -86,7 +86,7 @@ def services(tmp_path, monkeypatch) -> Iterator[str]:
     sys.modules.pop("doubtful_services", None)
 
 
-def test_the_example_in_the_docstring_does_what_it_says():
+def test_the_docstring_example_passes():
     ran = doctest.testmod(determinism)
     assert ran.attempted > 0
     assert ran.failed == 0
@@ -105,20 +105,20 @@ def test_the_built_in_service_is_deterministic():
         ("TimeZone", "another time zone"),
     ],
 )
-def test_what_differs_is_named(services, service, says):
+def test_the_error_describes_the_nondeterministic_difference(services, service, says):
     with pytest.raises(NotDeterministic) as caught:
         check_determinism(f"{services}:{service}", [b"x", b"y"])
     assert says.replace("b'awhen'", "b'when'") in str(caught.value)
 
 
 @pytest.mark.parametrize("service", ["Memory", "Global"])
-def test_the_first_operation_that_differs_is_named(services, service):
+def test_the_error_identifies_the_first_operation_that_differs(services, service):
     """A counter in an instance or module variable is correct only until the first restart."""
     with pytest.raises(NotDeterministic, match=r"operation 1, b'second'.* with a restart after"):
         check_determinism(f"{services}:{service}", [b"first", b"second"])
 
 
-def test_what_only_a_role_may_do_is_checked_when_the_role_is_named(services):
+def test_role_protected_operations_are_checked_when_roles_are_given(services):
     with pytest.raises(ValueError, match=r"every operation is refused, the first with permission_denied.*`roles`"):
         check_determinism(f"{services}:Guarded", [b"x"])
     with pytest.raises(NotDeterministic, match="leaves key b'when'"):
@@ -130,17 +130,17 @@ def test_a_timer_that_is_due_a_day_later_is_checked(services):
         check_determinism(f"{services}:Later", [b'["plan",{}]'])
 
 
-def test_an_operation_that_fails_alike_everywhere_is_reported_with_its_line(services):
+def test_a_deterministic_service_bug_is_reported_with_its_source_line(services):
     with pytest.raises(ValueError, match=r"(?s)operation 1, .* fails with `internal`.*time\.time\(\).*TypeError"):
         check_determinism(f"{services}:Later", [b'["plan",{}]', b'["stamp_float",{}]'])
 
 
-def test_an_instance_in_place_of_the_class_is_a_type_error():
+def test_passing_an_instance_instead_of_the_class_raises_type_error():
     with pytest.raises(TypeError, match="expected the class"):
         check_determinism(KeyValue(), [b"x"])  # type: ignore[arg-type]
 
 
-def test_another_python_that_gives_another_result_is_named(services, tmp_path):
+def test_the_error_identifies_the_python_interpreter_whose_result_differs(services, tmp_path):
     other = tmp_path / "python-next"
     other.write_text(f'#!/bin/sh\nINTERPRETER=next exec "{sys.executable}" "$@"\n')
     other.chmod(0o700)
@@ -148,16 +148,16 @@ def test_another_python_that_gives_another_result_is_named(services, tmp_path):
         check_determinism(f"{services}:Interpreter", [b"x"], pythons=[other])
 
 
-def test_a_python_that_does_not_exist_is_the_callers_mistake():
+def test_a_missing_python_interpreter_raises_value_error():
     with pytest.raises(ValueError, match="could not find the interpreter python2000"):
         check_determinism(KeyValue, [b"x"], pythons=["python2000"])
 
 
-def test_what_a_service_prints_does_no_harm(services):
+def test_a_service_that_prints_does_not_disturb_the_check(services):
     check_determinism(f"{services}:Talkative", [b"x"])
 
 
-def test_a_service_that_cannot_be_made_is_the_callers_mistake(services):
+def test_a_failing_service_constructor_raises_value_error(services):
     with pytest.raises(ValueError, match="no such thing"):
         check_determinism(f"{services}:Broken", [b"x"])
 
@@ -185,6 +185,6 @@ def test_a_migration_that_is_not_deterministic_is_found(services):
         check_determinism(f"{services}:Hashed", [NEW], earlier={1: [OLD]})
 
 
-def test_an_earlier_version_has_to_be_earlier(services):
+def test_the_earlier_argument_rejects_the_current_version(services):
     with pytest.raises(ValueError, match="invalid version 2 in `earlier`"):
         check_determinism(f"{services}:Upgraded", [NEW], earlier={2: [OLD]})

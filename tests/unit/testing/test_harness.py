@@ -23,13 +23,13 @@ class Halves(StateMachine):
         return ctx.store.get(operation) or b"nothing"
 
 
-def test_the_example_in_the_docstring_does_what_it_says():
+def test_the_docstring_example_passes():
     ran = doctest.testmod(harness_module)
     assert ran.attempted > 0
     assert ran.failed == 0
 
 
-def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
+def test_a_refusal_raises_application_error_and_rolls_back_the_writes():
     table = ServiceHarness(Halves())
     assert table.call(b"8") == b"4"
     with pytest.raises(bft.ApplicationError, match="no half\ncode: odd"):
@@ -37,7 +37,7 @@ def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
     assert table.query(b"last") == b"8"
 
 
-def test_a_bug_of_the_service_is_the_cause_of_the_internal_error():
+def test_a_service_bug_is_chained_as_the_cause_of_the_internal_error():
     with pytest.raises(bft.ApplicationError, match="ValueError\ncode: internal") as caught:
         ServiceHarness(Halves()).call(b"seven")
     assert "seven" in str(caught.value.__cause__)
@@ -52,7 +52,7 @@ def test_an_earlier_bug_is_not_the_cause_of_a_later_error():
     assert (caught.value.code, caught.value.__cause__) == ("odd", None)
 
 
-def test_the_work_that_is_due_is_done_before_an_operation_and_a_bug_in_that_work_is_shown():
+def test_a_bug_in_a_due_timer_is_raised_by_the_next_call():
     class Overdue(Halves):
         def due_ns(self, store: ReadStore) -> int | None:
             return 0
@@ -64,7 +64,7 @@ def test_the_work_that_is_due_is_done_before_an_operation_and_a_bug_in_that_work
         ServiceHarness(Overdue()).call(b"8")
 
 
-def test_ctrl_c_ends_a_test_and_is_no_bug_of_the_service():
+def test_a_keyboard_interrupt_propagates_out_of_the_harness():
     class Interrupted(StateMachine):
         def apply(self, ctx: Context, operation: bytes) -> bytes:
             raise KeyboardInterrupt
@@ -79,7 +79,7 @@ class Vault(StateMachine):
         return b"open"
 
 
-def test_a_role_opens_what_a_service_protects_by_it():
+def test_granting_a_role_allows_a_protected_operation():
     harness = ServiceHarness(Vault())
     harness.grant("alice", "teller")
     assert harness.call(b"open", client="alice") == b"open"
@@ -87,12 +87,12 @@ def test_a_role_opens_what_a_service_protects_by_it():
         harness.call(b"open", client="bob")
 
 
-def test_the_class_in_place_of_an_instance_is_a_type_error():
+def test_passing_the_class_instead_of_an_instance_raises_type_error():
     with pytest.raises(TypeError, match="expected an instance"):
         ServiceHarness(Halves)  # type: ignore[arg-type]
 
 
-def test_a_name_that_no_client_can_call_is_answered_with_the_names_that_it_can():
+def test_accessing_a_timer_on_the_client_lists_the_available_operations():
     class Auction(Service):
         @operation
         def bid(self, ctx: Context) -> None: ...

@@ -18,7 +18,7 @@ async def members(gateway):
     return [member.memberID for member in (await MaintenanceService(gateway).alarm(AlarmRequest())).alarms]
 
 
-async def test_a_store_that_has_refused_a_write_has_the_alarm_until_it_has_more_space():
+async def test_the_nospace_alarm_stays_active_until_space_is_freed():
     cluster = HarnessCluster()
     cluster.harness.add_rules(("store-limit", 10_000))
     async with gateway_on(cluster) as gateway:
@@ -33,7 +33,7 @@ async def test_a_store_that_has_refused_a_write_has_the_alarm_until_it_has_more_
 
 
 @pytest.mark.parametrize("member", [0, 7, -1], ids=["no member", "a member", "the highest unsigned ID"])
-async def test_an_alarm_that_one_gateway_sets_holds_at_another_until_it_is_cleared(member):
+async def test_an_alarm_set_through_one_gateway_applies_to_others_until_cleared(member):
     cluster = HarnessCluster()
     async with gateway_on(cluster) as one, gateway_on(cluster) as other:
         await alarm(one, AlarmAction.ACTIVATE, member)
@@ -43,7 +43,7 @@ async def test_an_alarm_that_one_gateway_sets_holds_at_another_until_it_is_clear
         await KVService(one).put(PutRequest(key=b"a"))
 
 
-async def test_only_root_sets_or_clears_an_alarm_and_every_tenant_sees_the_alarm():
+async def test_only_root_can_change_alarms_but_every_tenant_can_list_them():
     cluster = HarnessCluster()
     cluster.harness.grant(cluster.name, "root")
     async with gateway_on(cluster) as root, gateway_on(cluster.tenant("all-keys", b"")) as tenant:
@@ -55,6 +55,6 @@ async def test_only_root_sets_or_clears_an_alarm_and_every_tenant_sees_the_alarm
         assert not await members(tenant)
 
 
-async def test_no_client_sets_the_alarm_corrupt():
+async def test_clients_cannot_activate_the_corrupt_alarm():
     async with gateway_on(HarnessCluster()) as gateway:
         assert await refusal(alarm(gateway, AlarmAction.ACTIVATE, kind=AlarmType.CORRUPT)) is ONLY_NOSPACE

@@ -34,7 +34,7 @@ def start(running: calls.Calls, route=None, *, needs_leader=True):
 
 
 @pytest.mark.parametrize("probe", [for_ever, without_quorum])
-async def test_without_a_cluster_only_the_streams_that_need_a_leader_end(probe):
+async def test_losing_the_cluster_ends_only_streams_that_require_a_leader(probe):
     running = calls.Calls(probe)
     patient = start(running, needs_leader=False)
     assert await start(running) is NO_LEADER
@@ -43,7 +43,7 @@ async def test_without_a_cluster_only_the_streams_that_need_a_leader_end(probe):
 
 
 @pytest.mark.parametrize("error", [None, ApplicationError("permission_denied", "no")])
-async def test_streams_go_on_while_the_cluster_answers_and_share_a_probe_that_ends_with_them(error):
+async def test_streams_share_one_health_probe_and_stay_open_while_the_cluster_responds(error):
     probes: asyncio.Queue[None] = asyncio.Queue()
 
     async def probe(_):
@@ -62,7 +62,7 @@ async def test_streams_go_on_while_the_cluster_answers_and_share_a_probe_that_en
 
 
 @pytest.mark.parametrize("error", [KeyError, asyncio.CancelledError])
-async def test_a_bug_in_a_handler_is_answered_and_logged(caplog, error):
+async def test_a_handler_exception_is_logged_and_returned_as_an_unknown_error(caplog, error):
     async def broken(_):
         raise error
 

@@ -64,7 +64,7 @@ OPERATIONS = st.recursive(
 
 
 @given(transactions(OPERATIONS))
-async def test_any_transaction_is_refused_or_executed(request):
+async def test_arbitrary_transactions_are_rejected_or_executed_without_crashing(request):
     cluster = HarnessCluster()
     cluster.execute(kv.encode_txn([], [kv.Put(b"a", b"1"), kv.Put(b"b", b"1")]))
     cluster.execute(kv.encode_delete(b"a"))
@@ -99,11 +99,11 @@ def nested(success=(), failure=()):
         ([nested([put(b"%d/%d" % (m, n)) for n in range(64)]) for m in range(64)], TOO_MANY_OPERATIONS),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_its_reason(operations, reason):
+def test_an_invalid_transaction_is_rejected_with_the_matching_etcd_error(operations, reason):
     with pytest.raises(Refused) as refused:
         check_transaction(TxnRequest(success=operations))
     assert refused.value is reason
 
 
-def test_branches_that_exclude_each_other_may_write_the_same_key():
+def test_mutually_exclusive_branches_may_write_the_same_key():
     check_transaction(TxnRequest(success=[nested([put(b"a")], [put(b"a")])], failure=[put(b"a")]))

@@ -36,7 +36,7 @@ async def is_served(address: str, ca: CertificateAuthority, files: tuple[Path, P
 
 
 @pytest.mark.parametrize("is_unix", [False, True])
-async def test_a_gateway_follows_a_rotation_of_the_ca_and_outlasts_a_half_written_file(tmp_path, is_unix):
+async def test_a_gateway_survives_ca_rotation_and_a_half_written_certificate_file(tmp_path, is_unix):
     old, new = (CertificateAuthority.create(tmp_path / name, "test") for name in ("old", "new"))
     own, alice = issue(tmp_path, old, "gateway"), issue(tmp_path, old, "alice")
     credentials = GatewayCredentials(*own, [alice[0]], [old.public], http2=True)
@@ -52,7 +52,7 @@ async def test_a_gateway_follows_a_rotation_of_the_ca_and_outlasts_a_half_writte
         assert await is_served(address, new, alice)
 
 
-def test_an_expired_certificate_of_the_gateway_is_named(tmp_path, monkeypatch, caplog):
+def test_an_expired_gateway_certificate_is_reported(tmp_path, monkeypatch, caplog):
     ca = CertificateAuthority.create(tmp_path, "test")
     own = issue(tmp_path, ca, "gateway")
     credentials = GatewayCredentials(*own, [], [ca.public], http2=True)

@@ -20,7 +20,7 @@ from tests.unit.gateways.etcd.certificates import credentials_for, written
 from tests.unit.gateways.etcd.served import framed, http2_client, served
 
 
-async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeypatch):
+async def test_an_externally_reachable_systemd_socket_requires_tls(monkeypatch):
     with socket.socket() as kept:  # unbound, which counts as the wildcard address
         monkeypatch.setattr(listener, "_activated_socket", lambda: kept)
         with pytest.raises(ConfigurationError, match="reachable from other machines"):
@@ -28,7 +28,7 @@ async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeyp
                 pass
 
 
-def test_a_unix_socket_from_systemd_is_named_by_its_path_and_stays_open(tmp_path: Path, monkeypatch):
+def test_reading_the_path_of_a_systemd_unix_socket_does_not_close_it(tmp_path: Path, monkeypatch):
     with socket.socket(socket.AF_UNIX) as kept:
         kept.bind(f"{tmp_path}/s")
         monkeypatch.setattr(listener, "_activated_socket", lambda: socket.socket(fileno=kept.fileno()))
@@ -43,7 +43,7 @@ async def test_a_gateway_says_that_its_port_is_in_use():
             await listener.GatewayListener(address, None).listen(asyncio.Protocol, {})
 
 
-async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_address(tmp_path: Path, monkeypatch):
+async def test_stalled_handshakes_are_evicted_to_make_room_for_other_clients(tmp_path: Path, monkeypatch):
     monkeypatch.setattr(listener, "HANDSHAKES_MAX", 3)
     monkeypatch.setattr(listener, "HANDSHAKE_TIMEOUT_S", 600)
     ca = CertificateAuthority.create(tmp_path, "test")
@@ -67,13 +67,13 @@ async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_ad
             assert await strangers[1].read() == b""
 
 
-async def test_a_client_can_finish_sending_a_body_that_was_refused_unread():
+async def test_a_client_can_finish_uploading_the_body_of_a_rejected_request():
     async with served() as address, http2_client(address) as client, asyncio.timeout(20):
         client.post("/v3/unknown", bytes(2 * STREAM_WINDOW_BYTES), content_type="application/json")
         await client.next(ngh2.StreamClosed)
 
 
-async def test_other_tasks_run_between_the_requests_that_arrive_together():
+async def test_a_burst_of_requests_does_not_starve_other_tasks():
     taken: list[object] = []
     seen: list[int] = []
 

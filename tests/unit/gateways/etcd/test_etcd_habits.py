@@ -28,7 +28,7 @@ from tests.unit.gateways.etcd.served import framed, free_address, http2_client, 
 PUT = "/etcdserverpb.KV/Put"
 
 
-async def test_answers_take_turns_although_libnghttp2_prefers_the_oldest_stream():
+async def test_large_responses_on_concurrent_streams_are_interleaved():
     """libnghttp2 prefers the oldest stream.
 
     Without interleaving, under ngh2 0.3.0 a renewal waits for the whole of a large range, and the lease expires.
@@ -46,14 +46,14 @@ async def test_answers_take_turns_although_libnghttp2_prefers_the_oldest_stream(
     assert received[streams[1]] > 3_000_000
 
 
-async def test_eetcd_0_5_gets_an_empty_message_after_the_status_of_a_campaign():
+async def test_campaign_trailers_include_the_empty_grpc_message_that_eetcd_expects():
     """eetcd 0.5 needs this."""
     async with served() as address, http2_client(address) as client:
         client.post("/v3electionpb.Election/Campaign", framed(m.CampaignRequest(name=b"election")))
         assert (await client.next(ngh2.TrailersReceived)).headers == ((b"grpc-status", b"0"), (b"grpc-message", b""))
 
 
-async def test_the_call_of_etcdctl_3_4_with_a_path_as_authority_is_logged_with_the_way_around(caplog):
+async def test_a_socket_path_as_http2_authority_is_logged_with_a_workaround(caplog):
     """etcdctl 3.4 sends such calls."""
     async with served() as address, http2_client(address) as client:
         client.post(PUT, b"", **{":authority": "/run/etcd.sock"})
@@ -62,7 +62,7 @@ async def test_the_call_of_etcdctl_3_4_with_a_path_as_authority_is_logged_with_t
     assert "bare file name" in caplog.text
 
 
-async def test_a_call_that_its_client_cancels_at_once_is_not_logged(caplog):
+async def test_an_immediately_cancelled_call_is_not_logged(caplog):
     async with served() as address, http2_client(address) as client:
         stream = client.post(PUT, b"", is_last=False)
         first = client.session.data_to_send()
@@ -75,7 +75,7 @@ async def test_a_call_that_its_client_cancels_at_once_is_not_logged(caplog):
 # --- TLS
 
 
-def test_java_11_verifies_a_gateway_without_ed25519_and_also_after_a_renewal(tmp_path):
+def test_gateway_certificates_are_signed_with_ecdsa_for_java_11_compatibility(tmp_path):
     """OpenJDK 11.0.30 cannot verify an Ed25519 signature on a certificate."""
     root = x509.load_pem_x509_certificate(CertificateAuthority.create(tmp_path, "test").gateway_pem)
     later = CertificateAuthority.load(tmp_path).issue_gateway("gateway", ["127.0.0.1"], days=1)[1]
@@ -84,14 +84,14 @@ def test_java_11_verifies_a_gateway_without_ed25519_and_also_after_a_renewal(tmp
         certificate.verify_directly_issued_by(root)
 
 
-def test_the_gateways_of_two_cas_with_one_name_have_different_keys(tmp_path):
+def test_two_cas_with_the_same_name_derive_different_gateway_root_certificates(tmp_path):
     pems = (CertificateAuthority.create(tmp_path / each, "test").gateway_pem for each in "ab")
     one, other = map(x509.load_pem_x509_certificate, pems)
     assert one.public_key() != other.public_key()
     assert one.subject != other.subject
 
 
-def test_a_key_that_signs_at_random_certifies_no_gateway(tmp_path, monkeypatch):
+def test_a_non_deterministic_signing_key_cannot_issue_gateway_certificates(tmp_path, monkeypatch):
     """Otherwise NAME-ca.crt would not verify NAME.crt."""
     ca = CertificateAuthority.create(tmp_path, "test")
     monkeypatch.setattr(PrivateKey, "sign", lambda *_: os.urandom(64))
@@ -99,7 +99,7 @@ def test_a_key_that_signs_at_random_certifies_no_gateway(tmp_path, monkeypatch):
         ca.issue_gateway("gateway", ["127.0.0.1"], days=1)
 
 
-async def test_the_gateway_says_why_a_client_that_trusts_another_ca_left(tmp_path, caplog):
+async def test_the_gateway_logs_a_hint_when_a_client_distrusts_its_ca(tmp_path, caplog):
     ca = CertificateAuthority.create(tmp_path, "test")
     async with served(credentials=credentials_for(tmp_path, ca)) as address:
 
@@ -120,7 +120,7 @@ async def test_the_gateway_says_why_a_client_that_trusts_another_ca_left(tmp_pat
 @pytest.mark.parametrize(
     ("path", "is_lost", "status"), [("/health", False, 200), ("/health", True, 503), ("/", True, 200)]
 )
-async def test_haproxy_2_6_checks_with_options(monkeypatch, path, is_lost, status):
+async def test_haproxy_can_run_health_checks_with_the_options_method(monkeypatch, path, is_lost, status):
     """HAProxy 2.6 checks health this way."""
     cluster, address = HarnessCluster(), free_address()
     if is_lost:
@@ -136,7 +136,7 @@ async def test_haproxy_2_6_checks_with_options(monkeypatch, path, is_lost, statu
 # --- etcd 3.5
 
 
-async def test_etcdctl_3_5_is_told_that_authentication_is_off():
+async def test_auth_status_reports_that_authentication_is_disabled():
     """etcdctl 3.5 makes this call."""
     async with served() as address, grpc.aio.insecure_channel(address) as channel:
         answer = m.AuthStatusResponse.FromString(await channel.unary_unary("/etcdserverpb.Auth/AuthStatus")(b""))
@@ -146,7 +146,7 @@ async def test_etcdctl_3_5_is_told_that_authentication_is_off():
     assert not answer.enabled
 
 
-async def test_a_request_in_gzip_is_served():
+async def test_a_gzip_compressed_request_is_served():
     async with served() as address, grpc.aio.insecure_channel(address, compression=grpc.Compression.Gzip) as channel:
         await channel.unary_unary(PUT)(m.PutRequest(key=b"a", value=bytes(100_000)).SerializeToString())
         found = await channel.unary_unary("/etcdserverpb.KV/Range")(m.RangeRequest(key=b"a").SerializeToString())
@@ -157,7 +157,7 @@ async def test_a_request_in_gzip_is_served():
     ("size", "end", "encoding", "status"),
     [(50_000_000, None, "gzip", 8), (1_600_000, None, "gzip", 3), (10, -1, "gzip", 13), (10, None, "snappy", 12)],
 )
-async def test_no_more_is_unpacked_than_a_request_may_have(size, end, encoding, status):
+async def test_oversized_or_invalid_compressed_requests_are_rejected_with_bounded_memory(size, end, encoding, status):
     packed = gzip.compress(bytes(size))[:end]
     async with served() as address, http2_client(address) as client:
         tracemalloc.start()
@@ -169,7 +169,7 @@ async def test_no_more_is_unpacked_than_a_request_may_have(size, end, encoding, 
             tracemalloc.stop()
 
 
-async def test_a_watch_of_the_health_follows_the_cluster(monkeypatch):
+async def test_a_grpc_health_watch_tracks_cluster_availability(monkeypatch):
     monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.05)
     cluster, address = HarnessCluster(), free_address()
     async with gateway_on(cluster) as gateway, serving(gateway, address), grpc.aio.insecure_channel(address) as channel:
@@ -186,7 +186,7 @@ async def test_a_watch_of_the_health_follows_the_cluster(monkeypatch):
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-async def test_json_takes_base64_with_line_breaks_as_ruby_and_perl_write_it(line_end):
+async def test_the_json_api_accepts_base64_with_line_breaks(line_end):
     """Ruby and Perl write base64 this way."""
     key, value = (base64.encodebytes(each).decode().replace("\n", line_end) for each in (b"a", bytes(100)))
     async with served() as address, aiohttp.ClientSession(f"http://{address}") as http:

@@ -13,7 +13,7 @@ from tests.unit.gateways.etcd.served import framed, http2_client, served
 STATUS = "/etcdserverpb.Maintenance/Status"
 
 
-async def test_a_call_without_the_header_te_is_answered():
+async def test_a_call_without_the_te_header_is_answered():
     """RabbitMQ's client sends no `te: trailers`."""
     async with served() as address, http2_client(address) as client:
         client.post(STATUS, framed(m.Empty()), content_type="application/grpc+proto")
@@ -85,7 +85,7 @@ async def test_a_handler_waits_until_its_client_reads():
         assert len(sent) == 100
 
 
-async def test_a_client_waits_for_a_handler_that_does_not_read_and_other_calls_go_on():
+async def test_flow_control_blocks_an_unread_stream_without_affecting_other_calls():
     async def deaf(requests, send):
         await asyncio.Future()
 

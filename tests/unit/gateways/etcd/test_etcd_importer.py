@@ -80,27 +80,27 @@ def refusal(status: int, code: int, message: str) -> web.Response:
     return web.json_response({"error": message, "message": message, "code": code}, status=status)
 
 
-def test_many_long_values_of_one_revision_arrive_with_their_revisions_and_versions():
+def test_a_large_import_preserves_values_revisions_and_versions():
     move = Move(entries(1100, b"v" * 500))
     assert move.run() == (REVISION, 1100, 0, 0)
     assert move.stored() == move.entries
     assert kv.decode_put(move.store.call(kv.encode_put(b"next", b""))) == REVISION + 1
 
 
-def test_an_empty_etcd_gives_its_revision():
+def test_importing_an_empty_etcd_preserves_its_revision():
     move = Move({})
     move.run()
     assert kv.decode_status(move.store.query(kv.encode_status())).revision == REVISION
 
 
-def test_large_values_go_in_operations_that_fit_in_a_request():
+def test_large_values_are_imported_in_operations_that_fit_the_request_limit():
     move = Move(entries(3, b"v" * kv.VALUE_BYTES_MAX))
     move.run()
     assert move.stored() == move.entries
     assert move.largest_operation < kv.VALUE_BYTES_MAX + 1000
 
 
-def test_a_page_that_is_too_large_is_read_again_in_parts(monkeypatch):
+def test_an_oversized_page_is_refetched_in_smaller_pages(monkeypatch):
     monkeypatch.setattr(importer, "RESPONSE_BYTES_MAX", 20_000)
     move = Move(entries(20, b"v" * 10_000) | entries(7))
     asked_from = []
@@ -111,7 +111,7 @@ def test_a_page_that_is_too_large_is_read_again_in_parts(monkeypatch):
 
 
 @pytest.mark.parametrize(("lease", "ttl"), [(kv.LEASE_MAX, 60), (-5, 70), (9, 2)], ids=["held", "no keys", "ended"])
-def test_a_lease_gets_its_granted_ttl_or_the_shortest(lease: int, ttl: int):
+def test_imported_leases_keep_their_ttl_and_expired_leases_get_the_minimum(lease: int, ttl: int):
     held = {b"a": kv.Entry(b"", 3, 3, 1, lease=kv.LEASE_MAX), b"b": kv.Entry(b"", 4, 4, 1, lease=9)}
     move = Move(held, {kv.LEASE_MAX: 60, -5: 70})
     move.run()
@@ -119,7 +119,7 @@ def test_a_lease_gets_its_granted_ttl_or_the_shortest(lease: int, ttl: int):
     assert kv.decode_lease_status(move.store.call(kv.encode_lease_status(lease))).ttl == ttl
 
 
-def test_a_lease_belongs_to_the_holder_and_not_to_the_name_that_imports():
+def test_an_imported_lease_belongs_to_the_given_holder_not_the_importer():
     move = Move({}, {7: 60})
     move.run()
     move.store.grant("gateway", "any")
@@ -134,7 +134,7 @@ def test_writes_to_etcd_during_the_import_are_reported():
     assert move.run().later_revisions == 7
 
 
-def test_after_a_compaction_of_etcd_the_store_refuses_clients_until_another_import_has_begun_anew():
+def test_an_import_interrupted_by_compaction_blocks_the_store_until_it_is_rerun():
     move = Move(entries(10))
     move.interfere = lambda _, asked: refusal(400, 11, "compacted") if asked.get("limit", 0) > 2 else None
     with pytest.raises(BftError, match=r"etcd has compacted .* run the import again"):
@@ -147,12 +147,12 @@ def test_after_a_compaction_of_etcd_the_store_refuses_clients_until_another_impo
 
 
 @pytest.mark.parametrize(("key", "value"), [(kv.KEY_BYTES_MAX + 1, 0), (5, kv.VALUE_BYTES_MAX + 1)])
-def test_a_key_that_the_store_cannot_take_is_named(key: int, value: int):
+def test_the_import_error_identifies_an_oversized_key_or_value(key: int, value: int):
     with pytest.raises(BftError, match=r"key 'kkkkk.* exceeds the store's limit .* delete it in etcd"):
         Move({b"k" * key: kv.Entry(b"v" * value, 2, 2, 1)}).run()
 
 
-def test_a_store_that_was_written_stays_as_it_is():
+def test_importing_into_a_used_store_fails_and_leaves_it_unchanged():
     move = Move(entries(3))
     move.store.call(kv.encode_put(b"mine", b""))
     with pytest.raises(ApplicationError, match="create a new cluster"):
@@ -160,14 +160,14 @@ def test_a_store_that_was_written_stays_as_it_is():
     assert list(move.stored()) == [b"mine"]
 
 
-def test_a_name_without_the_role_root_is_told_how_to_get_the_role():
+def test_importing_without_the_root_role_explains_how_to_obtain_it():
     move = Move(entries(3))
     move.store.grant("admin", "other")
     with pytest.raises(ApplicationError, match="`bft policy apply`"):
         move.run()
 
 
-def test_a_token_that_expires_is_replaced():
+def test_an_expired_auth_token_is_refreshed():
     move, tokens = Move(entries(3)), ["first", "second"]
 
     def authenticate(request: web.BaseRequest, asked: dict[str, Any]) -> web.Response | None:
@@ -190,7 +190,7 @@ def test_a_token_that_expires_is_replaced():
         (400, "CommonName of client", "without a common name", ExitCode.CONFIGURATION),
     ],
 )
-def test_a_refusal_of_etcd_comes_with_advice_and_leaves_the_store_open(status: int, body: str, advice: str, code: int):
+def test_an_etcd_error_produces_advice_and_leaves_the_store_usable(status: int, body: str, advice: str, code: int):
     move = Move({})
     move.interfere = lambda *_: web.Response(status=status, text=body)
     with pytest.raises(BftError, match=advice) as raised:

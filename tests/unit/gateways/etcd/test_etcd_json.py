@@ -33,7 +33,7 @@ async def post(http, path, body, **headers):
         return answer.status, json.loads(text) if answer.headers["Content-Type"] == "application/json" else text
 
 
-async def test_what_was_written_over_grpc_is_read_as_json(address, http):
+async def test_a_value_written_over_grpc_can_be_read_as_json(address, http):
     value = bytes(range(250)) * 4000  # many frames
     async with grpc.aio.insecure_channel(address, options=[("grpc.max_receive_message_length", -1)]) as channel:
         await channel.unary_unary("/etcdserverpb.KV/Put")(PutRequest(key=b"a", value=value).SerializeToString())
@@ -56,17 +56,17 @@ async def test_what_was_written_over_grpc_is_read_as_json(address, http):
         ["YQ=="],
     ],
 )
-async def test_a_field_that_makes_no_sense_is_refused(http, body):
+async def test_an_invalid_field_value_is_rejected(http, body):
     status, answer = await post(http, "/v3/kv/range", body)
     assert (status, answer["code"]) == (400, 3)
 
 
-async def test_nesting_without_end_is_refused(http):
+async def test_excessively_deep_nesting_is_rejected(http):
     async with http.post("/v3/kv/txn", data='{"success":[{"request_txn":' * 20_000) as answer:
         assert answer.status == 400
 
 
-async def test_a_field_that_nobody_knows_is_ignored(http):
+async def test_an_unknown_field_is_ignored(http):
     status, _ = await post(http, "/v3/kv/put", {"key": "YQ==", "colour": "red"})
     assert status == 200
 
@@ -77,7 +77,7 @@ async def test_a_web_page_cannot_use_the_store(http, header):
     assert status == 403
 
 
-async def test_a_watch_is_a_line_for_each_frame(http):
+async def test_a_watch_streams_one_json_line_per_response(http):
     watch = {"create_request": {"key": "YQ=="}}
     async with http.post("/v3/watch", data=json.dumps(watch)) as lines:
         assert json.loads(await lines.content.readline())["result"]["created"]
@@ -86,12 +86,12 @@ async def test_a_watch_is_a_line_for_each_frame(http):
     assert event["kv"]["value"] == "MQ=="
 
 
-async def test_the_paths_of_older_clients_are_served(http):
+async def test_legacy_url_paths_are_still_served(http):
     assert (await post(http, "/v3beta/kv/range", {"key": "YQ=="}))[0] == 200
     assert (await post(http, "/v3/kv/lease/leases", {}))[0] == 200
 
 
-async def test_a_stream_takes_several_requests_in_one_body(http):
+async def test_a_stream_accepts_several_requests_in_one_body(http):
     async with http.post("/v3/lease/keepalive", data='{"ID": 1}\n {"ID": 2}') as lines:
         assert {json.loads(line)["result"]["ID"] async for line in lines.content} == {"1", "2"}
 
@@ -136,12 +136,12 @@ async def test_a_stream_is_cancelled_when_its_client_goes_away():
 
 
 @pytest.mark.parametrize("value", ["1e400", '"\\ud800"'])
-async def test_an_enum_value_that_protobuf_cannot_even_look_up_is_a_bad_request(http, value):
+async def test_an_unrepresentable_enum_value_returns_bad_request(http, value):
     async with http.post("/v3/kv/range", data=f'{{"key": "YQ==", "sort_order": {value}}}') as answer:
         assert answer.status == 400
 
 
 @pytest.mark.parametrize(("size", "status"), [(30_000, 200), (40_000, 431)])
-async def test_the_headers_of_a_request_are_limited_together(http, size, status):
+async def test_the_total_size_of_request_headers_is_limited(http, size, status):
     async with http.get("/version", headers=dict.fromkeys("ab", "x" * size)) as answer:
         assert answer.status == status

@@ -70,7 +70,7 @@ async def test_a_read_shows_what_another_gateway_wrote():
             assert found.header.revision == found.kvs[0].mod_revision == written.header.revision
 
 
-async def test_transactions_of_two_gateways_lose_no_update():
+async def test_concurrent_transactions_through_two_gateways_lose_no_updates():
     cluster = HarnessCluster()
 
     async def count(gateway, times):
@@ -88,7 +88,7 @@ async def test_transactions_of_two_gateways_lose_no_update():
         assert (await KVService(other).range(RangeRequest(key=b"n"))).kvs[0].value == b"60"
 
 
-async def test_a_condition_on_a_range_sees_a_key_that_comes_at_the_same_time():
+async def test_a_range_comparison_sees_a_concurrently_inserted_key():
     """Each transaction puts its key only if the range is empty, so only one can succeed."""
     cluster = HarnessCluster()
     none = Compare(key=b"lock/", range_end=b"lock0", target=CompareTarget.CREATE, create_revision=0)
@@ -98,7 +98,7 @@ async def test_a_condition_on_a_range_sees_a_key_that_comes_at_the_same_time():
         assert sorted(answer.succeeded for answer in answers) == [False, True]
 
 
-async def test_a_plain_put_is_a_plain_put_of_the_store_and_no_read_is_ordered():
+async def test_a_put_is_forwarded_directly_and_reads_bypass_ordering():
     cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         await KVService(gateway).put(PutRequest(key=b"a", value=b"1"))
@@ -107,7 +107,7 @@ async def test_a_plain_put_is_a_plain_put_of_the_store_and_no_read_is_ordered():
     assert cluster.operations == [kv.encode_put(b"a", b"1")]
 
 
-async def test_the_largest_transaction_may_ask_for_all_previous_entries():
+async def test_a_maximum_size_transaction_can_return_all_previous_values():
     cluster = HarnessCluster()
     keys = fill(cluster, 128, b"old")
     compares = [Compare(key=key, target=CompareTarget.VERSION, version=1) for key in keys]
@@ -117,7 +117,7 @@ async def test_the_largest_transaction_may_ask_for_all_previous_entries():
     assert [part.response_put.prev_kv.key for part in answer.responses] == keys
 
 
-async def test_transactions_that_contend_are_one_operation_each():
+async def test_contending_transactions_need_only_one_operation_each():
     """This is how clients acquire a lock: put a key, then read the oldest key."""
     cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
@@ -135,7 +135,7 @@ async def test_transactions_that_contend_are_one_operation_each():
         assert seen == [[[], [], [b"lock/0"]]] + [[[b"lock/0"], [], [b"lock/0"]]] * 8
 
 
-async def test_what_expires_with_a_write_was_not_there_for_it():
+async def test_a_put_does_not_return_an_expired_key_as_its_previous_value():
     cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         cluster.harness.call(kv.encode_put(b"a", b"old", ttl=1))
@@ -144,7 +144,7 @@ async def test_what_expires_with_a_write_was_not_there_for_it():
         assert not answer.HasField("prev_kv")
 
 
-async def test_the_hash_of_an_empty_store_is_not_zero_and_changes_with_a_write():
+async def test_the_store_hash_is_nonzero_when_empty_and_changes_after_a_write():
     cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         empty = (await MaintenanceService(gateway).hash(Empty())).hash
@@ -167,7 +167,7 @@ async def test_old_revisions_can_be_read_until_they_are_compacted():
         assert (await service.range(RangeRequest(key=b"a", revision=second))).kvs[0].value == b"2"
 
 
-async def test_more_than_one_operation_can_remove_is_removed_by_several():
+async def test_a_range_too_large_for_one_delete_operation_is_fully_deleted():
     cluster = HarnessCluster()
     for ten in range(10):
         cluster.harness.call(
@@ -182,7 +182,7 @@ async def test_more_than_one_operation_can_remove_is_removed_by_several():
 
 
 @pytest.mark.parametrize(("count", "value"), [(1100, b"old"), (3, LARGE)], ids=["many", "large"])
-async def test_a_range_of_several_pages_shows_one_moment(count, value):
+async def test_a_multi_page_range_returns_a_consistent_snapshot(count, value):
     cluster = BusyCluster()
     keys = fill(cluster, count, value)
     revision = cluster.status().revision
@@ -194,7 +194,7 @@ async def test_a_range_of_several_pages_shows_one_moment(count, value):
     assert (found.count, found.more, found.header.revision) == (count, False, revision)
 
 
-async def test_a_range_of_the_present_goes_on_if_a_compaction_comes_between_its_pages():
+async def test_a_range_at_the_current_revision_survives_a_compaction_between_pages():
     cluster = BusyCluster()
     keys = fill(cluster, 4, LARGE)
     revision = cluster.status().revision
@@ -205,7 +205,7 @@ async def test_a_range_of_the_present_goes_on_if_a_compaction_comes_between_its_
     assert [(pair.key, pair.value) for pair in found.kvs] == [(key, LARGE) for key in keys]
 
 
-async def test_limits_orders_and_filters_reach_beyond_the_first_page():
+async def test_limits_sorting_and_filters_apply_across_all_pages():
     cluster = HarnessCluster()
     keys = fill(cluster, 1100)
     last = cluster.put(keys[1050])
@@ -222,7 +222,7 @@ async def test_limits_orders_and_filters_reach_beyond_the_first_page():
             assert ([pair.key for pair in found.kvs], found.more, found.count) == (wanted, more, 1100), options
 
 
-async def test_ranges_that_exceed_a_result_show_their_places_in_the_transaction():
+async def test_oversized_ranges_in_a_transaction_reflect_exactly_the_preceding_writes():
     cluster = BusyCluster()
     keys = fill(cluster, 4, LARGE)
     cluster.meanwhile = [kv.encode_put(keys[-1], b"later")]
@@ -238,7 +238,7 @@ async def test_ranges_that_exceed_a_result_show_their_places_in_the_transaction(
     assert [pair.value for pair in after.response_range.kvs] == [b"new"]
 
 
-async def test_a_transaction_that_has_written_is_not_called_refused_if_the_rest_of_its_range_is_compacted():
+async def test_a_committed_transaction_is_reported_as_executed_if_its_results_are_compacted():
     cluster = BusyCluster(history_bytes=1)
     fill(cluster, 3, LARGE)
     cluster.meanwhile = [kv.encode_status()]  # a batch, which removes the history
@@ -250,7 +250,7 @@ async def test_a_transaction_that_has_written_is_not_called_refused_if_the_rest_
 # --- a gateway with rights on one prefix ------------------------------------------------------------------------------
 
 
-async def test_a_gateway_with_rights_on_one_prefix_works_there():
+async def test_a_restricted_gateway_can_read_and_write_within_its_prefix():
     async with gateway_on(HarnessCluster().tenant("north", b"k/")) as gateway:
         service = KVService(gateway)
         await service.put(PutRequest(key=b"k/a", value=b"1"))
@@ -274,7 +274,7 @@ async def test_a_gateway_with_rights_on_one_prefix_works_there():
         ("txn", TxnRequest(success=[put(b"k/a")], failure=[put(b"other")])),
     ],
 )
-async def test_a_gateway_with_rights_on_one_prefix_is_denied_elsewhere(method, asked):
+async def test_a_restricted_gateway_is_denied_access_outside_its_prefix(method, asked):
     cluster = HarnessCluster()
     revision = cluster.put(b"other")
     async with gateway_on(cluster.tenant("north", b"k/")) as gateway:

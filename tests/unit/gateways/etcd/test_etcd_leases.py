@@ -20,7 +20,7 @@ def lease_with_keys(cluster, count):
     return keys
 
 
-async def test_keep_alives_of_one_stream_are_in_flight_together_and_are_answered_in_order():
+async def test_keep_alives_on_one_stream_are_pipelined_and_answered_in_order():
     cluster, stream = HarnessCluster(), Stream()
     for lease in range(1, 20):
         cluster.execute(kv.encode_lease_grant(lease, 100 + lease))
@@ -35,7 +35,7 @@ async def test_keep_alives_of_one_stream_are_in_flight_together_and_are_answered
     assert answers == [*((lease, 100 + lease) for lease in range(1, 20)), (404, 0)]
 
 
-async def test_a_client_that_reads_no_answers_has_a_bounded_number_of_keep_alives_in_flight(monkeypatch):
+async def test_keep_alives_in_flight_are_bounded_when_the_client_stops_reading(monkeypatch):
     monkeypatch.setattr(leases, "_RENEWALS_MAX", 5)
     cluster, stream = HarnessCluster(), Stream()
     stream.is_reading.clear()
@@ -47,7 +47,7 @@ async def test_a_client_that_reads_no_answers_has_a_bounded_number_of_keep_alive
 
 
 @pytest.mark.parametrize("count", [500, 1000], ids=["the replicas remove the rest", "the gateway asks again"])
-async def test_all_keys_of_a_revoked_lease_are_gone_when_the_call_returns(count):
+async def test_revoking_a_lease_deletes_all_its_keys_before_returning(count):
     cluster = HarnessCluster()
     lease_with_keys(cluster, count)
     before = cluster.status().revision
@@ -57,14 +57,14 @@ async def test_all_keys_of_a_revoked_lease_are_gone_when_the_call_returns(count)
     assert answer.header.revision == cluster.status().revision > before + 1
 
 
-async def test_the_keys_of_a_lease_are_listed_beyond_one_page():
+async def test_the_keys_of_a_lease_are_listed_across_multiple_pages():
     cluster = HarnessCluster()
     keys = lease_with_keys(cluster, 300)
     async with gateway_on(cluster) as gateway:
         assert (await LeaseService(gateway).time_to_live(LeaseTimeToLiveRequest(ID=1, keys=True))).keys == keys
 
 
-async def test_the_leases_are_listed_in_the_order_of_their_ends_also_beyond_one_page():
+async def test_leases_are_listed_in_expiry_order_across_multiple_pages():
     cluster, granted = HarnessCluster(), [*range(-600, 0), *range(600, 0, -1)]
     for ttl, lease in enumerate(granted, 600):
         cluster.execute(kv.encode_lease_grant(lease, ttl))
@@ -72,7 +72,7 @@ async def test_the_leases_are_listed_in_the_order_of_their_ends_also_beyond_one_
         assert [lease.ID for lease in (await LeaseService(gateway).leases(Empty())).leases] == granted
 
 
-async def test_only_the_tenant_that_granted_a_lease_revokes_the_lease():
+async def test_only_the_tenant_that_created_a_lease_can_revoke_it():
     cluster = HarnessCluster()
     north, south = cluster.tenant("north", b"n/"), cluster.tenant("south", b"s/")
     async with gateway_on(north) as own, gateway_on(south) as other:

@@ -96,7 +96,7 @@ async def first_line(reader: asyncio.StreamReader) -> bytes:
 # --- counts
 
 
-async def test_a_client_with_all_its_connections_keeps_no_other_client_out(tmp_path, monkeypatch, caplog):
+async def test_a_client_at_its_connection_limit_does_not_block_other_clients(tmp_path, monkeypatch, caplog):
     monkeypatch.setitem(multiplexer.LIMITS, Limited.CONNECTION, 2)
     ca = CertificateAuthority.create(tmp_path, "test")
     alice, bob = (ca.issue_gateway(name, [], days=1) for name in ("alice", "bob"))
@@ -126,7 +126,7 @@ async def test_a_call_beyond_the_limit_is_refused_until_another_ends(monkeypatch
         assert (b"grpc-status", b"0") in (await client.next(ngh2.TrailersReceived)).headers
 
 
-async def test_waiting_locks_leave_room_for_the_unlock(monkeypatch):
+async def test_calls_waiting_for_locks_do_not_block_unary_calls(monkeypatch):
     monkeypatch.setitem(multiplexer.LIMITS, Limited.STREAM, 2)
     async with served(WAITING) as address, http2_client(address) as client:
         for _ in range(3):
@@ -136,7 +136,7 @@ async def test_waiting_locks_leave_room_for_the_unlock(monkeypatch):
         assert (b"grpc-status", b"0") in (await client.next(ngh2.TrailersReceived)).headers
 
 
-async def test_a_watch_beyond_the_limit_is_refused_alone_until_another_is_cancelled(monkeypatch):
+async def test_a_watch_over_the_limit_is_rejected_until_another_is_cancelled(monkeypatch):
     monkeypatch.setitem(multiplexer.LIMITS, Limited.WATCH, 2)
     create = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"a"))
     cancel = m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=1))
@@ -153,7 +153,7 @@ async def test_a_watch_beyond_the_limit_is_refused_alone_until_another_is_cancel
 # --- bytes
 
 
-async def test_unread_answers_keep_further_large_answers_out_but_no_small_one(monkeypatch, accounts):
+async def test_unread_responses_block_further_large_responses_but_not_small_ones(monkeypatch, accounts):
     monkeypatch.setattr(limits, "BYTES_MAX", 10_000_000)
     async with served(LARGE) as address, http2_client(address) as deaf, grpc.aio.insecure_channel(address) as channel:
         for _ in range(10):
@@ -165,21 +165,21 @@ async def test_unread_answers_keep_further_large_answers_out_but_no_small_one(mo
         await channel.unary_unary(STATUS)(b"")
 
 
-async def test_unread_answers_in_json_count_too(monkeypatch):
+async def test_unread_json_responses_count_toward_the_memory_limit(monkeypatch):
     monkeypatch.setattr(limits, "BYTES_MAX", 1_000_000)
     async with served(LARGE) as address, connecting(address) as connect:
         assert b"200" in await first_line(await connect(http("/v3/large")))
         assert b"503" in await first_line(await connect(http("/v3/large")))
 
 
-async def test_one_answer_may_be_larger_than_the_limit(monkeypatch):
+async def test_a_single_response_may_exceed_the_memory_limit(monkeypatch):
     monkeypatch.setattr(limits, "BYTES_MAX", 1000)
     options = [("grpc.max_receive_message_length", -1)]
     async with served(LARGE) as address, grpc.aio.insecure_channel(address, options) as channel:
         assert len(await channel.unary_unary("/test.Test/Large")(b"")) > 8_000_000
 
 
-async def test_the_pages_of_ranges_count_before_there_is_an_answer(monkeypatch):
+async def test_partially_fetched_ranges_count_toward_the_memory_limit(monkeypatch):
     monkeypatch.setattr(limits, "BYTES_MAX", 2_000_000)
     cluster, address, asked = HarnessCluster(), free_address(), []
     for number in range(12):
@@ -204,7 +204,7 @@ async def test_the_pages_of_ranges_count_before_there_is_an_answer(monkeypatch):
     assert len(asked) < 4 * alone + 10
 
 
-async def test_requests_that_never_end_are_bounded(monkeypatch, accounts):
+async def test_unfinished_requests_use_bounded_memory(monkeypatch, accounts):
     monkeypatch.setattr(limits, "BYTES_MAX", 1_000_000)
     async with served() as address, http2_client(address) as client:
         for _ in range(30):
@@ -214,7 +214,7 @@ async def test_requests_that_never_end_are_bounded(monkeypatch, accounts):
         assert 500_000 < accounts[0].bytes < 1_700_000
 
 
-async def test_a_client_that_has_left_holds_nothing(accounts):
+async def test_disconnecting_releases_all_resources_held_by_a_client(accounts):
     async with served(LARGE, WAITING) as address:
         async with http2_client(address) as client, connecting(address) as connect:
             client.post("/test.Test/Large", NOTHING)
@@ -228,7 +228,7 @@ async def test_a_client_that_has_left_holds_nothing(accounts):
         assert accounts[0].bytes == 0
 
 
-async def test_a_long_stream_holds_only_what_is_under_way(accounts):
+async def test_a_long_lived_stream_releases_memory_for_delivered_events(accounts):
     cluster, address = HarnessCluster(), free_address()
     since = cluster.put(b"a", bytes(100_000))
     async with gateway_on(cluster) as gateway, serving(gateway, address), grpc.aio.insecure_channel(address) as channel:
@@ -243,7 +243,7 @@ async def test_a_long_stream_holds_only_what_is_under_way(accounts):
         stream.cancel()
 
 
-async def test_a_small_put_passes_beside_one_answer_that_is_larger_than_the_limit(monkeypatch):
+async def test_a_small_put_succeeds_while_an_oversized_response_is_unread(monkeypatch):
     monkeypatch.setattr(limits, "BYTES_MAX", 1_000_000)
     async with served(LARGE) as address, http2_client(address) as client:
         client.post("/test.Test/Large", NOTHING)
@@ -253,7 +253,7 @@ async def test_a_small_put_passes_beside_one_answer_that_is_larger_than_the_limi
 
 
 @pytest.mark.parametrize("is_past", [False, True])
-async def test_many_streams_that_read_get_large_events_in_turns_and_none_is_cut(monkeypatch, is_past):
+async def test_large_events_reach_all_reading_streams_despite_the_memory_limit(monkeypatch, is_past):
     monkeypatch.setattr(limits, "BYTES_MAX", 12_000_000)
     cluster, address = HarnessCluster(), free_address()
     create = m.WatchCreateRequest(key=b"a", start_revision=cluster.put(b"a", bytes(1_000_000)) + (not is_past))
@@ -267,7 +267,7 @@ async def test_many_streams_that_read_get_large_events_in_turns_and_none_is_cut(
             stream.cancel()
 
 
-async def test_progress_requests_and_compacted_watches_leave_nothing_behind(accounts):
+async def test_progress_requests_and_compacted_watches_do_not_leak_resources(accounts):
     cluster, address = HarnessCluster(), free_address()
     cluster.is_silent = True
     cluster.execute(kv.encode_compact([cluster.put(b"a") for _ in range(3)][-1]))
@@ -283,7 +283,7 @@ async def test_progress_requests_and_compacted_watches_leave_nothing_behind(acco
         stream.cancel()
 
 
-async def test_a_refusal_in_json_arrives_although_the_client_holds_too_much(monkeypatch):
+async def test_a_client_over_its_memory_limit_still_receives_the_json_error(monkeypatch):
     monkeypatch.setattr(limits, "BYTES_MAX", 8_100_000)
     async with served(LARGE) as address, http2_client(address) as deaf:
         for _ in range(2):
@@ -293,7 +293,7 @@ async def test_a_refusal_in_json_arrives_although_the_client_holds_too_much(monk
             assert (response.status, "unread responses" in await response.text()) == (503, True)
 
 
-async def test_answers_to_pings_that_were_never_sent_change_nothing():
+async def test_an_unsolicited_ping_acknowledgement_is_ignored():
     async with served() as address, http2_client(address) as client:
         await client.settle()
         client.writer.write(b"\0\0\x08\x06\x01" + bytes(12))  # PING with ACK
@@ -301,14 +301,14 @@ async def test_answers_to_pings_that_were_never_sent_change_nothing():
         assert client.session.can_send_request
 
 
-async def test_the_headers_of_open_calls_count(accounts):
+async def test_headers_of_open_calls_count_toward_the_memory_limit(accounts):
     async with served() as address, http2_client(address) as client:
         client.post(STATUS, b"", is_last=False, padding="x" * 10_000)
         await client.settle()
         assert accounts[0].bytes > 10_000
 
 
-def test_with_tls_and_uvloop_an_unread_answer_in_json_counts(tmp_path, accounts):
+def test_unread_json_responses_are_accounted_for_under_tls_and_uvloop(tmp_path, accounts):
     """uvloop 0.23 accepts a single write of any size without applying backpressure."""
     ca = CertificateAuthority.create(tmp_path, "test")
     alice = ca.issue_gateway("alice", [], days=1)
@@ -347,7 +347,7 @@ async def test_an_idle_connection_is_closed(sent):
 
 
 @pytest.mark.usefixtures("impatient")
-async def test_a_connection_with_a_waiting_call_stays_and_then_gets_a_goaway():
+async def test_a_connection_gets_an_idle_goaway_only_after_its_last_call_ends():
     async with served(WAITING) as address, http2_client(address) as client, asyncio.timeout(20):
         stream = client.post("/test.Test/Wait", NOTHING)
         await client.settle()
@@ -359,7 +359,7 @@ async def test_a_connection_with_a_waiting_call_stays_and_then_gets_a_goaway():
 
 
 @pytest.mark.usefixtures("impatient")
-async def test_an_answer_that_is_not_read_is_given_up(accounts):
+async def test_an_unread_response_is_discarded_after_the_idle_timeout(accounts):
     async with (
         served(LARGE) as address,
         connecting(address) as connect,
@@ -372,7 +372,7 @@ async def test_an_answer_that_is_not_read_is_given_up(accounts):
         await until(lambda: not accounts[0].bytes)
 
 
-def test_the_log_takes_few_lines_of_one_kind_in_a_minute(monkeypatch):
+def test_repeated_log_messages_are_rate_limited_per_minute(monkeypatch):
     rationed, now = process._Rationed(), 0.0
     monkeypatch.setattr(process, "monotonic", lambda: now)
 

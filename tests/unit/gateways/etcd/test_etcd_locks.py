@@ -77,7 +77,7 @@ async def queue(cluster):
 # --- Lock -------------------------------------------------------------------------------------------------------------
 
 
-async def test_the_callers_of_two_gateways_get_the_lock_one_at_a_time_in_the_order_of_arrival(cluster, locks):
+async def test_a_lock_is_granted_in_arrival_order_across_two_gateways(cluster, locks):
     async with locks_on(cluster) as other:
         calls = [await begin(lock((locks, other)[lease % 2], lease)) for lease in (3, 5, 2, 1, 4)]
         while calls:
@@ -86,7 +86,7 @@ async def test_the_callers_of_two_gateways_get_the_lock_one_at_a_time_in_the_ord
             await turns()
 
 
-async def test_a_cancelled_waiter_leaves_the_queue_and_the_next_goes_on_waiting_for_the_holder(cluster, locks):
+async def test_cancelling_a_waiter_does_not_grant_the_lock_to_the_next_waiter(cluster, locks):
     holder, cancelled, last = [await begin(lock(locks, lease)) for lease in (1, 2, 3)]
     cancelled.cancel()
     assert await queue(cluster) == [b"x/1", b"x/3"]
@@ -95,7 +95,7 @@ async def test_a_cancelled_waiter_leaves_the_queue_and_the_next_goes_on_waiting_
     await last
 
 
-async def test_a_caller_that_is_cancelled_before_its_key_is_written_leaves_the_queue(cluster, locks):
+async def test_cancelling_a_lock_call_while_its_write_is_pending_leaves_no_key(cluster, locks):
     cluster.latency = lambda: 10
     call = asyncio.create_task(lock(locks, 1))
     await turns(3)
@@ -104,7 +104,7 @@ async def test_a_caller_that_is_cancelled_before_its_key_is_written_leaves_the_q
     assert cluster.status().revision == 3
 
 
-async def test_a_waiter_that_asks_again_keeps_its_place_and_leaves_when_that_call_is_cancelled(cluster, locks):
+async def test_a_retried_lock_call_keeps_its_queue_position_until_cancelled(cluster, locks):
     await lock(locks, 1)
     cluster.put(b"x/2", lease=2)  # written by a gateway that has since stopped
     again = await begin(lock(locks, 2))
@@ -113,7 +113,7 @@ async def test_a_waiter_that_asks_again_keeps_its_place_and_leaves_when_that_cal
     assert await queue(cluster) == [b"x/1"]
 
 
-async def test_a_cancelled_call_does_not_take_the_lock_from_its_retry_at_another_gateway(cluster, locks):
+async def test_a_cancelled_call_does_not_release_the_lock_acquired_by_its_retry(cluster, locks):
     slow = cluster.client("slow")
     async with locks_on(slow) as lost:
         holder, cancelled = await lock(locks, 1), await begin(lock(lost, 2))
@@ -125,7 +125,7 @@ async def test_a_cancelled_call_does_not_take_the_lock_from_its_retry_at_another
         assert await queue(cluster) == [b"x/2"]
 
 
-async def test_a_holder_keeps_the_lock_if_it_asks_again_and_gives_that_call_up(cluster, locks):
+async def test_a_holder_keeps_the_lock_after_cancelling_a_repeated_lock_call(cluster, locks):
     await lock(locks, 1)
     again = asyncio.create_task(lock(locks, 1))
     await turns(1)
@@ -133,21 +133,21 @@ async def test_a_holder_keeps_the_lock_if_it_asks_again_and_gives_that_call_up(c
     assert await queue(cluster) == [b"x/1"]
 
 
-async def test_the_lock_goes_to_the_next_when_the_holders_lease_expires(cluster, locks):
+async def test_lease_expiry_passes_the_lock_from_the_holder_to_the_next_waiter(cluster, locks):
     await lock(locks, 1)
     waiter = await begin(lock(locks, 2))
     cluster.wait(150)
     assert (await waiter).key == b"x/2"
 
 
-async def test_a_waiter_whose_lease_is_over_does_not_get_the_lock(cluster, locks):
+async def test_a_waiter_with_an_expired_lease_does_not_get_the_lock(cluster, locks):
     holder, waiter = await lock(locks, 2), await begin(lock(locks, 1))
     cluster.wait(150)
     await locks.unlock(UnlockRequest(key=holder.key))
     assert await refusal(waiter) is SESSION_EXPIRED
 
 
-async def test_a_waiter_gets_the_lock_although_the_history_has_lost_the_holders_deletion(cluster, locks):
+async def test_a_waiter_gets_the_lock_even_if_the_unlock_event_was_compacted(cluster, locks):
     holder, waiter = await lock(locks, 4), await begin(lock(locks, 5))
     cluster.is_silent = True
     await locks.unlock(UnlockRequest(key=holder.key))
@@ -156,7 +156,7 @@ async def test_a_waiter_gets_the_lock_although_the_history_has_lost_the_holders_
     assert (await waiter).key == b"x/5"
 
 
-async def test_the_gateway_and_the_sdk_wait_for_each_other(cluster, locks):
+async def test_gateway_locks_and_sdk_locks_are_mutually_exclusive(cluster, locks):
     def watch(key, since):
         return cluster.watch(start=key, end=key + b"\0", since=since)
 
@@ -177,7 +177,7 @@ async def test_the_gateway_and_the_sdk_wait_for_each_other(cluster, locks):
     await asyncio.gather(sdk, last)
 
 
-async def test_a_gateway_with_rights_on_one_prefix_has_locks_only_there(cluster):
+async def test_a_restricted_gateway_can_lock_only_names_within_its_prefix(cluster):
     async with locks_on(cluster.tenant("north", b"x/")) as locks:
         holder, waiter = await lock(locks, 0), await begin(lock(locks, 0))
         await locks.unlock(UnlockRequest(key=holder.key))
@@ -188,7 +188,7 @@ async def test_a_gateway_with_rights_on_one_prefix_has_locks_only_there(cluster)
 # --- Election ---------------------------------------------------------------------------------------------------------
 
 
-async def test_a_leader_whose_lease_is_over_is_followed_and_cannot_proclaim(cluster, locks):
+async def test_a_leader_with_an_expired_lease_is_replaced_and_cannot_proclaim(cluster, locks):
     first, second = await campaign(locks, 1, b"first"), await begin(campaign(locks, 2, b"second"))
     assert (await locks.leader(LeaderRequest(name=b"x"))).kv.value == b"first"
     cluster.wait(150)
@@ -197,7 +197,7 @@ async def test_a_leader_whose_lease_is_over_is_followed_and_cannot_proclaim(clus
     assert (await locks.leader(LeaderRequest(name=b"x"))).kv.value == b"second"
 
 
-async def test_the_key_of_an_earlier_term_neither_proclaims_nor_resigns(locks):
+async def test_a_leader_key_from_an_earlier_term_cannot_proclaim_or_resign(locks):
     old = ProclaimRequest(leader=(await campaign(locks, 1, b"old")).leader)
     await locks.resign(old)
     await campaign(locks, 1, b"new")
@@ -206,7 +206,7 @@ async def test_the_key_of_an_earlier_term_neither_proclaims_nor_resigns(locks):
     assert (await locks.leader(LeaderRequest(name=b"x"))).kv.value == b"new"
 
 
-async def test_a_slow_observer_sees_each_leader_and_each_value_once_and_no_candidate(cluster, locks):
+async def test_a_slow_observer_sees_every_leader_value_once_and_no_candidate_values(cluster, locks):
     stream = Stream()
     async with running(locks.observe(LeaderRequest(name=b"x"), stream.send)):
         assert not await stream.rest()
@@ -221,7 +221,7 @@ async def test_a_slow_observer_sees_each_leader_and_each_value_once_and_no_candi
         assert [answer.kv.value for answer in await stream.rest()] == [b"1", b"2", b"3"]
 
 
-async def test_an_observer_goes_on_with_the_present_leader_if_the_history_is_lost(cluster, locks):
+async def test_an_observer_resumes_from_the_current_leader_after_history_is_compacted(cluster, locks):
     stream = Stream()
     async with running(locks.observe(LeaderRequest(name=b"x"), stream.send)):
         await turns()

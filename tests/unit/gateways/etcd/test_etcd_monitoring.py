@@ -49,7 +49,7 @@ async def test_a_gateway_without_a_cluster_is_alive_but_not_ready(cluster, get, 
     assert (await get("/health?serializable=true"))[0] == 200
 
 
-async def test_a_full_store_is_unhealthy_until_it_has_more_space_unless_the_probe_excludes_that(cluster, get):
+async def test_a_full_store_fails_the_health_check_unless_nospace_is_excluded(cluster, get):
     cluster.put(b"a", bytes(5000))
     cluster.harness.add_rules(("store-limit", 1000))
     with pytest.raises(ApplicationError, match="full"):

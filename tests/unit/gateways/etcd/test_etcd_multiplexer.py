@@ -35,7 +35,7 @@ class SlowCluster(HarnessCluster):
         return await super().call(operation, timeout=timeout)
 
 
-async def test_a_unix_socket_serves(tmp_path: Path):
+async def test_grpc_is_served_over_a_unix_socket(tmp_path: Path):
     address = f"unix:{tmp_path}/etcd.sock"
     async with (
         gateway_on(HarnessCluster()) as gateway,
@@ -51,7 +51,7 @@ async def test_a_unix_socket_serves(tmp_path: Path):
         assert unknown == (grpc.StatusCode.UNIMPLEMENTED, "unknown method Nothing for service etcdserverpb.KV")
 
 
-async def test_at_the_end_a_quiet_watch_is_told_its_position_before_it_is_cut(tmp_path: Path):
+async def test_an_idle_watch_receives_the_current_revision_before_shutdown(tmp_path: Path):
     address, cluster = f"unix:{tmp_path}/etcd.sock", HarnessCluster()
     async with gateway_on(cluster) as gateway, grpc.aio.insecure_channel(address) as channel:
         async with serving(gateway, address):
@@ -62,7 +62,7 @@ async def test_at_the_end_a_quiet_watch_is_told_its_position_before_it_is_cut(tm
         assert m.WatchResponse.FromString(await told).header.revision == revision
 
 
-async def test_at_the_end_a_write_is_finished_and_a_watch_is_cut(tmp_path: Path):
+async def test_shutdown_completes_pending_writes_and_closes_watches(tmp_path: Path):
     """A client without a response does not know whether to repeat the write."""
     address, cluster = f"unix:{tmp_path}/etcd.sock", SlowCluster()
     async with gateway_on(cluster) as gateway, grpc.aio.insecure_channel(address) as channel:
@@ -77,7 +77,7 @@ async def test_at_the_end_a_write_is_finished_and_a_watch_is_cut(tmp_path: Path)
         assert (await status_of(watch.read()))[0] is grpc.StatusCode.UNAVAILABLE
 
 
-async def test_a_request_is_too_large_from_the_same_byte_on_as_in_etcd():
+async def test_the_request_size_limit_matches_etcd_to_the_byte():
     """Measured with etcd 3.4.23."""
     largest = m.PutRequest(key=b"a", value=bytes(1_572_840))
     async with served() as address, grpc.aio.insecure_channel(address) as channel:
@@ -88,7 +88,7 @@ async def test_a_request_is_too_large_from_the_same_byte_on_as_in_etcd():
     assert refusal == (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
 
 
-async def test_the_text_of_a_refusal_arrives_unchanged():
+async def test_an_error_message_reaches_the_client_unchanged():
     async def refuse(_):
         raise Refused(GrpcStatus.NOT_FOUND, "100%41 of\nKöln")
 
@@ -96,7 +96,7 @@ async def test_the_text_of_a_refusal_arrives_unchanged():
         assert await status_of(channel.unary_unary("/a.B/C")(b"")) == (grpc.StatusCode.NOT_FOUND, "100%41 of\nKöln")
 
 
-async def test_a_watch_with_hasleader_ends_when_the_cluster_is_lost(monkeypatch):
+async def test_a_watch_requiring_a_leader_ends_when_the_cluster_is_unreachable(monkeypatch):
     monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
     monkeypatch.setattr(MaintenanceService, "status", lambda *_: asyncio.Future())
     async with served() as address, grpc.aio.insecure_channel(address) as channel:
@@ -104,7 +104,7 @@ async def test_a_watch_with_hasleader_ends_when_the_cluster_is_lost(monkeypatch)
         assert await status_of(watch.read()) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
 
 
-async def test_the_member_list_names_each_gateway_once_and_by_the_id_in_its_headers():
+async def test_the_member_list_contains_each_gateway_once_with_its_member_id():
     async with gateway_on(HarnessCluster()) as gateway:
         others = ["https://b:2379", gateway.address, "https://c:2379"]
         answer = await MaintenanceService(gateway, others).member_list(m.Empty())
@@ -114,7 +114,7 @@ async def test_the_member_list_names_each_gateway_once_and_by_the_id_in_its_head
     assert ids[gateway.address] == answer.header.member_id
 
 
-async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_served(tmp_path: Path):
+async def test_tls_clients_need_an_admitted_certificate_from_a_trusted_ca(tmp_path: Path):
     ca = CertificateAuthority.create(tmp_path, "test")
     alice = ca.issue_gateway("alice", [], days=1)
     foreign = CertificateAuthority.create(tmp_path / "other", "test").issue_gateway("alice", [], days=1)
@@ -139,7 +139,7 @@ async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_with_tls_json_is_served_to_admitted_clients_alone(tmp_path: Path, caplog, version):
+async def test_json_over_tls_is_served_only_to_admitted_clients(tmp_path: Path, caplog, version):
     ca = CertificateAuthority.create(tmp_path, "test")
     alice, bob = (ca.issue_gateway(name, [], days=1) for name in ("alice", "bob"))
     async with served(credentials=credentials_for(tmp_path, ca, alice[1])) as address:
@@ -157,7 +157,7 @@ async def test_with_tls_json_is_served_to_admitted_clients_alone(tmp_path: Path,
     assert "'bob'" in caplog.text
 
 
-async def test_no_call_is_refused_when_a_gateway_takes_the_place_of_another():
+async def test_no_call_fails_while_a_gateway_restarts():
     """Clients of etcd do not send a write twice, so a gateway that stops must serve the calls that still arrive."""
     address, is_over, done = free_address(), False, 0
 

@@ -77,7 +77,7 @@ def numbers(*bounds):
 # --- events -----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_watch_begins_after_what_was_there_when_it_was_created_although_its_feed_is_behind():
+async def test_a_new_watch_skips_earlier_events_even_if_the_gateway_is_lagging():
     cluster = HarnessCluster()
     async with streams(cluster, 2) as (other, client):
         await other.create(b"a")
@@ -89,7 +89,7 @@ async def test_a_watch_begins_after_what_was_there_when_it_was_created_although_
         assert await client.values(1) == [b"after"]
 
 
-async def test_a_watch_from_the_past_needs_nothing_that_a_gateway_has_seen():
+async def test_a_fresh_gateway_can_serve_a_watch_from_a_past_revision():
     cluster = HarnessCluster()
     revisions = [cluster.put(b"a", value) for value in numbers(20)]
     async with streams(cluster, 1) as (client,):
@@ -99,7 +99,7 @@ async def test_a_watch_from_the_past_needs_nothing_that_a_gateway_has_seen():
     assert [event.prev_kv.value for event in events] == numbers(4, 19)
 
 
-async def test_a_large_deletion_comes_in_one_frame_or_in_marked_fragments():
+async def test_a_large_deletion_is_sent_whole_unless_fragments_are_requested():
     cluster = HarnessCluster()
     for number in range(5):
         cluster.put(b"a%d" % number, bytes(900_000))
@@ -112,7 +112,7 @@ async def test_a_large_deletion_comes_in_one_frame_or_in_marked_fragments():
         assert parts == [(2, True), (2, True), (1, False)]
 
 
-async def test_the_past_comes_in_one_large_frame_but_a_slow_client_gets_frames_below_four_mebibytes():
+async def test_history_arrives_in_one_frame_but_backlogs_are_split_below_4_mib():
     cluster = HarnessCluster()
     async with streams(cluster, 2) as (slow, late):
         await slow.create(b"a")
@@ -127,7 +127,7 @@ async def test_the_past_comes_in_one_large_frame_but_a_slow_client_gets_frames_b
     assert max(frame.ByteSize() for frame in frames) < 4 << 20
 
 
-async def test_a_previous_entry_that_is_too_large_for_the_stores_event_is_fetched():
+async def test_a_previous_value_too_large_for_the_event_is_fetched_separately():
     cluster, values = HarnessCluster(), [letter * 1_000_000 for letter in (b"x", b"y", b"z")]
     async with streams(cluster, 1) as (client,):
         await client.create(b"a", prev_kv=True)
@@ -137,7 +137,7 @@ async def test_a_previous_entry_that_is_too_large_for_the_stores_event_is_fetche
     assert [event.prev_kv.value for event in events] == [b"", *values[:2]]
 
 
-async def test_the_watches_of_a_stream_share_a_round_trip_and_are_answered_in_order():
+async def test_watch_requests_on_one_stream_are_pipelined_and_answered_in_order():
     cluster = HarnessCluster()
     async with streams(cluster, 1) as (client,):
         cluster.delay(*random.Random(0).choices(range(1, 20), k=300))
@@ -151,7 +151,7 @@ async def test_the_watches_of_a_stream_share_a_round_trip_and_are_answered_in_or
     assert answers == [(number, True, False) for number in range(1, 101)] + last
 
 
-async def test_few_watches_of_a_stream_that_is_not_read_hold_their_history(monkeypatch):
+async def test_an_unread_stream_loads_history_for_only_a_few_watches(monkeypatch):
     cluster, read = HarnessCluster(), []
     since, original = cluster.put(b"a"), feeds._read
     monkeypatch.setattr(feeds, "_read", lambda *given, **more: read.append(given) or original(*given, **more))  # type: ignore[func-returns-value]
@@ -166,7 +166,7 @@ async def test_few_watches_of_a_stream_that_is_not_read_hold_their_history(monke
         assert len(await client.events(100)) == 100
 
 
-async def test_a_slow_client_holds_up_no_other_and_its_events_wait_in_the_store(monkeypatch):
+async def test_a_slow_watcher_catches_up_from_the_store_without_delaying_others(monkeypatch):
     monkeypatch.setattr(feeds, "_WAITING_BYTES_MAX", 5000)
     cluster = HarnessCluster(history_seconds=300)
     async with streams(cluster, 3) as (slow, too_slow, quick):
@@ -190,7 +190,7 @@ async def test_a_slow_client_holds_up_no_other_and_its_events_wait_in_the_store(
 # --- compaction -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_running_watch_outlives_a_compaction_that_refuses_a_new_watch():
+async def test_a_compaction_rejects_new_watches_on_old_revisions_but_spares_running_ones():
     cluster = HarnessCluster()
     async with streams(cluster, 2) as (client, late):
         await client.create(b"a", prev_kv=True)
@@ -204,7 +204,7 @@ async def test_a_running_watch_outlives_a_compaction_that_refuses_a_new_watch():
         assert [frame.compact_revision for frame in await late.rest()] == [revisions[-1]]
 
 
-async def test_a_watch_hears_that_the_gateway_was_cut_off_for_too_long():
+async def test_a_watch_is_cancelled_as_compacted_after_a_long_gateway_outage():
     cluster = HarnessCluster(history_seconds=300)
     async with streams(cluster, 1) as (client,):
         await client.create(b"a")
@@ -216,7 +216,7 @@ async def test_a_watch_hears_that_the_gateway_was_cut_off_for_too_long():
         assert not cluster.watches
 
 
-async def test_a_tenant_that_loses_its_history_ends_no_watch_of_other_keys_in_the_same_feed():
+async def test_history_loss_for_one_tenant_does_not_cancel_watches_on_other_keys():
     cluster = HarnessCluster(history_bytes=10_000)
     north, south = cluster.tenant("north", b"b/"), cluster.tenant("south", b"a", b"c")
     cluster.harness.grant(cluster.name, "root")
@@ -236,7 +236,7 @@ async def test_a_tenant_that_loses_its_history_ends_no_watch_of_other_keys_in_th
 # --- feeds ------------------------------------------------------------------------------------------------------------
 
 
-async def test_many_watches_share_one_watch_at_the_cluster_which_ends_with_the_last():
+async def test_client_watches_share_one_cluster_watch_until_the_last_is_cancelled():
     cluster = HarnessCluster()
     async with streams(cluster, 3) as clients:
         tasks = asyncio.all_tasks()
@@ -269,7 +269,7 @@ async def test_a_gateway_watches_only_the_prefixes_that_it_may_read():
         assert sorted(await client.values(2)) == numbers(2)
 
 
-async def test_a_stream_ends_when_the_gateway_loses_the_right_to_read():
+async def test_a_stream_ends_when_the_gateway_loses_read_permission():
     cluster = HarnessCluster().tenant("north", b"a/")
     with pytest.RaisesGroup(Timeout, flatten_subgroups=True):
         async with streams(cluster, 1) as (client,):
@@ -281,7 +281,7 @@ async def test_a_stream_ends_when_the_gateway_loses_the_right_to_read():
     assert not cluster.watches
 
 
-async def test_a_feed_that_the_replicas_have_no_room_for_tries_again(monkeypatch):
+async def test_the_gateway_retries_a_watch_that_overloaded_replicas_reject(monkeypatch):
     monkeypatch.setattr(feeds, "_PAUSE_S", 0)
     cluster = HarnessCluster()
     watch = cluster.watch
@@ -301,7 +301,7 @@ async def test_a_feed_that_the_replicas_have_no_room_for_tries_again(monkeypatch
 # --- progress ---------------------------------------------------------------------------------------------------------
 
 
-async def test_a_progress_request_is_answered_with_the_stores_revision_although_the_feed_is_behind():
+async def test_a_progress_request_returns_the_current_revision_even_if_events_are_lagging():
     cluster = HarnessCluster()
     async with streams(cluster, 1) as (client,):
         await client.create(b"a")
@@ -314,7 +314,7 @@ async def test_a_progress_request_is_answered_with_the_stores_revision_although_
         assert (frame.watch_id, frame.header.revision, len(frame.events)) == (-1, revision, 0)
 
 
-async def test_a_progress_request_is_answered_while_the_watched_key_is_written_without_a_pause(monkeypatch):
+async def test_a_progress_request_is_answered_during_continuous_writes(monkeypatch):
     monkeypatch.setattr(watches, "_RETRY_S", 0)
     cluster = HarnessCluster()
     async with streams(cluster, 1) as (client,):
@@ -327,7 +327,7 @@ async def test_a_progress_request_is_answered_while_the_watched_key_is_written_w
         assert -1 in [client.responses.get_nowait().watch_id for _ in range(client.responses.qsize())]
 
 
-async def test_a_progress_request_of_a_stream_without_watches_covers_a_watch_that_comes_before_the_answer():
+async def test_a_pending_progress_response_waits_for_events_from_a_newly_created_watch():
     cluster = HarnessCluster()
     revision = cluster.put(b"a", b"1")
     async with streams(cluster, 1) as (client,):
@@ -340,7 +340,7 @@ async def test_a_progress_request_of_a_stream_without_watches_covers_a_watch_tha
         assert (created.created, len(events.events), progress.watch_id) == (True, 1, -1)
 
 
-async def test_no_notification_covers_a_watch_from_a_compacted_revision():
+async def test_a_compacted_watch_is_cancelled_before_a_pending_progress_response():
     cluster = HarnessCluster()
     cluster.execute(kv.encode_compact(cluster.put(b"a")))
     async with streams(cluster, 1) as (client,):
@@ -352,7 +352,7 @@ async def test_no_notification_covers_a_watch_from_a_compacted_revision():
         assert [frame.watch_id for frame in await client.rest()] == [0, 0, -1]
 
 
-async def test_a_progress_request_is_answered_when_one_feed_is_ahead_of_another(monkeypatch):
+async def test_a_progress_request_is_answered_when_cluster_watches_are_at_different_revisions(monkeypatch):
     monkeypatch.setattr(watches, "_RETRY_S", 0)
     cluster = HarnessCluster().tenant("north", b"a/", b"c/")
     async with streams(cluster, 1) as (client,):
@@ -368,7 +368,7 @@ async def test_a_progress_request_is_answered_when_one_feed_is_ahead_of_another(
         ]
 
 
-async def test_a_watch_that_widens_a_feed_while_the_feed_catches_up_misses_nothing():
+async def test_widening_a_shared_watch_during_catch_up_loses_no_events():
     cluster = HarnessCluster()
     async with streams(cluster, 2) as (client, other):
         await client.create(b"a")
@@ -381,7 +381,7 @@ async def test_a_watch_that_widens_a_feed_while_the_feed_catches_up_misses_nothi
         assert [event.kv.value for frame in await other.rest() for event in frame.events] == [b"1"]
 
 
-async def test_a_notification_for_a_cancelled_watch_does_not_reach_the_next_watch_with_that_id(monkeypatch):
+async def test_a_reused_watch_id_receives_no_notifications_for_the_cancelled_watch(monkeypatch):
     monkeypatch.setattr(watches, "PROGRESS_S", 0)
     cluster = HarnessCluster()
     async with streams(cluster, 1) as (client,):
@@ -395,9 +395,7 @@ async def test_a_notification_for_a_cancelled_watch_does_not_reach_the_next_watc
 
 
 @pytest.mark.parametrize("is_cluster_away", [False, True])
-async def test_before_a_stop_a_watch_is_told_a_position_unless_its_last_event_says_as_much(
-    monkeypatch, is_cluster_away
-):
+async def test_shutdown_sends_progress_only_to_watches_behind_the_current_revision(monkeypatch, is_cluster_away):
     monkeypatch.setattr(watches, "_RETRY_S", 0)
     cluster, client = HarnessCluster(), Client()
     async with gateway_on(cluster) as gateway:
@@ -494,7 +492,7 @@ def act(client: Client, chance: random.Random, revision: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 200))])
-async def test_watches_agree_with_the_history_whatever_their_clients_do(monkeypatch, seed):
+async def test_watches_match_the_store_history_under_random_client_behaviour(monkeypatch, seed):
     for module, name, value in [
         (feeds, "_WAITING_BYTES_MAX", 1500),
         (feeds, "_TAKEN_BYTES_MAX", 2500),

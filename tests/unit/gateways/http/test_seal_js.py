@@ -29,7 +29,7 @@ def sealed_in_node(*arguments: object) -> Any:
     return json.loads(subprocess.check_output(["node", "--input-type=module"], input=script.encode()))
 
 
-def test_python_opens_the_longest_value_at_a_place_with_unusual_characters():
+def test_python_unseals_a_maximum_length_value_sealed_by_javascript():
     place = ('"\\/\0\b\x1f\x7f\u2028é😀', 1 - 2**53)
     result = sealed_in_node("note", LONGEST, place, READERS)
     opened = unseal(Seal("note", str), msgspec.convert(result["sealed"], Sealed), place, KEY)
@@ -41,10 +41,10 @@ def test_a_value_that_is_too_long_to_reveal_is_refused():
 
 
 @pytest.mark.parametrize("place", ["vase", [1.5], [None]])
-def test_a_place_that_no_service_can_name_is_refused(place):
+def test_sealing_rejects_an_invalid_place_argument(place):
     assert sealed_in_node("note", "", place, READERS).startswith("TypeError: a place must be")
 
 
 @pytest.mark.parametrize("key", [None, b64encode(bytes(32)).decode()])
-def test_a_member_with_a_missing_or_unusable_key_is_named(key):
+def test_a_missing_or_invalid_sealing_key_error_identifies_the_member(key):
     assert sealed_in_node("note", "", [], {"east": key}).startswith("TypeError: the sealing key of east")

@@ -31,13 +31,13 @@ def test_each_call_of_a_batch_has_its_own_ticket(world):
 @pytest.mark.parametrize(
     "wrong", [ticket(b"b"), ticket(b"a", seq=99), ticket(b"a", value=b""), ticket(b"a", tickets=Tickets(b"")), ""]
 )
-def test_a_ticket_of_another_call_or_key_gets_nothing(world, wrong):
+def test_a_ticket_for_another_call_or_key_is_rejected(world, wrong):
     with pytest.raises(HttpFailure, match="no call matches this ticket"):
         TICKETS.choose([world.receipt(0, world.request(b"a"))], wrong, LIMITS)
 
 
 @pytest.mark.parametrize("executed", [1, 2])
-def test_a_request_with_another_operation_is_refused_also_if_that_did_not_execute(world, executed):
+def test_a_receipt_that_would_reveal_another_operation_is_withheld(world, executed):
     shared = world.receipt(0, world.request(b"a", b"secret"), results=(STORED,) * executed)
     with pytest.raises(HttpFailure, match="together with other calls"):
         TICKETS.choose([replace(shared, position=at) for at in range(executed)], ticket(b"a"), LIMITS)

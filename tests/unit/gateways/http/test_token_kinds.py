@@ -21,7 +21,7 @@ def refusal(typ, claims, clients=()) -> str:
         ("JWT", {"scp": "read", "azp": "app", "nonce": "n"}),
     ],
 )
-def test_our_id_tokens_and_any_clients_access_tokens_are_logins(typ, claims):
+def test_access_tokens_and_our_own_id_tokens_are_accepted_for_login(typ, claims):
     assert refusal(typ, claims) == ""
 
 
@@ -37,16 +37,16 @@ def test_our_id_tokens_and_any_clients_access_tokens_are_logins(typ, claims):
         ("JWT", {"nonce": "n", "aud": ["shop", "other"]}, "other"),
     ],
 )
-def test_other_kinds_of_token_are_refused_with_the_reason(typ, claims, reason):
+def test_other_token_types_are_rejected_with_a_reason(typ, claims, reason):
     assert reason in refusal(typ, claims)
 
 
 @pytest.mark.parametrize("claim", ["client_id", "azp", "cid", "appid", "aud"])
-def test_a_list_of_clients_admits_exactly_those_clients(claim):
+def test_a_client_allowlist_admits_only_the_listed_clients(claim):
     assert refusal("JWT", {claim: "app", "nonce": "n"}, ["app"]) == ""
     assert all(refusal("JWT", {claim: other}, ["app"]) for other in ("ap", None, {"app": 1}, ["app", "other"]))
 
 
 @pytest.mark.parametrize("claims", [{}, {"client_id": "shop", "azp": "other"}])
-def test_a_list_of_clients_refuses_access_tokens_whose_client_is_unclear(claims):
+def test_a_client_allowlist_rejects_access_tokens_with_an_ambiguous_client(claims):
     assert "--oidc-client" in refusal("at+jwt", claims, ["shop"])

@@ -25,7 +25,7 @@ SCENARIOS = {
     "test_a_proposal_repeated_under_the_next_sequence_number_does_not_break_agreement": (
         "COMMITs for other digests count"
     ),
-    "test_the_new_view_keeps_a_batch_that_only_one_replica_committed": ("the new view ignores prepared certificates"),
+    "test_the_new_view_keeps_a_batch_that_only_one_replica_committed": "the new view ignores prepared certificates",
     "test_one_faulty_replica_cannot_make_view_numbers_run_away": "joins the largest view",
     "test_a_proposal_that_arrives_before_the_checkpoint_votes_is_kept": "early messages are dropped",
 }

@@ -148,6 +148,19 @@ def test_an_unversioned_change_of_results_requires_upgrading_all_replicas_togeth
     assert (call(shop, "sell", "item=vase"), findings(shop)) == ("190", "")
 
 
+@pytest.mark.slow
+def test_a_failed_upgrade_leaves_all_replicas_running_and_can_be_repeated(found: Found, code: ShopCode) -> None:
+    shop = found()
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    code.install(version=2, price=90)
+    assert "behind `ctx.version`" in upgrade(shop, ExitCode.SERVICE)
+    assert all(each.get("may_execute") for each in releases_of(shop))
+    code.install(version=2)
+    assert f"now use version {NEWEST}.2" in upgrade(shop)
+    assert (call(shop, "sell", "item=vase"), findings(shop)) == ("200", "")
+
+
 def test_a_restore_does_not_replay_batches_with_an_unapproved_release(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:

@@ -100,7 +100,7 @@ def bring_up(
                     "its files can be deleted"
                 )
             same = None if replica is None else now.config.number_of(cluster.config.replica_keys[replica])
-            return bring_up(now, same, timeout_s=deadline - time.monotonic(), report=report)
+            return bring_up(now, same, timeout_s=deadline - time.monotonic(), report=report, environment=environment)
         if time.monotonic() > deadline:
             if not waiting and verdict is not None:
                 raise NotReady(

@@ -54,10 +54,14 @@ class BreakableNodes:
         return judge(seen, self.config.parameters)
 
     def has_exchanged_probes(self) -> bool:
-        """Check that every replica knows the clocks of its peers, which takes a second after a connection is made."""
-        for node in self.nodes.values():
+        """Check that every replica knows the clocks of its peers, which takes a second after a connection is made.
+
+        A replica that waits for its disk reads no probes, so it never learns of a peer that has restarted since.
+        """
+        reading = {replica: node for replica, node in self.nodes.items() if not node.rounds.outgoing.is_full}
+        for node in reading.values():
             measured = {peer for peer, heard in node.rounds.prober.heard.items() if heard.round_trip_ns is not None}
-            if not set(filter(node.rounds.connections.is_connected, self.nodes)) <= measured:
+            if not set(filter(node.rounds.connections.is_connected, reading)) <= measured:
                 return False
         return True
 

@@ -48,8 +48,10 @@ def test_the_withheld_vote_is_sent_once_the_previous_checkpoint_is_stable(halted
 
 
 def test_a_stable_checkpoint_in_a_new_view_releases_the_withheld_vote(halted: Stage) -> None:
-    changes = [halted.signers[peer].sign(ViewChange(2, certificate(halted, K), (), peer)) for peer in (0, 2, 3)]
+    prepared = tuple(each for each in halted.replica._ordering.prepared_certificates() if each.seq > K)
+    changes = [halted.signers[peer].sign(ViewChange(2, certificate(halted, K), prepared, peer)) for peer in (0, 2, 3)]
     halted.receive(2, halted.new_view(2, changes))
+    assert halted.replica.view == 2  # leaving the view would release the vote too
     assert voted(halted.effects) == {K, L}
 
 

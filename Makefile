@@ -98,8 +98,8 @@ test-other-python: $(READY) $(OTHER)-tests/.deps ## Run the quick and the costly
 	@$(OTHER)-tests/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .
 	@mkdir -p build
 	@rm -f build/coverage.json
-	@COVERAGE_CORE=sysmon COVERAGE_FILE=build/.coverage PYTEST_ADDOPTS='--cov=bft --cov=crypto --cov-branch --cov-report=json:build/coverage.json' \
-	  $(MAKE) test-all ARGS='$(WITHOUT_E2E) $(ARGS)' PY=$(OTHER)-tests/bin/python
+	@COVERAGE_CORE=sysmon COVERAGE_FILE=build/.coverage $(MAKE) test-all PY=$(OTHER)-tests/bin/python \
+	  ARGS='$(WITHOUT_E2E) --cov=bft --cov=crypto --cov-branch --cov-report=json:build/coverage.json $(ARGS)'
 
 test-lowest: $(READY) $(LOWEST)/.deps ## Run the quick and the costly tests with each direct dependency at the lowest version that pyproject.toml allows
 	@$(LOWEST)/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .

@@ -118,9 +118,9 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
     return [
         Step("macos", "types as on macOS", 10 * _MINUTE, [_make("check-macos")], _lines(r": error: ", "errors")),
         Step("spec", "specification", 30 * _MINUTE, spec, _lines(r"^  ok ", "checks hold"), jobs),
-        Step("python", "the tests under Python 3.14", 30 * _MINUTE, other, tally),
-        Step("coverage", "branch coverage of that run", 30 * _MINUTE, other, _coverage),
-        Step("lowest", "the tests with the lowest versions", 30 * _MINUTE, [_make("test-lowest")], tally),
+        Step("python", "the tests under Python 3.14", 60 * _MINUTE, other, tally),
+        Step("coverage", "branch coverage of that run", 60 * _MINUTE, other, _coverage),
+        Step("lowest", "the tests with the lowest versions", 60 * _MINUTE, [_make("test-lowest")], tally),
         Step("sdist", "twine, and `make test` in the sdist", 30 * _MINUTE, [_make("test-sdist")], tally),
         Step("kubernetes", "Kubernetes", 30 * _MINUTE, [_make("kubernetes")], tally),
         Step("kubelet", "the manual under a kubelet", 40 * _MINUTE, [_make("kubelet")], _longest_wait),

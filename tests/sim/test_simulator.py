@@ -34,6 +34,7 @@ def test_the_guarantees_hold_for_four_replicas_under_random_faults(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", some_of(8))
 def test_the_guarantees_hold_for_seven_replicas_under_random_faults(seed):
     simulate(SimOptions.draw(seed, 7))

@@ -32,6 +32,7 @@ from bft.protocol.messages import (
     ReplicaId,
     ReplyStatus,
     Request,
+    RequestKind,
     Seq,
     View,
     ViewChange,
@@ -118,7 +119,10 @@ class Recorder(AccountabilityChecker):
     def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         outcome = accepted.outcome
         if outcome.status is ReplyStatus.EXECUTED:
-            batches = tla_set(sorted(self._holders[outcome.seq, outcome.request_digest]))
+            holders = self._holders[outcome.seq, outcome.request_digest]
+            if request.kind is RequestKind.QUERY:  # a repeated query is answered from the state after a later batch
+                holders = set(self.batches[outcome.seq].values())
+            batches = tla_set(sorted(holders))
             self._step_once("Accept" if accepted.replies else "AcceptEarly", outcome.seq, batches)
 
     # --- the WAL
@@ -200,7 +204,10 @@ def record(seed: int) -> Recording:
     options = replace(shorter, crashes=max(drawn.crashes, 3), planned_stops=max(drawn.planned_stops, 2), within_f=False)
     with patch("bft.sim.simulation.AccountabilityChecker", Recorder):
         simulation = Simulation(options)
-    simulation.watch(_HEALED_NS)
+    with patch(
+        "bft.sim.checkers.acceptance.DeliveredReplies.objection_to", return_value=None
+    ):  # TLC judges the clients too
+        simulation.watch(_HEALED_NS)
     recorder = cast("Recorder", simulation.checker)
     recorder.step("End")
     constants = {

@@ -4,7 +4,8 @@ from functools import cache
 
 import pytest
 
-from bft.core.view_change_acks import ViewChangeAcks
+from bft.core.events import Connected, Event
+from bft.rounds.rounds import Rounds
 from tests.sim.sixteen import TIMEOUT_NS, Outcome, kill_primary
 
 pytestmark = pytest.mark.sim
@@ -33,7 +34,14 @@ def test_short_new_view_messages_cut_primary_traffic_to_under_a_fifth(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     short = kill_primary(13)
-    monkeypatch.setattr(ViewChangeAcks, "on_connected", lambda *_, **__: None)  # as if all peers ran release 0.1
+    post = Rounds.post
+
+    def post_unless_connected(rounds: Rounds, event: Event) -> None:
+        """A replica acknowledges only to peers that it knows to be connected, so every NEW-VIEW is sent in full."""
+        if not isinstance(event, Connected):
+            post(rounds, event)
+
+    monkeypatch.setattr(Rounds, "post", post_unless_connected)
     assert short.primary_bytes < 0.2 * kill_primary(13).primary_bytes
 
 

@@ -168,7 +168,10 @@ class Isolation:
         """Let a neighbouring library read its own metadata, as many do to learn their version."""
         if context.name is None or _importer() not in self._importers:
             return ()
-        return PathFinder.find_distributions(type(context)(name=context.name, path=self._folders))
+        # Importing the backport `importlib_metadata` deletes `PathFinder.find_distributions`.
+        from importlib.metadata import MetadataPathFinder  # noqa: PLC0415 - slow to import, and rarely needed
+
+        return MetadataPathFinder.find_distributions(type(context)(name=context.name, path=self._folders))
 
     def close(self) -> None:
         if self in sys.meta_path:

@@ -21,12 +21,20 @@ from tests.upgrade.workloads import Workload
 
 _PAGE: Final = ROOT / "docs" / "CHANGELOG.md"
 _MEMBERS: Final = ("north", "south", "east", "west")
-_POLICY: Final = "access_control = false"  # the depot would not let the clients subscribe
+_POLICIES: Final = {
+    # As under a consortium's default policy, no administrator may read all keys, which matters for the backups.
+    "store": """
+        access_control = true
+        roles.user = {readwrite = ["*"]}
+        grants."north/default" = ["user"]
+    """,
+    "typed": "access_control = false",  # the depot would not let the clients subscribe
+}
 
 
 def follow(old: Release, workload: Workload, folder: Path) -> None:
     section = _PAGE.read_text().partition("### Upgrading from 0.2\n")[2].partition("\n### ")[0]
-    backup, installation, switch = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    blocks = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     code = folder / "code"
     shutil.copytree(Path(depot.__file__).parent, code / "depot")
     (folder / "bft").symlink_to(ROOT)
@@ -38,11 +46,11 @@ def follow(old: Release, workload: Workload, folder: Path) -> None:
         _wait_under(load, lambda: all(status["stable_checkpoint"]["seq"] for status in _statuses(north)))
         assert _versions_of_execution(north) == {"2"}
 
-        page.run(backup)
-        page.run(installation)
+        for block in blocks[:-1]:
+            page.run(block)
         assert _versions_of_execution(north) == {"2"}
         load.start(NEW.with_service(code), north)  # the old clients keep running, as if they had been forgotten
-        page.run(switch)
+        page.run(blocks[-1])  # the switch to the new version of execution
         wait_until(lambda: _versions_of_execution(north) == {"3"})
 
         since_ns = time.monotonic_ns()
@@ -74,7 +82,7 @@ def _install_old_release(page: Transcript, code: Path) -> None:
 
 
 def _found(page: Transcript, workload: Workload) -> None:
-    (page.public / "policy.toml").write_text(_POLICY)
+    (page.public / "policy.toml").write_text(_POLICIES[workload.name])
     for number, member in enumerate(_MEMBERS):
         page.run(page.with_own_ports(f"{member}$ bft member init {member} --base-port 710{number}\n"))
         page.run(f"{member}$ cp {member}/{member}.card ../public\n")

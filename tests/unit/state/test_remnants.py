@@ -183,7 +183,9 @@ def test_switching_between_transfer_targets_keeps_their_shared_blocks(cluster, l
 @pytest.mark.parametrize("seed", some_of(12))
 def test_a_crash_during_garbage_collection_loses_no_needed_blocks(seed):
     """The targets come in any order."""
-    chance, cluster, laggard = random.Random(seed), SourceReplicas(100), Laggard()
+    chance = random.Random(seed)
+    cluster = SourceReplicas(100)
+    laggard = Laggard()
     targets = [cluster.change(chance.sample(range(100), chance.choice((1, 5, 60)))) for _ in range(8)]
     laggard.fetch(targets[0])
     laggard.save()

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from bft.client.protocol.collector import AcceptedOutcome
 from bft.codec import Replies
 from bft.core.effects import (
     Accepted,
@@ -32,12 +33,14 @@ from bft.protocol.messages import (
     Commit,
     Evidence,
     NewView,
+    Outcome,
     Prepare,
     PreparedCertificate,
     PrePrepare,
     Proposal,
     QueryStable,
     ReplyStable,
+    ReplyStatus,
     Request,
     RequestKind,
     ViewChange,
@@ -128,6 +131,12 @@ class CheckedReplicas:
         ]
         self.step(replica, Executed(seq, 0, batch, len(operations), seen_ns=0), last_executed=seq)
 
+    def lose_result(self, kind, operation):
+        """Make the client learn that the replicas have discarded the result of its request."""
+        request = Request(b"client", 1, 1, 0, kind, (operation,))
+        outcome = Outcome(b"client", 1, 1, A, 0, ReplyStatus.RESULT_DISCARDED, (), "", 0)
+        self.checker.on_accepted(request, AcceptedOutcome(outcome, ()))
+
     def header(self, digest, view=0, seq=1):
         primary = view % len(self.signers)
         return self.signers[primary].sign(PrePrepare(view, seq, digest, primary))
@@ -162,6 +171,23 @@ def test_an_operation_executed_at_two_sequence_numbers_is_a_violation(world):
     world.execute(0, 1, Batch(1, ()), b"operation")
     with pytest.raises(Violation, match="executed again"):
         world.execute(0, 2, Batch(2, ()), b"operation")
+
+
+def test_a_query_whose_result_was_lost_may_execute_once_more(world):
+    """Found by `bft sim --seed 0 -n 5`, which reported the SDK's repeat as a violation."""
+    world.execute(0, 1, Batch(1, ()), b"read")
+    world.lose_result(RequestKind.QUERY, b"read")
+    world.execute(0, 2, Batch(2, ()), b"read")
+    with pytest.raises(Violation, match="executed again at seq 3"):
+        world.execute(0, 3, Batch(3, ()), b"read")
+
+
+def test_repeating_a_write_whose_result_was_lost_is_a_violation():
+    world = CheckedReplicas(limits=(("tenant_reply_bytes_max", 3500),))
+    world.execute(0, 1, Batch(1, ()), b"write")
+    world.lose_result(RequestKind.APPLICATION, b"write")
+    with pytest.raises(Violation, match="executed again"):
+        world.execute(0, 2, Batch(2, ()), b"write")
 
 
 def test_an_operation_executed_twice_in_a_batch_is_a_violation(world):

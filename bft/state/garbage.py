@@ -21,6 +21,7 @@ class GarbageCollector:
     """
 
     def __init__(self, blocks: Blocks) -> None:
+        self.left_to_scrub = 0  # the number of names that were forgotten because of WAITING_BYTES_MAX
         self._blocks: Final = blocks
         self._waiting: Final[dict[int, bytearray]] = {}  # names, by the generation of the snapshot that they wait for
         self._dropped = 0  # since the last `collect`
@@ -38,7 +39,9 @@ class GarbageCollector:
         """
         while sum(map(len, self._waiting.values())) > WAITING_BYTES_MAX:
             longest = max(self._waiting.values(), key=len)  # so that a long-lived snapshot does not crowd out others
-            del longest[len(longest) // NAME_BYTES // 2 * NAME_BYTES :]
+            count = len(longest) // NAME_BYTES
+            del longest[count // 2 * NAME_BYTES :]
+            self.left_to_scrub += count - count // 2
         left = max(_NAMES_MIN, 2 * self._dropped) * NAME_BYTES
         self._dropped = 0
         for released in sorted(self._waiting.keys() - kept):

@@ -177,6 +177,11 @@ class Store(KeySpaces):
         self._garbage.collect({snapshot.generation for snapshot in self.kept()})
         return self.remnants.sweep()
 
+    @property
+    def left_to_scrub(self) -> int:
+        """The number of dropped blocks that the garbage collector has had no room to remember."""
+        return self._garbage.left_to_scrub
+
     def scrub(self) -> Scrub:
         """Start a pass over all blocks, clearing the cache so that no value stays in memory unchecked for long."""
         self.blocks.clear_cache()

@@ -121,6 +121,18 @@ def test_two_concurrent_roll_calls_keep_every_table_within_its_bound():
     simulate(options)
 
 
+def test_a_new_primary_may_record_a_batch_below_its_truncation_point():
+    options = draw_dense(327, 10)
+    assert options.typed
+    simulate(options)
+
+
+def test_blocks_left_to_the_scrub_do_not_count_as_leaked():
+    options = draw_dense(2982, 7)
+    assert "state.garbage.WAITING_BYTES_MAX" in dict(options.constants)
+    simulate(options)
+
+
 @pytest.mark.usefixtures("without_rule_checks")
 class TestEachOracleCanFail:
     def test_a_clock_set_ahead_by_a_liar_is_detected(self, monkeypatch):

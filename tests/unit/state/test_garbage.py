@@ -92,6 +92,7 @@ def test_garbage_beyond_the_memory_limit_is_left_to_the_scrub(monkeypatch):
     operate(store, dict.fromkeys(content_of(100)))
     latest = store.checkpoint()
     assert 5 <= len(stored(store.blocks)) - len(collect_all(store)) <= 10
+    assert store.left_to_scrub == len(stored(store.blocks) - reachable(latest))
     store.scrub().advance(1 << 30)
     assert stored(store.blocks) == reachable(latest)
 

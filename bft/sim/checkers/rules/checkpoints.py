@@ -22,6 +22,7 @@ class CheckpointRules(Rules):
         self._saved = known.host.disk.saved_seq  # as reported to the core
         self._truncated = max(self._saved, known.parameters.begins.seq)
         self._dropped: Seq = 0  # the last truncation that the disk has carried out
+        self._fetched_after: dict[Seq, Seq] = {}  # for each body fetched for a NEW-VIEW, the truncation before it
         self._highest_root: Seq = 0  # the last checkpoint whose state the process has had
         self._gap: Seq = 0  # the WAL does not lead to this checkpoint
         self._adopted: set[Seq] = set()  # the stable checkpoints of this process
@@ -172,9 +173,16 @@ class CheckpointRules(Rules):
         if known.stable > max((self._highest_root, *known.checkpoint_votes)):
             self.fail(f"keeps its WAL from seq {self._truncated}, although checkpoint {known.stable} is stable")
 
+    @when(Moment.EFFECT, fx.FetchedBody)
+    def _note_fetched_body(self, record: fx.FetchedBody) -> None:
+        self._fetched_after[record.seq] = self._truncated
+
     @when(Moment.DURABLE, fx.Stable)
     def check_disk_follows_truncation(self, _: fx.Stable) -> None:
-        """The disk holds no batch that an earlier truncation covered."""
+        """The disk holds no batch that an earlier truncation covered.
+
+        A new primary may record such a batch afterwards, because its NEW-VIEW can begin below its stable checkpoint.
+        """
         for found in map(fx.batch_in, self.known.host.disk.durable_records()):
-            if found and found[0] <= self._dropped:
+            if found and found[0] <= self._dropped and self._fetched_after.get(found[0], 0) < self._dropped:
                 self.fail(f"has batch {found[0]} in its WAL, which it truncated at seq {self._dropped}")

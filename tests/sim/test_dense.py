@@ -8,6 +8,7 @@ import pytest
 
 from bft.core.checkpoints import Checkpoints
 from bft.core.clock import AgreedClock
+from bft.core.effects import FetchedBody
 from bft.core.replica import Replica
 from bft.kv.encoding import decode_events
 from bft.kv.types import Events
@@ -16,9 +17,11 @@ from bft.sim import watchers
 from bft.sim.checkers.invariants import Checker
 from bft.sim.checkers.true_time import TimeChecker
 from bft.sim.dense import SIZES, dense_size, draw_dense
+from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.operator import Operator
 from bft.sim.shrinking import attempt, shrink
 from bft.sim.simulation import Simulation, simulate
+from bft.state.store import Store
 from tests.sim.calm_runs import calm, first_failure
 
 pytestmark = [pytest.mark.sim]
@@ -121,16 +124,29 @@ def test_two_concurrent_roll_calls_keep_every_table_within_its_bound():
     simulate(options)
 
 
-def test_a_new_primary_may_record_a_batch_below_its_truncation_point():
-    options = draw_dense(327, 10)
-    assert options.typed
-    simulate(options)
+def test_a_new_primary_may_record_a_batch_below_its_truncation_point(monkeypatch):
+    truncate = SimulatedDisk.truncate
+    truncated: dict[SimulatedDisk, int] = {}
+    late_bodies = []
+
+    def note_late_bodies(disk, seq):
+        bodies = [record for record in disk.durable_records() if type(record) is FetchedBody]
+        late_bodies.extend([body for body in bodies if body.seq <= truncated.get(disk, 0)])
+        truncated[disk] = seq
+        truncate(disk, seq)
+
+    monkeypatch.setattr(SimulatedDisk, "truncate", note_late_bodies)
+    simulate(draw_dense(327, 10))
+    assert late_bodies
 
 
-def test_blocks_left_to_the_scrub_do_not_count_as_leaked():
+def test_blocks_left_to_the_scrub_do_not_count_as_leaked(monkeypatch):
     options = draw_dense(2982, 7)
-    assert "state.garbage.WAITING_BYTES_MAX" in dict(options.constants)
-    simulate(options)
+    assert attempt(options) is None
+    monkeypatch.setattr(Store, "left_to_scrub", 0)
+    failure = attempt(options)
+    assert failure is not None
+    assert "a fetched block remains" in failure.violation.what
 
 
 @pytest.mark.usefixtures("without_rule_checks")

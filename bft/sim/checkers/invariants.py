@@ -404,7 +404,7 @@ class Checker(HostObserver):
             self.delays.on_accepted(request)
         is_revoked = request.client in self._members.authority_of(request.client).revoked
         is_query = request.kind is RequestKind.QUERY  # neither the state nor the journal keeps its answer
-        if is_query:  # the SDK sends the reads that were not answered again, in a new request
+        if is_query:  # the SDK repeats unanswered reads in a new request
             for operation in request.operations[len(outcome.results) :]:
                 self._operations.pop(request.client + operation, None)
         if outcome.status is ReplyStatus.RESULT_DISCARDED and (self._options.limits or is_query) and not is_revoked:

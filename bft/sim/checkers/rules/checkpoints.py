@@ -183,6 +183,9 @@ class CheckpointRules(Rules):
 
         A new primary may record such a batch afterwards, because its NEW-VIEW can begin below its stable checkpoint.
         """
-        for found in map(fx.batch_in, self.known.host.disk.durable_records()):
-            if found and found[0] <= self._dropped and self._fetched_after.get(found[0], 0) < self._dropped:
+        for record in self.known.host.disk.durable_records():
+            if type(record) is fx.FetchedBody and self._fetched_after.get(record.seq, 0) >= self._dropped:
+                continue
+            found = fx.batch_in(record)
+            if found and found[0] <= self._dropped:
                 self.fail(f"has batch {found[0]} in its WAL, which it truncated at seq {self._dropped}")

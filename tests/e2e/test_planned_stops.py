@@ -57,6 +57,7 @@ def pids(cluster: ProcessCluster) -> list[int]:
 async def test_a_rolling_restart_ends_with_the_primary_and_fails_no_call(cluster: ProcessCluster) -> None:
     make_patient(cluster)
     cluster.up()
+    await asyncio.to_thread(wait_until, lambda: works(cluster))  # a replica that is still connecting would go first
     before = pids(cluster)
     async with connect(cluster.directory, timeout=60.0) as client:
         async with load(client, concurrency=CONCURRENCY) as work:
@@ -71,6 +72,7 @@ async def test_a_rolling_restart_ends_with_the_primary_and_fails_no_call(cluster
 
 @pytest.mark.slow
 def test_a_rolling_restart_aborts_and_reports_a_replica_that_cannot_start(running: ProcessCluster) -> None:
+    wait_until(lambda: works(running))  # a replica that is still connecting would go first
     before = pids(running)
     key = running.replica(2) / "replica.key"
     key.rename(key.with_suffix(".gone"))

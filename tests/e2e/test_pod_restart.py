@@ -61,7 +61,7 @@ def test_different_results_stop_the_rollout_and_the_previous_image_comes_back(sh
     code.install(price=100)
     pods.while_down = lambda: shop.bft("replica", "accept-results", shop.replica(first))
     pods.restart("--replica", str(first))
-    kill(shop, 3)
+    kill(shop, 2 if first == 3 else 3)  # now every quorum needs the reverted replica
     assert call(shop, "sell", "item=vase") == "200"
 
 

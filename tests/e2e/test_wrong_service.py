@@ -50,12 +50,13 @@ def test_changed_results_abort_a_rolling_restart_and_the_old_code_still_starts(
     assert re.search(r"refusing to start.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
     assert told.count("refusing to start") == 1
     assert runs(shop).count(False) == 1
+    another = 3 if runs(shop)[3] else 2
     assert "refusing to start" in doctor(shop, ExitCode.OK)
     shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # a second start is refused too
 
     code.install(price=100)
     shop.up()
-    shop.bft("cluster", "down", shop.directory, "--replica", "3")  # now every quorum needs the refused replica
+    shop.bft("cluster", "down", shop.directory, "--replica", str(another))  # now every quorum needs the refused replica
     assert call(shop, "sell", "item=vase") == "200"
 
 
@@ -71,16 +72,16 @@ def test_a_rolling_restart_stops_at_the_first_divergence_and_can_be_reverted(
     code.install(price=90)
     monkeypatch.setattr(supervisor, "start", sell_and_start)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
+    (first,) = re.findall(r"(?m)^replica (\d) .*stops$", told)  # any replica that is still connecting goes first
     assert re.search(
-        r"aborted: replica 1 computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told
+        rf"aborted: replica {first} computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told
     )
-    assert "replica 2 stops" not in told
     assert "has replicas whose states differ" in doctor(shop, ExitCode.DIVERGED)
 
     code.install(price=100)
     for command in re.findall("`bft ([^`]+)`", told):
         shop.bft(*shlex.split(command))
-    kill(shop, 3)  # now every quorum needs replica 1
+    kill(shop, 2 if int(first) == 3 else 3)  # now every quorum needs the reverted replica
     assert call(shop, "sell", "item=vase") == "200"
     assert "differ" not in doctor(shop, ExitCode.OK)
 

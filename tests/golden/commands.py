@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import click
 
-from bft.cli import main
+from bft.cli import etcd, main
 from bft.errors import BftError, ExitCode
 from tests.e2e.harness import redirected
 from tests.golden.promises import REQUIRED, Promises
@@ -33,6 +33,8 @@ _VALUES: Final = {
 def all_commands(name: str = "bft", command: click.Command = main.bft) -> Iterator[tuple[str, click.Command]]:
     """The command and all commands below it, each with its full name, such as `bft kv put`."""
     yield name, command
+    if name == "bft etcd":  # not a group: it dispatches this command itself
+        yield "bft etcd import", etcd.import_
     if isinstance(command, click.Group):
         context = click.Context(command)
         for word in sorted(command.list_commands(context)):

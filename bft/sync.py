@@ -2,10 +2,11 @@
 
 Example::
 
-    with bft.sync.connect("demo") as client:
-        client.put(b"greeting", b"hello")
+    client = bft.sync.connect("demo")
+    client.put(b"greeting", b"hello")
 
-Each client runs on a dedicated thread, and can safely be used from many threads at the same time.
+A client can safely be used from many threads at the same time, and from forked processes.  It runs on a dedicated
+thread in each process that uses it.
 """
 
 from bft.client.sync import SyncClient, SyncReceiptClient, connect

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+import secrets
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
-from bft.client._errors import ClientClosed, by_reason
+from bft.client._errors import ClientClosed, by_reason, closed_error
 from bft.client._fast_reads import Agreed, FastReader
+from bft.client._held_leases import HeldLeases
 from bft.client._renewal import POLL_S, Renewal
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._result import NOTHING, Result
@@ -28,6 +30,7 @@ from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, RolledBack, Timeout
 from bft.net.connection import ConnectionSettings
+from bft.net.forks import OwningProcess
 from bft.proofs.epochs import Epochs
 from bft.protocol.rejections import Rejection
 from bft.service.canonical import DECLARATIONS
@@ -44,8 +47,9 @@ _NOT_NOW: Final[dict[str, str]] = {
     "one client between threads, or use several identities (`bft ca issue`)",
     Rejection.ALL_CONNECTIONS: "the replica is at its connection limit: try again later",
 }
-_CHECK_S: Final = 0.1  # how often `open` checks whether enough replicas can still be reached
+_CHECK_S: Final = 0.1  # how often `wait_until_open` checks whether enough replicas can still be reached
 _SLOW_OPEN_S: Final = 3.0  # if opening takes longer although the cluster is reachable, log why
+_NONCE_BLUR_NS: Final = 1_000_000
 _log = logging.getLogger("bft.client")
 
 
@@ -71,12 +75,13 @@ class ClusterConnection:
             certificate=identity.certificate,
             signer=KeySigner(identity.key, cluster.domain),
             connections=self,
-            nonce=time.time_ns,
+            nonce=_registration_nonce,
             on_refused=self._on_refused,
         )
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
         self.fast_reads: Final = FastReader(quorums, self, self.dispatcher.seen, self.dispatcher.on_rolled_back)
+        self.leases: Final = HeldLeases()
         self._stale_reads: StaleReader | None = None
         self._receipts: JournalReceipts | None = None
         self._readers: Final[dict[int, Callable[[int, Any], None]]] = {
@@ -88,7 +93,9 @@ class ClusterConnection:
         }
         self._connections: tuple[ReplicaConnection, ...] = ()
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._process: OwningProcess | None = None  # that called `start`
         self._running: asyncio.Task[None] | None = None
+        self._closing: asyncio.Task[None] | None = None
         self._when_connected: asyncio.Future[Result] | None = None  # waits for the first connection
         self._send_due = False
         self._has_lost = False  # whether a connection was lost since `_check_for_rollback` last got an answer
@@ -116,19 +123,25 @@ class ClusterConnection:
 
     # --- opening and closing
 
-    async def open(self, timeout: float, *, session: bool) -> None:
-        """Dial the replicas and wait for a session or, if `session` is false, only for the first connection.
+    def start(self, *, session: bool) -> None:
+        """Begin to dial the replicas and, if `session` is true, to open a session. Calls are queued meanwhile."""
+        self._loop = asyncio.get_running_loop()
+        self._process = OwningProcess()
+        self.dispatcher.is_lazy = not session
+        self._dial()
+        self._poll_timer = self._loop.call_later(POLL_S, self._poll)
 
-        Raises NoQuorum, Timeout or NotAuthorised.
+    async def wait_until_open(self, timeout: float, *, session: bool) -> None:
+        """Wait for a session or, if `session` is false, only for the first connection.
+
+        Raises NoQuorum, Timeout or NotAuthorised, after closing the connections.
         """
-        self._loop = loop = asyncio.get_running_loop()
-        opened: asyncio.Future[Result] = loop.create_future()
+        if not session and any(connection.is_up for connection in self._connections):
+            return
+        opened: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self.dispatcher.when_registered(opened)
         if not session:
             self._when_connected = opened
-            self.dispatcher.is_lazy = True
-        self._dial()
-        self._poll_timer = loop.call_later(POLL_S, self._poll)
         try:
             async with asyncio.timeout(timeout):
                 await self._log_if_slow(opened, timeout, session=session)
@@ -169,6 +182,8 @@ class ClusterConnection:
 
     def _dial(self) -> None:
         """Replace all connections."""
+        if self.is_inherited:
+            return
         for connection in self._connections:
             connection.abandon()
         if self._running is not None:
@@ -188,7 +203,19 @@ class ClusterConnection:
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
-        """Fail outstanding calls with ClientClosed, close the connections and finish saving epochs. Idempotent."""
+        """Revoke the leases and then disconnect, even if the caller is cancelled meanwhile. Idempotent."""
+        if self._closing is None:
+            self._closing = asyncio.create_task(self._clean_up(), name="bft client clean-up")
+        await asyncio.wait((self._closing,))
+
+    async def _clean_up(self) -> None:
+        try:
+            await self.leases.close()
+        finally:
+            await self._disconnect()
+
+    async def _disconnect(self) -> None:
+        """Fail outstanding calls with ClientClosed, close the connections and finish saving epochs."""
         if self._poll_timer is not None:
             self._poll_timer.cancel()
         self._renewed = None
@@ -216,17 +243,24 @@ class ClusterConnection:
         """The client's identity, with the certificate that is currently in use."""
         return self._renewal.identity
 
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process was forked from the one that owns the connections and the session."""
+        return self._process is not None and not self._process.is_current
+
     def check_open(self) -> None:
         """Raise an error explaining why the connections are closed, if they are, since no answer could arrive."""
+        if self.is_inherited:
+            raise _forked(ambiguous=False)
         failure = self.dispatcher.failure
         if failure is not None:
             raise failure
         if self._running is None or self._running.done():
-            raise _closed(False)
+            raise closed_error(False)
 
     @property
     def replicas(self) -> tuple[ReplicaStatus, ...]:
-        """The status of each replica, ordered by id. Empty until `open` is called."""
+        """The status of each replica, ordered by id. Empty until `start` is called."""
         return tuple(
             ReplicaStatus(entry.id, str(entry.client), connection.is_up, connection.last_error)
             for entry, connection in zip(self._cluster.replicas, self._connections, strict=False)
@@ -270,6 +304,8 @@ class ClusterConnection:
 
     def _poll(self) -> None:
         """Check the identity files. Polling continues after a refusal, because a new certificate can resolve it."""
+        if self.is_inherited:
+            return
         self._poll_timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
         self._look_at_files()
         # Existing connections and sessions outlive the certificate, but new connections cannot be opened.
@@ -438,6 +474,23 @@ class ClusterConnection:
             self._timer.set(self.dispatcher.next_deadline, self._loop)
 
     async def _run_connections(self) -> None:
+        try:
+            await self._stay_connected()
+        except asyncio.CancelledError:
+            # The application has cancelled all tasks, as `asyncio.run` does after `sys.exit`.
+            if asyncio.current_task() is self._running and self.dispatcher.failure is None and not self.is_inherited:
+                await self._reconnect_to_revoke_leases()
+            raise
+
+    async def _reconnect_to_revoke_leases(self) -> None:
+        connected = asyncio.create_task(self._stay_connected())
+        try:
+            await self.leases.close()
+        finally:
+            connected.cancel()
+            await asyncio.wait((connected,))
+
+    async def _stay_connected(self) -> None:
         async with asyncio.TaskGroup() as group:
             for connection in self._connections:
                 group.create_task(connection.run())
@@ -454,9 +507,12 @@ class ClusterConnection:
             self._loop.call_exception_handler({"message": "a client's connections failed", "exception": failure})
 
     def _fail_all(self) -> None:
-        self.dispatcher.close(_closed)
+        if self.is_inherited:
+            self.dispatcher.close(lambda _: _forked(ambiguous=True))  # the parent also sends the queued calls
+        else:
+            self.dispatcher.close(closed_error)
         self.fast_reads.give_up_all()
-        self.watches.close(self.dispatcher.failure or _closed(False))
+        self.watches.close(self.dispatcher.failure or closed_error(False))
 
     def _not_opened(self, *, session: bool) -> BftError:
         errors = self.describe_errors()
@@ -485,9 +541,14 @@ async def _save_epochs(epochs: Epochs, store: Path, *, after: asyncio.Task[None]
         await asyncio.to_thread(epochs.save, store)
 
 
-def _closed(ambiguous: bool) -> ClientClosed:  # noqa: FBT001 (what `Dispatcher.close` calls)
-    if ambiguous:
-        text = "the client was closed before the result arrived; the operation may still execute"
-    else:
-        text = "the client is closed"
-    return ClientClosed(text, ambiguous=ambiguous)
+def _forked(*, ambiguous: bool) -> ClientClosed:
+    return ClientClosed(
+        "this asyncio client was opened before a fork and stays with the parent process: open another one in the "
+        "child, or use bft.sync.connect",
+        ambiguous=ambiguous,
+    )
+
+
+def _registration_nonce() -> int:
+    """Return the wall clock in ns, blurred because two workers with the same nonce would get the same session."""
+    return time.time_ns() - secrets.randbelow(_NONCE_BLUR_NS)

@@ -106,7 +106,7 @@ class JournalGap(BftError):
 
 
 class ClientClosed(BftError):
-    """Raised by calls on a client that has been closed.
+    """Raised by calls on a client that has been closed, or on an asyncio client that was opened before a fork.
 
     If `ambiguous` is true, the operation had already been sent, so it may have executed or may still execute.
     """
@@ -115,6 +115,15 @@ class ClientClosed(BftError):
         super().__init__(text)
         self.ambiguous = ambiguous
         self.executed = "maybe" if ambiguous else "no"
+
+
+def closed_error(ambiguous: bool) -> ClientClosed:  # noqa: FBT001 (what `Dispatcher.close` calls)
+    """Return the error for a call on a closed client. `ambiguous` says whether the operation had been sent."""
+    if ambiguous:
+        text = "the client was closed before the result arrived; the operation may still execute"
+    else:
+        text = "the client is closed"
+    return ClientClosed(text, ambiguous=ambiguous)
 
 
 def by_reason(reasons: Mapping[int, str]) -> str:

@@ -2,14 +2,16 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
-from typing import Final
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from typing import Final, TypeVar
 
 from bft import kv
-from bft.client._errors import DISK_FULL, LeaseLost
+from bft.client._errors import DISK_FULL, LeaseLost, closed_error
+from bft.client._held_leases import HeldLeases
 from bft.client._kv import KeyValueClient, read
 from bft.errors import ApplicationError, BftError
+from bft.net.forks import OwningProcess
 
 RENEWALS: Final = 3  # per TTL
 RETRY_S: Final = 0.1  # after a failed renewal
@@ -17,19 +19,22 @@ RATE_ERROR: Final = 0.01  # how much faster a clock of the cluster may run than 
 _TOO_LATE: Final = "was not renewed in time"
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # keeps running while the machine is suspended
 
+T = TypeVar("T")
+
 
 class Lease:
     """A lease granted by the cluster. Keys written with ``lease=lease`` are deleted when it expires.
 
     The holder treats the lease as valid for `ttl` seconds after the last successful renewal was *sent*, measured on the
     local clock. The cluster counts from when that renewal was executed, on a clock that never runs ahead, so the lease
-    always expires later on the cluster than it does for the holder.
+    always expires later on the cluster than it does for the holder. A forked child does not hold its parent's leases.
     """
 
     def __init__(self, client: KeyValueClient, ttl: float) -> None:
         self.id = 0  # assigned by the cluster in `begin`
         self.ttl: Final = ttl
         self._client = client
+        self._process: Final = OwningProcess()
         self._until = 0.0
         self._trouble = _TOO_LATE  # why the lease is lost, if it is
         self._keeping: asyncio.Task[None] | None = None
@@ -41,6 +46,8 @@ class Lease:
     @property
     def remaining(self) -> float:
         """The number of seconds for which the lease is guaranteed to last without a renewal, or 0 if it is lost."""
+        if not self._process.is_current:
+            return 0.0
         return max(self._until - _now(), 0.0)
 
     def check(self) -> None:
@@ -48,6 +55,8 @@ class Lease:
 
         This reads the clock, so it is reliable even if the process has just been paused.
         """
+        if not self._process.is_current:
+            raise LeaseLost(f"lease {self.id} was acquired before a fork and stays with the parent process")
         if not self.remaining:
             raise LeaseLost(f"lease {self.id} {self._trouble}")
 
@@ -103,26 +112,49 @@ class Lease:
         return sent + self.ttl * (1 - RATE_ERROR)
 
 
-@asynccontextmanager
-async def held_lease(client: KeyValueClient, ttl: float) -> AsyncIterator[Lease]:
+def held_lease(client: KeyValueClient, ttl: float, leases: HeldLeases) -> AbstractAsyncContextManager[Lease]:
     """Hold a lease for the duration of a block. If the lease is lost, cancel the block and raise LeaseLost."""
+
+    async def only_the_lease(lease: Lease) -> Lease:
+        return lease
+
+    return held_with_lease(client, ttl, leases, only_the_lease)
+
+
+@asynccontextmanager
+async def held_with_lease(
+    client: KeyValueClient, ttl: float, leases: HeldLeases, acquire: Callable[[Lease], Awaitable[T]]
+) -> AsyncIterator[T]:
+    """Like `held_lease`, but first use the lease to `acquire` something, which the block receives."""
     lease = Lease(client, ttl)
+    process = OwningProcess()
     block = asyncio.timeout(None)
+    has_entered = False
+    await lease.begin()
+    leases.add(lease)
     try:
-        await lease.begin()
+        if leases.is_closed:
+            raise closed_error(False)
         async with block:
             ending = asyncio.ensure_future(_end_with(lease, block))
             try:
-                yield lease
+                held = await acquire(lease)
+                lease.check()
+                has_entered = True
+                yield held
             finally:
                 ending.cancel()
-            lease.check()  # needed for `bft.sync`, where the block does not run in a task that could be cancelled
-    except TimeoutError:
-        if block.expired():
+            if process.is_current:
+                lease.check()  # a block that does not await anything cannot be cancelled
+    except (BftError, TimeoutError) as error:
+        if leases.is_closed and not has_entered:  # closing has revoked the lease with which the client was waiting
+            raise closed_error(False) from None
+        if isinstance(error, TimeoutError) and block.expired():
             lease.check()
         raise
     finally:
-        await lease.end()
+        if process.is_current:
+            await leases.release(lease)
 
 
 async def _end_with(lease: Lease, block: asyncio.Timeout) -> None:

@@ -7,14 +7,16 @@ under the name, such as those of the lock NAME/users.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass
+from functools import partial
 
 from bft.client._errors import LeaseLost, LockHeld
 from bft.client._feeds import Change
+from bft.client._held_leases import HeldLeases
 from bft.client._kv import KeyValueClient
-from bft.client._lease import Lease, held_lease
+from bft.client._lease import Lease, held_with_lease
 from bft.errors import Compacted
 from bft.kv import Compare, Entry
 
@@ -44,13 +46,19 @@ class Lock:
         self.lease.check()
 
 
-@asynccontextmanager
-async def held_lock(
-    client: KeyValueClient, watch: WatchKey, name: bytes, *, value: bytes, ttl: float, wait: float | None
-) -> AsyncIterator[Lock]:
+def held_lock(
+    client: KeyValueClient,
+    watch: WatchKey,
+    name: bytes,
+    *,
+    value: bytes,
+    ttl: float,
+    wait: float | None,
+    leases: HeldLeases,
+) -> AbstractAsyncContextManager[Lock]:
     """Hold a lock for the duration of a block. If the lock is lost, cancel the block and raise LeaseLost."""
-    async with held_lease(client, ttl) as lease:
-        yield await _acquire(client, watch, lease, name, value=value, wait=wait)
+    acquire = partial(_acquire, client, watch, name=name, value=value, wait=wait)
+    return held_with_lease(client, ttl, leases, acquire)
 
 
 async def _acquire(

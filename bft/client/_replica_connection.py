@@ -10,6 +10,7 @@ from typing import Final, Protocol
 from bft.client._retry import Backoff
 from bft.config import ClusterConfig
 from bft.net.connection import ConnectionSettings, Frames, TlsConnection
+from bft.net.forks import OwningProcess
 from bft.net.resolver import unanswered
 from bft.net.tcp import explain
 
@@ -55,6 +56,7 @@ class ReplicaConnection:
         self._attempts = 0
         self._settings = settings
         self._owner = owner
+        self._process: Final = OwningProcess()
         self._open: TlsConnection | None = None
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._opened_at = math.inf  # when the latest connection opened, on the loop's clock
@@ -107,9 +109,9 @@ class ReplicaConnection:
             self._open.flush()
 
     async def run(self) -> None:
-        """Keep the replica connected until cancelled."""
+        """Keep the replica connected until cancelled. A forked child never reconnects."""
         loop = asyncio.get_running_loop()
-        while True:
+        while self._process.is_current:
             self._error = await self._dial_once()
             if loop.time() - self._opened_at > PAUSE_MAX_S:  # keep backing off if the replica hangs up immediately
                 self._backoff.reset()

@@ -17,6 +17,7 @@ from typing import Final
 from bft.config import Address
 from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.errors import EnvironmentFailure, rejection_reason
+from bft.net.forks import withhold_from_children
 from bft.net.resolver import resolve, resolve_blocking
 
 BACKLOG: Final = 4096  # for `listen`; `socket.SOMAXCONN` is only 128 in a Python built with old headers
@@ -92,6 +93,7 @@ async def _connect(host: str, port: int) -> socket.socket:
         host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
     )[0]
     sock = socket.socket(family, kind, protocol)
+    withhold_from_children(sock)
     try:
         sock.setblocking(False)
         no_delay(sock)

@@ -2,8 +2,6 @@
 
 import asyncio
 import math
-import os
-import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
@@ -285,24 +283,6 @@ def test_the_blocking_client_serves_many_threads_and_stops_its_background_thread
         with pytest.raises(bft.ClientClosed):
             client.get(b"00")
         assert "bft client" not in {thread.name for thread in threading.enumerate()}
-
-
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns about fork with threads
-def test_forking_closes_the_blocking_client_in_the_child_but_not_the_parent(tmp_path):
-    make_cluster(tmp_path, durability="memory")
-    with cluster_on_a_thread(tmp_path), bft.sync.connect(tmp_path, identity="test") as client:
-        forked = os.fork()
-        if not forked:
-            signal.alarm(10)  # it used to wait for ever
-            try:
-                client.put(b"k", b"v")
-            except bft.ClientClosed:
-                client.close()
-                os._exit(0)
-            finally:
-                os._exit(1)
-        assert os.waitpid(forked, 0) == (forked, 0)
-        assert client.put(b"k", b"v") > 0
 
 
 def test_the_blocking_client_reports_the_same_errors(tmp_path):

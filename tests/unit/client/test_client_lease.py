@@ -9,6 +9,7 @@ import pytest
 from bft import kv
 from bft.client import _lease as module
 from bft.client._errors import LeaseLost
+from bft.client._held_leases import HeldLeases
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
 from bft.client._result import Result
@@ -73,7 +74,7 @@ async def turns(count: int) -> None:
 
 
 async def test_a_held_lease_is_renewed_three_times_per_ttl_until_released(cluster):
-    async with held_lease(cluster, 10) as lease:
+    async with held_lease(cluster, 10, HeldLeases()) as lease:
         cluster.service.put(b"k", lease=lease.id)
         while cluster.now_s < 1100:
             await turns(1)
@@ -85,7 +86,7 @@ async def test_a_held_lease_is_renewed_three_times_per_ttl_until_released(cluste
 
 async def test_the_holder_detects_a_lost_lease_before_the_cluster_expires_it(cluster):
     async def hold() -> None:
-        async with held_lease(cluster, 10) as lease:
+        async with held_lease(cluster, 10, HeldLeases()) as lease:
             cluster.service.put(b"k", lease=lease.id)
             cluster.failure = Timeout("no answer", ambiguous=True)
             try:
@@ -122,7 +123,7 @@ async def test_a_process_paused_past_the_ttl_immediately_treats_its_lease_as_los
 
 async def test_a_revoked_lease_raises_lease_lost_at_the_next_renewal(cluster):
     async def hold() -> None:
-        async with held_lease(cluster, 10) as lease:
+        async with held_lease(cluster, 10, HeldLeases()) as lease:
             cluster.service.revoke(lease.id)
             await asyncio.get_running_loop().create_future()
 
@@ -132,7 +133,7 @@ async def test_a_revoked_lease_raises_lease_lost_at_the_next_renewal(cluster):
 
 
 async def test_a_lease_survives_a_few_failed_renewals(cluster):
-    async with held_lease(cluster, 10) as lease:
+    async with held_lease(cluster, 10, HeldLeases()) as lease:
         for _ in range(5):
             cluster.failure = Timeout("no answer", ambiguous=True)
             await turns(10)
@@ -144,19 +145,19 @@ async def test_a_lease_survives_a_few_failed_renewals(cluster):
 async def test_an_exception_in_the_with_block_propagates_and_releases_the_lease(cluster):
     for error in (TimeoutError, ValueError):
         with pytest.raises(error):
-            async with held_lease(cluster, 10):
+            async with held_lease(cluster, 10, HeldLeases()):
                 raise error
     assert kv.decode_leases(cluster.service.value(kv.encode_leases())).leases == ()
 
 
 async def test_leaving_the_with_block_succeeds_when_the_cluster_is_unreachable(cluster):
-    async with held_lease(cluster, 10):
+    async with held_lease(cluster, 10, HeldLeases()):
         cluster.failure = Timeout("no answer", ambiguous=True)
 
 
 async def test_cancelling_the_holder_releases_its_lease(cluster):
     async def hold() -> None:
-        async with held_lease(cluster, 10):
+        async with held_lease(cluster, 10, HeldLeases()):
             await asyncio.get_running_loop().create_future()
 
     holding = asyncio.ensure_future(hold())

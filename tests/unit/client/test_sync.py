@@ -20,7 +20,9 @@ class Counting:
     def __init__(self) -> None:
         self.watches = 0
 
-    async def __aenter__(self) -> None: ...
+    def _start(self) -> None: ...
+
+    async def _wait_until_open(self) -> None: ...
 
     async def close(self) -> None: ...
 
@@ -49,7 +51,7 @@ def on_the_clients_thread(client: Any, action: Any) -> None:
         action()
         done.set()
 
-    client._loop.call_soon_threadsafe(act)
+    client._thread.call_soon(act)
     assert done.wait(SOON_S)
 
 
@@ -89,8 +91,9 @@ def test_a_call_from_the_client_thread_raises_an_error_instead_of_deadlocking(cl
 
 def test_a_client_can_be_closed_on_its_own_thread(client: Any) -> None:
     on_the_clients_thread(client, client.close)
-    client._thread.join(SOON_S)
-    assert not client._thread.is_alive()
+    thread = client._thread._thread
+    thread.join(SOON_S)
+    assert not thread.is_alive()
     with pytest.raises(bft.ClientClosed):
         client.store_status()
 

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from bft import kv
+from bft.client._held_leases import HeldLeases
 from bft.client._kv import KeyValueClient
 from bft.client._lock import held_lock
 from bft.gateways.etcd.errors import NOT_LEADER, PERMISSION_DENIED, SESSION_EXPIRED
@@ -163,7 +164,7 @@ async def test_gateway_locks_and_sdk_locks_are_mutually_exclusive(cluster, locks
     release, held = asyncio.Event(), []
 
     async def hold():
-        async with held_lock(Sdk(cluster), watch, b"x", value=b"", ttl=600, wait=None) as mine:
+        async with held_lock(Sdk(cluster), watch, b"x", value=b"", ttl=600, wait=None, leases=HeldLeases()) as mine:
             held.append(mine)
             await release.wait()
 

@@ -1,0 +1,253 @@
+"""The background thread on which a blocking client runs its `Client` in one process."""
+
+import asyncio
+import atexit
+import os
+import selectors
+import threading
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, wait
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from types import AsyncGeneratorType
+from typing import Any, Final, Protocol, TypeVar
+from weakref import WeakSet
+
+from bft.client._client import Client
+from bft.client._errors import ClientClosed, closed_error
+from bft.client._held_leases import CLEAN_UP_S
+from bft.net.forks import OwningProcess
+
+_FAILING_S: Final = 2.0  # how long calls get to notice that the client has closed, before they are cancelled
+_PAUSE_S: Final = 2.0  # how long a fork waits for a thread to pause
+
+
+class _Held(Protocol):
+    def check(self) -> None: ...
+
+
+T = TypeVar("T")
+H = TypeVar("H", bound=_Held)
+
+# A child keeps its parent's entries forever, so that their finalisers never run in the wrong process.
+_running: Final[set["ClientThread"]] = set()
+_forks_in_progress: Final[dict[int, threading.Event]] = {}  # by the forking thread; set when the fork is over
+
+
+class ClientThread:
+    """Runs a client's coroutines for other threads. The first coroutine starts the thread and opens the client."""
+
+    def __init__(self, client: Client) -> None:
+        self.client: Final = client
+        self.process: Final = OwningProcess()
+        self._successors: Final[dict[int, ClientThread]] = {}  # in a forked child: its own thread, by process ID
+        self.is_closed = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
+        self._iterators: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
+        # Held while submitting and while starting to close, so that nothing is submitted to a loop that is stopping.
+        # Reentrant because the garbage collector may finalise an abandoned `watch` even while this thread holds it.
+        self._submitting = threading.RLock()
+
+    # --- in the application's threads
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the thread, and return its result. Raises ClientClosed."""
+        future = self._submit_to_wait(coroutine)
+        try:
+            return future.result()
+        except CancelledError:
+            raise closed_error(True) from None
+        except BaseException:
+            future.cancel()  # interrupted (Ctrl-C), so the caller is no longer waiting
+            raise
+
+    def iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
+        """Yield the items of an asynchronous generator."""
+        self._check_process()
+        with self._submitting:
+            self._iterators.add(items)
+        try:
+            while True:
+                try:
+                    item = self.run(anext(items))
+                except StopAsyncIteration:
+                    return
+                yield item
+        finally:
+            # Do not wait: the garbage collector may run this for an abandoned iterator on the client's own thread.
+            with suppress(ClientClosed):
+                self._submit(items.aclose())
+
+    @contextmanager
+    def hold(self, block: AbstractAsyncContextManager[H]) -> Iterator[H]:
+        """Hold a lease or a lock, and release it even if the caller is interrupted while acquiring it."""
+        acquired: Future[H] = Future()
+        release = asyncio.Event()
+        holding: Future[Any] = self._submit_to_wait(_hold(block, acquired, release))
+        try:
+            wait([acquired, holding], return_when=FIRST_COMPLETED)
+            if not acquired.done():
+                holding.result()
+                raise closed_error(False)
+            held = acquired.result()
+            yield held
+            if self.process.is_current:
+                held.check()
+        finally:
+            if self.call_soon(release.set) and not self._is_own_thread:
+                wait([holding])
+
+    def successor(self) -> "ClientThread":
+        """In a forked child, return the thread that replaces this one. Concurrent callers get the same one."""
+        successor = ClientThread(self.client._unopened_copy())
+        successor.is_closed = self.is_closed
+        return self._successors.setdefault(os.getpid(), successor)
+
+    def call_soon(self, callback: Callable[[], object]) -> bool:
+        """Schedule a callback on the thread. Returns False if the thread is not running in this process."""
+        if self._loop is None or not self.process.is_current:
+            return False
+        try:
+            self._loop.call_soon_threadsafe(callback)
+        except RuntimeError:  # the loop is closed
+            return False
+        return True
+
+    def stop(self) -> None:
+        """Begin to close the client, without waiting. In a forked child, this does nothing."""
+        if not self.process.is_current:
+            return
+        with self._submitting:
+            if self._loop is not None and not self.is_closed:
+                self.call_soon(self._loop.stop)
+            self.is_closed = True
+
+    def join(self) -> None:
+        """After `stop`, wait for a bounded time until the client has closed."""
+        if self._thread is not None and self._thread.is_alive() and self.process.is_current and not self._is_own_thread:
+            # A signal handler may have interrupted this thread while it held a lock that the other one needs.
+            self._thread.join(CLEAN_UP_S + 2 * _FAILING_S)
+
+    def pause_until(self, resume: threading.Event) -> None:
+        """Make the thread wait between two callbacks, and return once it does."""
+        paused = threading.Event()
+
+        def pause() -> None:
+            paused.set()
+            resume.wait(_PAUSE_S)
+
+        if not self._is_own_thread and self.call_soon(pause):
+            paused.wait(_PAUSE_S)
+
+    @property
+    def _is_own_thread(self) -> bool:
+        return self._thread is threading.current_thread()
+
+    def _check_process(self) -> None:
+        """Refuse a forked child, before it waits for `_submitting`, which a thread of its parent may have held."""
+        if not self.process.is_current:
+            raise ClientClosed("this iterator was created before a fork and stays with the parent: create it again")
+
+    def _submit_to_wait(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        if self._is_own_thread:
+            coroutine.close()
+            raise RuntimeError(
+                "cannot make a blocking call from the client's own thread: do not use the client in a finaliser"
+            )
+        return self._submit(coroutine)
+
+    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        try:
+            self._check_process()
+            with self._submitting:
+                if self.is_closed:
+                    raise closed_error(False)
+                return asyncio.run_coroutine_threadsafe(coroutine, self._loop or self._start())
+        except ClientClosed:
+            coroutine.close()
+            raise
+
+    def _start(self) -> asyncio.AbstractEventLoop:
+        # Unlike epoll, poll keeps no state in the kernel that a forked child would share.
+        loop = asyncio.SelectorEventLoop(selectors.PollSelector())
+        loop.call_soon(self.client._start)
+        # A daemon thread, because Python waits for all other threads before it runs `_close_all`.
+        self._thread = threading.Thread(target=self._serve, args=(loop,), name="bft client", daemon=True)
+        self._loop = loop
+        _running.add(self)
+        try:
+            self._thread.start()
+        except RuntimeError:  # the system cannot start another thread; the next call tries again
+            _running.remove(self)
+            self._loop = None
+            loop.close()
+            raise
+        return loop
+
+    # --- on the thread
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            loop.run_forever()
+            loop.run_until_complete(self._shut_down())
+        finally:
+            _running.remove(self)
+            loop.close()
+
+    async def _shut_down(self) -> None:
+        await self.client.close()
+        # Each call from another thread must see the failure.
+        if failing := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(failing, timeout=_FAILING_S)
+            for task in failing:
+                task.cancel()
+            await asyncio.wait(failing)
+        with self._submitting:
+            unfinished = list(self._iterators)  # the loop does not track these, because another thread started them
+        for items in unfinished:
+            if isinstance(items, AsyncGeneratorType) and not items.ag_running:
+                await items.aclose()
+        await asyncio.get_running_loop().shutdown_asyncgens()
+
+
+async def _hold(block: AbstractAsyncContextManager[T], acquired: Future[T], release: asyncio.Event) -> None:
+    """Enter the block and stay in it until `release` is set, which also abandons entering it."""
+
+    async def stay_inside() -> None:
+        async with block as held:
+            acquired.set_result(held)
+            await asyncio.get_running_loop().create_future()
+
+    inside = asyncio.create_task(stay_inside())
+    released = asyncio.create_task(release.wait())
+    released.add_done_callback(lambda _: inside.cancel())
+    try:
+        with suppress(asyncio.CancelledError):
+            await inside
+    finally:
+        released.cancel()
+
+
+def _close_all() -> None:
+    threads = list(_running)
+    for thread in threads:
+        thread.stop()
+    for thread in threads:
+        thread.join()
+
+
+def _pause_all() -> None:
+    """A child inherits every lock that another thread holds, for example in OpenSSL, and could never acquire it."""
+    resume = threading.Event()
+    _forks_in_progress[threading.get_ident()] = resume
+    for thread in list(_running):
+        thread.pause_until(resume)
+
+
+def _resume_all() -> None:
+    if resume := _forks_in_progress.pop(threading.get_ident(), None):
+        resume.set()
+
+
+atexit.register(_close_all)
+os.register_at_fork(before=_pause_all, after_in_parent=_resume_all, after_in_child=_forks_in_progress.clear)

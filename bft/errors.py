@@ -252,8 +252,9 @@ class Compacted(BftError):
 
 
 class SessionLost(BftError):
-    """Raised when the replicas have evicted the session, so it is unknown whether the operations in flight executed.
+    """Raised when the session has ended, so it is unknown whether the operations in flight executed.
 
+    Either the replicas have evicted it, or another process has used it too, for example on a clone of this machine.
     The client opens a new session automatically; only the caller can decide whether to submit the operations again.
     """
 

@@ -20,6 +20,7 @@ from bft.client._errors import (
     NotSignedYet,
     ProvenRefusal,
     ReceiptGone,
+    ReplicasDisagree,
     ResultLost,
     UpgradeRefused,
 )
@@ -160,6 +161,7 @@ __all__ = [
     "ReceiptClient",
     "ReceiptGone",
     "ReplicaStatus",
+    "ReplicasDisagree",
     "Result",
     "ResultLost",
     "RetryPolicy",

@@ -87,7 +87,7 @@ class Bundler:
             self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
     def put_back_singly(self, calls: Sequence[PendingCall]) -> None:
-        """Requeue the calls of a bundle that was refused for lack of disk space, to be sent one by one.
+        """Requeue the calls of a bundle that failed because of some of them, to be sent one by one.
 
         While such calls are queued, the shortest call is sent first, so that a lease renewal does not have to wait
         behind a thousand puts.

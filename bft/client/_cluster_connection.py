@@ -328,7 +328,7 @@ class ClusterConnection:
             self.fast_reads.read(DECLARATIONS, until=math.inf).add_done_callback(self._on_checked)
 
     def _on_checked(self, read: "asyncio.Future[Agreed | None]") -> None:
-        if read.result() is None:
+        if read.exception() is None and read.result() is None:
             self._has_lost = True
 
     def _look_at_files(self) -> None:

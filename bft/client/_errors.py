@@ -40,6 +40,23 @@ class ResultLost(BftError):
     executed = "yes"
 
 
+class ReplicasDisagree(BftError):
+    """Raised when more replicas than can be faulty give different answers, so that none can be accepted.
+
+    The usual cause is a service that is not deterministic. If `ambiguous` is true, the operation was a write, which
+    each replica has executed or refused in its own way.
+    """
+
+    exit_code = ExitCode.DIVERGED
+
+    def __init__(self, subject: str, *, ambiguous: bool = False) -> None:
+        super().__init__(
+            f"the replicas disagree about {subject}, so the service is probably not deterministic: run `bft doctor`"
+        )
+        self.ambiguous = ambiguous
+        self.executed = "maybe" if ambiguous else "no"
+
+
 class LeaseLost(BftError):
     """Raised when a lease was revoked or could not be renewed in time.
 

@@ -1,10 +1,11 @@
 """Decides which changes a watch or subscription may deliver: f+1 replicas must report the same next change."""
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
 from bft.client._feeds import Item, position_of
+from bft.client.protocol.disagreement import cannot_agree
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId
 
@@ -34,6 +35,15 @@ class EventMerger(Generic[T]):
         # The median of 2f+1 values comes from a correct replica, or lies between the values of two correct replicas.
         f = self._quorums.f
         return votes[f] if len(votes) > 2 * f else None
+
+    def is_disputed(self, may_answer: Callable[[ReplicaId], bool]) -> bool:
+        """Return whether the replicas can no longer agree on the change at `position`."""
+        changes = {
+            replica: claims[0]
+            for replica, claims in enumerate(self._claims)
+            if claims and position_of(claims[0]) == self.position
+        }
+        return cannot_agree(changes, self._quorums, may_answer)
 
     def wants(self, replica: ReplicaId) -> bool:
         """Return whether this replica should be asked again."""

@@ -27,6 +27,8 @@ class Exchange:
     collector: ReplyCollector
     backoff: Backoff
     after: Seq = 0  # a batch that was already ordered when the request was signed
+    after_own: Seq = 0  # the batch of the client's latest result at that time
+    checks_session: bool = False  # a no-op whose `calls` were sent earlier, and whose results were discarded
     in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
     withdrawn_for: str = ""  # why f+1 replicas refused that request
     attempts: int = 0
@@ -50,7 +52,7 @@ class Exchange:
 
     @property
     def is_read_only(self) -> bool:
-        """Whether all calls are queries. That includes the probe of an idle session, which has no calls."""
+        """Whether all calls are queries."""
         return all(call.kind is RequestKind.QUERY for call in self.calls)
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:

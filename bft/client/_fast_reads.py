@@ -12,6 +12,7 @@ from itertools import count
 from typing import Final, NamedTuple, Protocol
 
 from bft.client._deadline_timer import DeadlineTimer
+from bft.client._errors import ReplicasDisagree
 from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.codec import Query, QueryAnswer, encode_frame
@@ -112,6 +113,7 @@ class FastReader:
         """Start a fast read, and return a future for the agreed result.
 
         The future resolves to None if the read must be ordered instead. It is done by `until`, on the loop's clock.
+        It may also fail with ReplicasDisagree.
         """
         loop = asyncio.get_running_loop()
         read = _Read(operation, until, loop.create_future())
@@ -256,7 +258,8 @@ class FastReader:
         collector = flight.collector
         if collector.lacks_result and self._designated == self._attempts[flight.nonces[-1]].designated:
             self._designated += 1
-        if not flight.undecided:  # the callers have stopped waiting
+        self._report_disagreements(flight)
+        if not flight.undecided:  # no caller is waiting any more
             self._end(flight)
         elif not collector.is_disputed:
             self._begin(self._end(flight), floor=collector.floor, seen=flight.seen)
@@ -264,6 +267,14 @@ class FastReader:
             self._ask(flight)
         else:
             self._fail(flight)
+
+    def _report_disagreements(self, flight: _Flight) -> None:
+        """Fail the reads that ordering would not decide either. A cluster whose states differ soon stops ordering."""
+        for place in flight.collector.undecided:
+            seq = flight.collector.disagreement_about(place, self._connections.may_answer)
+            agreed = flight.reads[place].agreed
+            if seq is not None and not agreed.done():
+                agreed.set_exception(ReplicasDisagree(f"this query's result after batch {seq}"))
 
     def _fail(self, flight: _Flight) -> None:
         """Fall back to ordering the reads, and pause fast reads so that failures cost at most a fifth of the time."""

@@ -13,6 +13,7 @@ from typing import Any, Final, Generic, Protocol
 
 from msgspec import Struct
 
+from bft.client._errors import ReplicasDisagree
 from bft.client._event_merger import EventMerger, T
 from bft.client._feeds import Feed, position_of
 from bft.client._ports import ReplicaConnections
@@ -76,7 +77,7 @@ class WatchStream(Generic[T]):
     async def next(self, timeout: float | None) -> list[T]:
         """Wait at most `timeout` seconds for the next changes and return them. The list may be empty.
 
-        Raises the error from `Feed.too_late`, Overloaded or ApplicationError.
+        Raises the error from `Feed.too_late`, Overloaded, ReplicasDisagree or ApplicationError.
         """
         self._news.clear()
         if not self._changes:
@@ -138,7 +139,7 @@ class WatchStream(Generic[T]):
                     _end_pause(each)
             elif self._merger.wants(replica):
                 self._pause(replica, POLL_PAUSE_S)
-        if self._changes or self._errors or self._merger.compacted is not None:
+        if self._changes or self._errors or self._merger.compacted is not None or self._is_disputed():
             self._news.set()
         if not self._changes:
             self._ask_all()
@@ -202,6 +203,8 @@ class WatchStream(Generic[T]):
         oldest = self._merger.compacted
         if oldest is not None and not self._changes:
             raise self._feed.too_late(oldest)
+        if not self._changes and self._is_disputed():
+            raise ReplicasDisagree(f"the event at position {self.position}")
         errors = list(self._errors.values())
         # A replica that is full does no harm while f+1 other replicas hold the watch.
         if sum(error.code == _TOO_MANY for error in errors) >= self._quorums.n - self._quorums.f:
@@ -210,6 +213,9 @@ class WatchStream(Generic[T]):
         for error in errors:
             if self._refusals(error) >= self._quorums.quorum:
                 raise ApplicationError(error.code, error.message)
+
+    def _is_disputed(self) -> bool:
+        return self._merger.is_disputed(self._hub.connections.is_up)
 
     def _refusals(self, error: NotOk) -> int:
         """Return the number of replicas that refuse the request with this error."""

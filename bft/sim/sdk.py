@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 
 from bft.client._bundler import PendingCall
 from bft.client._dispatcher import IDLE_S, Dispatcher
+from bft.client._errors import ReplicasDisagree
 from bft.client._exchange import Exchange
 from bft.client._result import Result
 from bft.client._retry import RetryPolicy
@@ -142,7 +143,13 @@ class Program:
         goes_alone: bool = False,
     ) -> list[Call]:
         """Submit the operations together, and pass each call to `then` once it has a result or an error."""
-        calls = [Call(operation, lambda call: self._scheduler.after(0, then, call)) for operation in operations]
+
+        def on_done(call: Call) -> None:
+            if isinstance(call.error, ReplicasDisagree) and self._options.within_f:
+                self._fail(f"a client wrongly reported a disagreement: {call.error}")
+            self._scheduler.after(0, then, call)
+
+        calls = [Call(operation, on_done) for operation in operations]
         deadline = self._now_s + timeout_s
         for call in calls:
             self.dispatcher.submit(PendingCall(call.operation, deadline, call, kind, goes_alone=goes_alone))

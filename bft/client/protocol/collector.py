@@ -1,11 +1,23 @@
 """Accepts an outcome once f+1 replicas have reported it, or a quorum has sent matching early replies in one view."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from msgspec import Struct
 
+from bft.client.protocol.disagreement import cannot_agree
 from bft.core.quorum import Quorums
-from bft.protocol.messages import Authenticated, EarlyReply, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
+from bft.protocol.messages import (
+    Authenticated,
+    Digest,
+    EarlyReply,
+    Outcome,
+    ReplicaId,
+    Reply,
+    ReplyStatus,
+    Request,
+    Seq,
+    View,
+)
 
 
 class AcceptedOutcome(Struct, frozen=True):
@@ -32,11 +44,13 @@ class ReplyCollector:
         self._request = request.message
         self.signed = {each.digest: each for each in earlier} if earlier else {}
         self.signed[request.digest] = request
+        self._quorums = quorums
         self._n = quorums.n
         self._needed = quorums.weak
         self._quorum = quorums.quorum
         self._votes: dict[ReplicaId, Reply] = {}
         self._early: dict[ReplicaId, EarlyReply] = {}
+        self._others: dict[ReplicaId, Digest] = {}  # the other request with this number that a replica has answered
 
     def add(self, sender: ReplicaId, reply: Reply) -> AcceptedOutcome | None:
         """Add a reply received on ``sender``'s connection, and return the outcome once enough replicas agree.
@@ -48,6 +62,8 @@ class ReplyCollector:
             return None
         outcome = reply.outcome
         if not self._answers(outcome):
+            if outcome.request_digest not in self.signed and self._has_same_number(outcome):
+                self._others[sender] = outcome.request_digest
             return None
         self._votes[sender] = reply
         equal = [vote for vote in self._votes.values() if vote.outcome == outcome]
@@ -65,13 +81,38 @@ class ReplyCollector:
         equal = sum([other == reply for other in self._early.values()])
         return AcceptedOutcome(reply.outcome, ()) if equal >= self._quorum else None
 
+    def other_request(self) -> Digest | None:
+        """Return the digest of another request with the same number, if f+1 replicas have answered that one."""
+        digests = list(self._others.values())
+        for digest in digests:
+            if digests.count(digest) >= self._needed:
+                return digest
+        return None
+
+    def is_disputed_at(self, seq: Seq, may_answer: Callable[[ReplicaId], bool]) -> bool:
+        """Return whether the results that the replicas computed in this batch can no longer agree.
+
+        Correct replicas may answer a query from different batches, and may stop after different operations of it.
+        Therefore only the results of one batch are compared, and only as far as all of them go.
+        """
+        if len(self._votes) <= self._needed:
+            return False
+        results = {
+            sender: vote.outcome.results
+            for sender, vote in self._votes.items()
+            if vote.outcome.seq == seq and vote.outcome.status is ReplyStatus.EXECUTED
+        }
+        shortest = min(map(len, results.values()), default=0)
+        return cannot_agree({sender: each[:shortest] for sender, each in results.items()}, self._quorums, may_answer)
+
+    def _has_same_number(self, outcome: Outcome) -> bool:
+        return (outcome.client, outcome.session, outcome.number) == self._request.id
+
     def _answers(self, outcome: Outcome) -> bool:
         request = self._request
         return (
             outcome.request_digest in self.signed
-            and outcome.number == request.number
-            and outcome.session == request.session
-            and outcome.client == request.client
+            and self._has_same_number(outcome)
             and (0 < len(outcome.results) <= len(request.operations) or outcome.status is not ReplyStatus.EXECUTED)
         )
 

@@ -5,9 +5,10 @@ state that reflects all completed writes. The newest state in the least advanced
 answers from states below the floor are ignored. The proof is in docs/internals/fast-reads.md.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from bft.client.protocol.disagreement import cannot_agree
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 from bft.service.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
@@ -55,6 +56,17 @@ class ReadCollector:
         """Whether f + 1 replicas have answered an undecided read. If not, the answers were merely truncated."""
         first = self.undecided[0]
         return len({replica for replica, _, said in self._answers if first in said}) >= self._quorums.weak
+
+    def disagreement_about(self, place: int, may_answer: Callable[[ReplicaId], bool]) -> Seq | None:
+        """Return a batch after which the replicas' answers to this read can no longer agree, if there is one."""
+        by_seq: dict[Seq, dict[ReplicaId, bytes]] = {}
+        for replica, seq, said in self._answers:
+            if place in said:
+                by_seq.setdefault(seq, {})[replica] = said[place]
+        for seq, answers in by_seq.items():
+            if cannot_agree(answers, self._quorums, may_answer):
+                return seq
+        return None
 
     def _abridged(self, results: Sequence[bytes]) -> Sequence[bytes]:
         if max(map(len, results)) <= SHORT_RESULT_BYTES_MAX:

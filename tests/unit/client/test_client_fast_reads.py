@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from bft.client import _fast_reads
+from bft.client import ReplicasDisagree, _fast_reads
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._fast_reads import FLIGHTS_MAX, FastReader
 from bft.client.protocol.latest_seen import LatestSeen
@@ -181,7 +181,7 @@ async def test_replicas_that_were_behind_are_asked_again():
 
 
 async def test_persistent_disagreement_falls_back_to_an_ordered_read_without_waiting():
-    replicas = Replicas(*[echoing(suffix=b"%d" % replica) for replica in range(4)])
+    replicas = Replicas(*[echoing(5 + replica, suffix=b"%d" % replica) for replica in range(4)])
     assert await replicas.results(b"a") == [None]
     assert len(replicas.queries[0]) == ATTEMPTS_MAX
 
@@ -236,3 +236,9 @@ async def test_a_read_that_detects_a_cluster_rollback_does_not_hang():
     replicas.seen.on_accepted(33)
     assert await replicas.results(b"a") == [None]
     assert replicas.rollbacks == [(33, 5)]
+
+
+async def test_four_different_answers_from_one_batch_fail_the_read_without_ordering_it():
+    replicas = Replicas(*[echoing(suffix=bytes([replica])) for replica in range(4)])
+    with pytest.raises(ReplicasDisagree, match="after batch 5"):
+        await replicas.read(b"a")

@@ -1,0 +1,32 @@
+"""Each way of asking a nondeterministic service reports the disagreement instead of timing out."""
+
+import os
+
+import pytest
+
+import bft
+from bft.service import Context, ReadContext, StateMachine
+from tests.integration.harness import make_cluster, running_cluster
+from tests.integration.sdk_clients import client_of
+
+
+class Dice(StateMachine):
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        ctx.emit(b"thrown", os.urandom(16))
+        return os.urandom(16)
+
+    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
+        return os.urandom(16)
+
+
+async def test_queries_writes_and_subscriptions_point_to_the_doctor(tmp_path):
+    make_cluster(tmp_path, durability="memory", service=f"{__name__}:Dice")
+    async with running_cluster(tmp_path), client_of(tmp_path) as client:
+        for asking in (
+            client.query(b""),
+            client.query(b"", ordered=True),
+            client.call(b""),
+            anext(client.subscribe(offset=1)),
+        ):
+            with pytest.raises(bft.ReplicasDisagree, match="bft doctor"):
+                await asking

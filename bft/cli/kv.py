@@ -10,6 +10,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -76,7 +77,10 @@ _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY,
 @click.group(
     cls=Group,
     epilog=examples(
-        "export BFT_CLUSTER=mycluster", "bft kv put greeting hello", "bft kv get greeting", "bft kv range greet --json"
+        "export BFT_CLUSTER=mycluster",
+        "bft kv put greeting hello",
+        "bft kv get greeting",
+        "bft kv range --prefix greet --json",
     ),
 )
 def kv() -> None:
@@ -198,13 +202,24 @@ def get(
 
 
 @kv.command("del", epilog=examples("bft kv del greeting --cluster mycluster", "bft kv del --prefix user/"))
-@click.argument("key")
-@click.option("--prefix", is_flag=True, help="Remove all keys that begin with KEY.")
+@click.argument("key", required=False)
+@click.option("--prefix", is_flag=True, help="Remove all keys that begin with KEY, which must not be empty.")
+@click.option("--all", "everything", is_flag=True, help="Remove every key in the store.")
 @operation_options
-def delete(key: str, *, prefix: bool, as_json: bool, target: Target, receipt: Path | None) -> int:
+def delete(
+    key: str | None, *, prefix: bool, everything: bool, as_json: bool, target: Target, receipt: Path | None
+) -> int:
     """Remove KEY. Exits with 1 if the key does not exist."""
+    if everything:
+        if prefix or key is not None:
+            raise click.UsageError("--all cannot be used with KEY or --prefix")
+        return _delete_all(b"", target, everything=True, receipt=receipt, as_json=as_json)
+    if key is None:
+        raise click.MissingParameter(param_type="argument", param_hint="'KEY'")
     if prefix:
-        return _delete_all(as_bytes(key), target, receipt=receipt, as_json=as_json)
+        if not key:  # the SDK would refuse it too, but only after connecting, and with advice for Python
+            raise click.UsageError("refusing to delete an empty prefix: to remove every key, use `bft kv del --all`")
+        return _delete_all(as_bytes(key), target, everything=False, receipt=receipt, as_json=as_json)
     with operation_result(target, lambda client: client.delete(as_bytes(key)), receipt=receipt) as (result, seq):
         if as_json:
             facts = {"deleted": result.deleted, "revision": result.revision, "seq": seq}
@@ -399,13 +414,14 @@ def status(*, as_json: bool, target: Target, receipt: Path | None) -> None:
             click.echo(f"alarms: {', '.join(map(str, found.alarms))}; clear them with `etcdctl alarm disarm`")
 
 
-def _delete_all(prefix: bytes, target: Target, *, receipt: Path | None, as_json: bool) -> int:
+def _delete_all(prefix: bytes, target: Target, *, everything: bool, receipt: Path | None, as_json: bool) -> int:
     async def ask(client: "KeyValueClient") -> int:
-        removed = await client.delete_range(prefix=prefix)
+        delete_page = partial(client.delete_range, prefix=prefix, from_first=everything, to_last=everything)
+        removed = await delete_page()
         deleted = removed.deleted
         while removed.next is not None:
             with partly_executed():
-                removed = await client.delete_range(removed.next, prefix=prefix)
+                removed = await delete_page(removed.next)
             deleted += removed.deleted
         return deleted
 

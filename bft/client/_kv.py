@@ -23,6 +23,8 @@ from bft.kv import (
     TxnOperation,
     TxnResult,
 )
+from bft.kv.lone_start import warns_of_lone_start
+from bft.kv.types import within_prefix
 
 T = TypeVar("T")
 
@@ -160,13 +162,18 @@ class KeyValueClient(ABC):
         end: bytes | str | None = None,
         *,
         prefix: bytes | str | None = None,
+        from_first: bool = False,
+        to_last: bool = False,
         timeout: float | timedelta | None = None,
     ) -> DeleteRangeResult:
-        """Delete all keys with start <= key < end.
+        """Delete the keys with start <= key < end.  If ``prefix`` is given, only keys with that prefix are deleted.
 
-        If ``end`` is None, the range extends to the last key. If ``prefix`` is given, only keys with that prefix are
-        deleted. A single call deletes at most a few thousand keys. If more remain, call it again with the result's
-        ``next`` as ``start``.
+        Specify a non-empty ``prefix``, or both a non-empty ``start`` and an ``end``. A range without a start requires
+        ``from_first=True``, one without an end requires ``to_last=True``, and an empty prefix requires both. Otherwise
+        ValueError is raised and nothing is sent. The two flags never widen a bound that you specify.
+
+        A single call deletes at most a few thousand keys. If more remain, repeat it with the result's ``next`` as
+        ``start`` and the other arguments unchanged.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -174,10 +181,12 @@ class KeyValueClient(ABC):
         >>> removed.deleted, removed.next
         (3, None)
         """
+        _require_explicit_range(kv.DeleteRange(start, end, prefix=prefix, from_first=from_first, to_last=to_last))
         if prefix is not None:
             start, end = within_prefix(prefix, start, end)
         return read(kv.decode_delete_range, await self.call(kv.encode_delete_range(start, end), timeout=timeout))
 
+    @warns_of_lone_start
     async def range(
         self,
         start: bytes | str = b"",
@@ -195,7 +204,8 @@ class KeyValueClient(ABC):
 
         If ``end`` is None, the range extends to the last key. If ``prefix`` is given, only keys with that prefix are
         returned. ``limit`` must be between 0 and 1000. If there are more entries, pass the result's ``next`` as
-        ``start`` to get the next page, or use `scan` to read all pages.
+        ``start`` to get the next page, or use `scan` to read all pages. Passing only a positional start is deprecated:
+        write ``prefix=`` or ``start=``.
 
         If ``revision`` is given, the entries are returned as they were at that revision; Compacted is raised if the
         history does not go back that far. If ``count`` is true, the result's ``count`` is the number of keys in the
@@ -227,6 +237,7 @@ class KeyValueClient(ABC):
             page = replace(page, count=(page.count or 0) + (rest.count or 0), uncounted=rest.uncounted)
         return page
 
+    @warns_of_lone_start
     async def scan(
         self,
         start: bytes | str = b"",
@@ -241,7 +252,7 @@ class KeyValueClient(ABC):
         """Iterate over all entries in a range, fetching them in pages of at most ``limit`` entries.
 
         Each page is read at a later point in time than the previous one. For a consistent snapshot, pass a
-        ``revision``. ``timeout`` applies to each page separately.
+        ``revision``. ``timeout`` applies to each page separately. The range is specified as for `range`.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -311,7 +322,9 @@ class KeyValueClient(ABC):
         (True, True)
         """
         operation = kv.encode_txn(compare, then, otherwise)
-        ask = self.call if _writes((*then, *otherwise)) else partial(self.query, ordered=ordered)
+        steps = (*then, *otherwise)
+        _require_explicit_ranges(steps)
+        ask = self.call if _writes(steps) else partial(self.query, ordered=ordered)
         return read(lambda value: kv.decode_txn(value, then, otherwise), await ask(operation, timeout=timeout))
 
     async def compact(self, revision: int, *, timeout: float | timedelta | None = None) -> None:
@@ -346,11 +359,40 @@ def _writes(operations: Sequence[TxnOperation]) -> bool:
     )
 
 
-def within_prefix(prefix: bytes | str, start: bytes | str, end: bytes | str | None) -> tuple[bytes, bytes | None]:
-    """Return the part of a range in which the keys begin with ``prefix``."""
-    prefix = kv.as_bytes(prefix)
-    ends = [kv.as_bytes(bound) for bound in (end, kv.prefix_end(prefix)) if bound is not None]
-    return max(kv.as_bytes(start), prefix), min(ends, default=None)
+def _require_explicit_range(deletion: kv.DeleteRange) -> None:
+    """Raise ValueError if a deletion is open on a side that the caller did not explicitly ask for.
+
+    None and the empty string never count as asking, because that is what an unset variable contains.  The encoders do
+    not apply this rule, so the etcd gateway keeps etcd's meaning.
+    """
+    if deletion.start is None:
+        raise ValueError("refusing to delete a range whose start is None: if `next` is None, no keys remain")
+    if deletion.prefix or (deletion.from_first and deletion.to_last):
+        return
+    if deletion.prefix is not None or (not deletion.start and deletion.end is None):
+        raise ValueError(
+            f"refusing to delete a range with prefix={deletion.prefix!r}, which matches every key: pass a non-empty "
+            "prefix, or a start and an end; to delete all keys, pass from_first=True and to_last=True"
+        )
+    if deletion.end is None and not deletion.to_last:
+        raise ValueError(
+            f"refusing to delete a range without an end: pass prefix={deletion.start!r} to delete the keys that begin "
+            "with it, or specify an end; to delete every later key too, pass to_last=True"
+        )
+    if not deletion.start and not deletion.from_first:
+        raise ValueError(
+            "refusing to delete a range without a start: specify a non-empty start; "
+            f"to delete every key before {deletion.end!r}, pass from_first=True"
+        )
+
+
+def _require_explicit_ranges(operations: Sequence[TxnOperation]) -> None:
+    """Check every range deletion of a transaction, in both branches and at any depth."""
+    for each in operations:
+        if isinstance(each, kv.DeleteRange):
+            _require_explicit_range(each)
+        elif isinstance(each, kv.Txn):
+            _require_explicit_ranges((*each.then, *each.otherwise))
 
 
 def read(decode: Callable[[bytes], T], result: Result | Read) -> T:

@@ -11,6 +11,7 @@ from bft.client._result import Read, Result
 from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._vouchers import Vouchers
 from bft.errors import ApplicationError
+from bft.kv.lone_start import warns_of_lone_start
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import RequestKind
 
@@ -128,7 +129,7 @@ class ReceiptClient:
     get = _proving(KeyValueClient.get)
     delete = _proving(KeyValueClient.delete)
     delete_range = _proving(KeyValueClient.delete_range)
-    range = _proving(KeyValueClient.range)
+    range = warns_of_lone_start(_proving(KeyValueClient.range))
     cas = _proving(KeyValueClient.cas)
     txn = _proving(KeyValueClient.txn)
 

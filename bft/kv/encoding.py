@@ -41,6 +41,7 @@ from bft.kv.types import (
     TxnResult,
     as_bytes,
     as_seconds,
+    within_prefix,
 )
 from bft.messagepack import pack_strict, typed_reader
 from bft.rules.limits import (
@@ -240,6 +241,13 @@ def _bounds(start: bytes | str, end: bytes | str | None) -> list[Any]:
     return [None if bound is None else as_bytes(bound)[: KEY_BYTES_MAX + 1] for bound in (start, end)]
 
 
+def _bounds_of(step: Range | DeleteRange) -> list[Any]:
+    """Return the bounds of a step's range, narrowed to its prefix."""
+    if step.prefix is None:
+        return _bounds(step.start, step.end)
+    return _bounds(*within_prefix(step.prefix, step.start, step.end))
+
+
 def _branches(
     compares: Sequence[Compare], then: Sequence[TxnOperation], otherwise: Sequence[TxnOperation], nested: list[Any]
 ) -> list[Any]:
@@ -265,8 +273,8 @@ def _part(operation: TxnOperation, nested: list[Any]) -> list[Any]:
             return [Opcode.PUT, key, value, ns, index(lease), keep_value, keep_lease]
         case Get(key) | Delete(key):
             return [Opcode.GET if type(operation) is Get else Opcode.DELETE, key]
-        case DeleteRange(start, end):
-            return [Opcode.DELETE_RANGE, *_bounds(start, end)]
+        case DeleteRange():
+            return [Opcode.DELETE_RANGE, *_bounds_of(operation)]
         case Range():
             return _range_fields(operation)
         case Txn(compare, then, otherwise):
@@ -286,7 +294,7 @@ def _range_fields(asked: Range) -> list[Any]:
     if asked.revision < 0:
         raise ValueError(f"revision must not be negative, got {asked.revision}")
     moment = min(asked.revision, REVISION_MAX), asked.position
-    return [Opcode.RANGE, *_bounds(asked.start, asked.end), asked.limit, *moment, asked.count, asked.keys_only]
+    return [Opcode.RANGE, *_bounds_of(asked), asked.limit, *moment, asked.count, asked.keys_only]
 
 
 def _on_wire(fields: list[Any]) -> list[Any]:

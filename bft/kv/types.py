@@ -1,6 +1,6 @@
 """The entries, operations and results of the key-value service.  A result's fields are declared in wire order."""
 
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from datetime import timedelta
 from enum import IntEnum, unique
 from operator import index
@@ -8,6 +8,7 @@ from typing import Final, Self, SupportsIndex
 
 from msgspec import Struct
 
+from bft.kv.lone_start import warns_of_lone_start
 from bft.rules.limits import (
     RANGE_LIMIT_MAX,
     WRITE_NUMBER_BITS,
@@ -45,6 +46,13 @@ def prefix_end(prefix: bytes) -> bytes | None:
     """Return the exclusive end of the range of keys that start with `prefix`, or None if it has no upper bound."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+
+
+def within_prefix(prefix: bytes | str, start: bytes | str, end: bytes | str | None) -> tuple[bytes, bytes | None]:
+    """Return the part of a range in which the keys begin with ``prefix``."""
+    prefix = as_bytes(prefix)
+    ends = [as_bytes(bound) for bound in (end, prefix_end(prefix)) if bound is not None]
+    return max(as_bytes(start), prefix), min(ends, default=None)
 
 
 @unique
@@ -392,13 +400,20 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class DeleteRange:
-    """A transaction step that deletes the keys with start <= key < end.  An `end` of None means no upper bound.
+    """A transaction step that deletes the keys with start <= key < end, or those that begin with `prefix`.
+
+    The arguments are those of `Client.delete_range`.  `Client.txn` raises ValueError, and sends nothing, if the range
+    is open on a side that `from_first` or `to_last` does not allow.
 
     If the range has too many keys for a single operation, the whole transaction is refused with `too_much_work`.
     """
 
     start: bytes | str = b""
     end: bytes | str | None = None
+    _: KW_ONLY
+    prefix: bytes | str | None = None
+    from_first: bool = False  #: Allows a range without a start.
+    to_last: bool = False  #: Allows a range without an end.
 
 
 @dataclass(frozen=True, slots=True)
@@ -407,6 +422,9 @@ class Range:
 
     An `end` of None means no upper bound.  By default it reads the current state.  To read an earlier state, pass a
     `revision`, or the `position` of an earlier `RangeResult`.
+
+    If `prefix` is given, only keys with that prefix are read.  Passing only a positional start is deprecated: write
+    ``prefix=`` or ``start=``.
     """
 
     start: bytes | str = b""
@@ -416,6 +434,11 @@ class Range:
     position: int = 0
     count: bool = False
     keys_only: bool = False  #: If true, the entries are returned with empty values.
+    _: KW_ONLY
+    prefix: bytes | str | None = None
+
+
+Range.__init__ = warns_of_lone_start(Range.__init__)  # type: ignore[method-assign]  # the dataclass generates it
 
 
 @dataclass(frozen=True, slots=True)

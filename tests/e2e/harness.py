@@ -177,7 +177,7 @@ async def read_back(client: Client) -> dict[bytes, bytes]:
     held: dict[bytes, bytes] = {}
     start, more = b"", True
     while more:
-        page = await client.range(start)
+        page = await client.range(start=start)
         held |= {key: entry.value for key, entry in page.items}
         start, more = page.items[-1][0] + b"\0", page.more
     return held

@@ -64,7 +64,7 @@ class HostileMember:
         async def attempt(identity: str) -> None:
             async with bft.connect(self.own, identity=identity) as client:
                 hidden = client.txn(compare=[bft.Compare.value(key, "==", b"guess")], then=[])
-                for call in (client.put(key, b"1"), client.delete(key), client.get(key), client.range(b""), hidden):
+                for call in (client.put(key, b"1"), client.delete(key), client.get(key), client.range(), hidden):
                     with pytest.raises(bft.ApplicationError, match="not allowed to"):
                         await call
 

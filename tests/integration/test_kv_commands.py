@@ -27,7 +27,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def client(cluster: Path) -> Iterator[sync.SyncClient]:
     """Each test begins without keys."""
     with sync.connect(cluster, identity="test") as connected:
-        connected.delete_range()
+        connected.delete_range(from_first=True, to_last=True)
         yield connected
 
 
@@ -120,6 +120,23 @@ def test_revoking_a_lease_waits_until_all_its_keys_are_deleted(client, command, 
     done = json.loads(command("lease", "revoke", 7, "--json"))
     assert done["deleted"] == (8 if expiring else 12)
     assert client.range(revision=done["revision"]).items == ()
+
+
+@pytest.mark.parametrize(
+    "words", [(), ("--prefix",), ("--prefix", ""), ("--all", ""), ("--all", "a"), ("--all", "--prefix")], ids=str
+)
+def test_an_unset_shell_variable_deletes_nothing(client, command, words):
+    client.put("a", "")
+    command("del", *words, code=ExitCode.USAGE)
+    assert client.get("a")
+
+
+def test_deleting_all_keys_continues_until_the_store_is_empty(client, command, monkeypatch):
+    client.txn([], [kv.Put(bytes([number]), b"") for number in range(0, 256, 15)])
+    assert client.get(b"\xff")  # waits for the execution, which an early reply does not
+    monkeypatch.setattr(table, "SPENT_EVENTS", 7)
+    assert command("del", "--all") == "deleted keys: 18\n"
+    assert client.range().items == ()
 
 
 def test_the_status_shows_keys_size_and_alarms(client, command):

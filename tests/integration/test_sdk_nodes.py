@@ -272,7 +272,7 @@ def test_the_blocking_client_serves_many_threads_and_stops_its_background_thread
             with ThreadPoolExecutor(8) as threads:
                 list(threads.map(lambda i: client.put(b"%02d" % i, b"v"), range(32)))
             assert [key for key, _ in client.range().items] == [b"%02d" % i for i in range(32)]
-            assert [key for key, _ in client.scan(b"30", limit=1)] == [b"30", b"31"]
+            assert [key for key, _ in client.scan(start=b"30", limit=1)] == [b"30", b"31"]
             assert client.txn([Compare.exists(b"02")], [Delete(b"02")]).succeeded
             assert client.put(b"lease", b"", ttl=60) == client.store_status().revision
             assert client.cas(b"00", b"v", None).swapped

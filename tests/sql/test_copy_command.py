@@ -47,7 +47,7 @@ def copying(cluster: ProcessCluster, reports: Reports, log: Path) -> Iterator[su
 def test_the_copy_of_the_store_follows_puts_and_deletions(store: ProcessCluster, reports: Reports):
     long_key = b"\xff" + os.urandom(3999)
     with bft.sync.connect(store.directory) as client:
-        client.delete_range(b"")
+        client.delete_range(from_first=True, to_last=True)
         client.put(b"gone", b"1")
         client.put(long_key, b"1")
         copy_once(store, reports.address)

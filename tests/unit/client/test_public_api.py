@@ -12,8 +12,8 @@ import pytest
 
 import bft
 from bft import client
-from bft.client._kv import within_prefix
 from bft.client.admin import Admin
+from bft.kv.types import within_prefix
 
 ROOT = Path(__file__).parents[3]
 PUBLIC = {name: getattr(bft, name) for name in client.__all__}

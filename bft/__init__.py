@@ -19,7 +19,7 @@ def __getattr__(name: str) -> object:
     if name == "sync":
         return import_module("bft.sync")
     # `from bft import errors` also calls this function first, and must not load the client into a replica.
-    if name[:1].isupper() or name in ("connect", "__all__"):
+    if name[:1].isupper() or name in ("connect", "jsonable", "__all__"):
         client = import_module("bft.client")
         if name == "__all__" or name in client.__all__:
             return getattr(client, name)

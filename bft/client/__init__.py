@@ -89,6 +89,7 @@ if TYPE_CHECKING:
         Verified,
         VerifiedEvent,
         WithReceipt,
+        jsonable,
     )
 else:
 
@@ -185,4 +186,5 @@ __all__ = [
     "VerifiedEvent",
     "WithReceipt",
     "connect",
+    "jsonable",
 ]

@@ -6,6 +6,7 @@ its start, because a newer release may be installed while it runs.
 
 from bft.client import _journal, _journal_receipts, _typed  # noqa: F401 (they have no public names)
 from bft.client._executed import ExecutedBatch, ExecutedOperation
+from bft.client._jsonable import jsonable
 from bft.client._lease import Lease
 from bft.client._lock import Lock
 from bft.client._receipts import ReceiptClient, WithReceipt
@@ -39,4 +40,5 @@ __all__ = [
     "Verified",
     "VerifiedEvent",
     "WithReceipt",
+    "jsonable",
 ]

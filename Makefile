@@ -41,12 +41,13 @@ UPGRADE := --upgrade
 COMPILE := CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet $(UPGRADE) --strip-extras --generate-hashes --allow-unsafe \
   --no-emit-index-url --no-emit-trusted-host --no-emit-find-links pyproject.toml
 DOCS_BIN := .venv-docs/bin
+WEB_BIN := .venv-web/bin
 PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # A path in ARGS selects all of its tests except the slow ones.  An -m in ARGS comes later, so it takes precedence.
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or campaign)))
 WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
-.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-sdist test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices fuzz mutants mutants-sim track-record twins spec witness clients sumdb bench lock clean
+.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-web test-sdist test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices fuzz mutants mutants-sim track-record twins spec witness clients sumdb bench lock clean
 
 FIRST_TARGETS := setup demo test test-all check format docs
 HELP := sed -nE 's/^([a-z-]+):.*\#\# (.*)/  \1\t\2/p' Makefile | expand -t 21
@@ -81,6 +82,9 @@ docs: .venv-docs/.deps ## Build the manual as a searchable site in build/docs
 
 test-install: $(READY) ## Install the wheel into a fresh environment, and run the first commands of docs/start.md there
 	@$(PY) -m pytest -q tests/e2e/test_install.py
+
+test-web: $(READY) .venv-web/.deps ## Run the examples of docs/coding/web.md under real FastAPI, Django and Celery workers
+	@WEB_BIN='$(abspath $(WEB_BIN))' $(PY) -m pytest -q tests/e2e/test_web.py -m slow $(ARGS)
 
 # Outside the checkout, so that the tests find neither its files nor its history.
 test-sdist: $(READY) $(TWINE)/.deps ## Build the sdist and a wheel from it, check both with twine, and run `make test` in the unpacked sdist
@@ -187,14 +191,15 @@ clients: $(READY) $(GENERATOR)/.deps ## Run generated Go, Java, TypeScript and P
 sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and Debian's golang-golang-x-mod-dev, or GOPATH)
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
 
-lock: build/dev.in build/docs.in ## Update the lock files to the newest allowed dependencies, with hashes; UPGRADE= keeps the pinned versions (needs pip-tools)
+lock: build/dev.in build/docs.in build/web.in ## Update the lock files to the newest allowed dependencies, with hashes; UPGRADE= keeps the pinned versions (needs pip-tools)
 	@$(COMPILE) --output-file=$(LOCK) --extra=bench,etcd,http,postgres,tracing build/dev.in
 	@$(COMPILE) --output-file=deploy/requirements.lock --constraint=$(LOCK) --build-deps-for=editable
 	@$(COMPILE) --output-file=deploy/requirements-image.lock --constraint=$(LOCK) --build-deps-for=editable --extra=etcd,http,postgres,witness
 	@$(COMPILE) --output-file=deploy/requirements-docs.lock --constraint=$(LOCK) build/docs.in
+	@$(COMPILE) --output-file=deploy/requirements-web.lock --constraint=$(LOCK) build/web.in
 
 clean: ## Remove .venv, caches and build products
-	@rm -rf .venv .venv-docs .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
+	@rm -rf .venv .venv-docs .venv-web .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # pip-compile cannot read a dependency group.
@@ -254,7 +259,7 @@ $(LOWEST)/.deps: pyproject.toml | $(BIN)/pip
 	@touch $@
 
 # Created only once, because a different Python would break an existing .venv.  Run `make clean` to choose again.
-$(BIN)/pip $(DOCS_BIN)/pip:
+$(BIN)/pip $(DOCS_BIN)/pip $(WEB_BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null || \
 	  { echo 'Python 3.11 or newer is required: install it, or specify it with make PYTHON=/path/to/python3.11' >&2; exit 1; }
 	@$(PYTHON) -m venv $(@:/bin/pip=)
@@ -271,4 +276,9 @@ $(READY): .venv/.deps pyproject.toml
 # A separate environment, so that no other target waits for Sphinx.
 .venv-docs/.deps: deploy/requirements-docs.lock | $(DOCS_BIN)/pip
 	@$(DOCS_BIN)/python -m pip --quiet --disable-pip-version-check --no-input install --no-compile --require-hashes --requirement $<
+	@touch $@
+
+# A separate environment, so that nothing else can come to depend on a web framework.
+.venv-web/.deps: deploy/requirements-web.lock | $(WEB_BIN)/pip
+	@$(WEB_BIN)/python $(INSTALL) --no-compile --require-hashes --requirement $<
 	@touch $@

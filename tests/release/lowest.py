@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def pins(pyproject: str) -> list[str]:
-    """Leaves out the group `docs`, which no test imports.  Raises ValueError for a dependency without a lower bound."""
+    """Leaves out the groups `docs` and `web`, which no test imports.  Raises ValueError if a lower bound is missing."""
     document = tomllib.loads(pyproject)
     project = document["project"]
     extras = [each for listed in project["optional-dependencies"].values() for each in listed]

@@ -28,10 +28,20 @@ _DENSE_SEEDS: Final = 5000
 _DENSE_SEEDS_IN_A_PART: Final = 1000
 _SOAK_MINUTES: Final = 3
 _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
-# Other steps do what the slow tests of these files do, and CI runs test_install.py.
+# Other steps do what the slow tests of these files do, and CI runs test_install.py and test_web.py.
 ELSEWHERE: Final = [
     f"tests/e2e/test_{name}.py"
-    for name in ("control_plane", "crash", "generated_clients", "install", "kubelet", "old_release", "soak", "witness")
+    for name in (
+        "control_plane",
+        "crash",
+        "generated_clients",
+        "install",
+        "kubelet",
+        "old_release",
+        "soak",
+        "web",
+        "witness",
+    )
 ]
 
 

@@ -96,3 +96,9 @@ def test_a_custom_behaviour_runs_in_the_simulator():
     held = scenario(1, n=4, byzantine=((0, "liars:OneCommit(to=2)"),), loss=0.05)
     assert held.accepted > 0
     assert held.accused == ()
+
+
+def test_the_page_on_web_applications_shows_the_code_that_is_tested():
+    shown = re.findall(r"(?ms)^```python\n(.*?)^```$", (DOCS / "coding" / "web.md").read_text())
+    for code, framework in zip(shown, ("fastapi", "django", "celery"), strict=True):
+        assert code in (DOCS / "examples" / "web" / f"with_{framework}.py").read_text()

@@ -6,8 +6,9 @@ import os
 import selectors
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, wait
+from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from queue import Empty, SimpleQueue
 from types import AsyncGeneratorType
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakSet
@@ -44,6 +45,7 @@ class ClientThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._iterators: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
+        self._holders: dict[asyncio.Event, threading.Thread] = {}  # of each block, by the event that releases it
         # Held while submitting and while starting to close, so that nothing is submitted to a loop that is stopping.
         # Reentrant because the garbage collector may finalise an abandoned `watch` even while this thread holds it.
         self._submitting = threading.RLock()
@@ -81,21 +83,27 @@ class ClientThread:
     @contextmanager
     def hold(self, block: AbstractAsyncContextManager[H]) -> Iterator[H]:
         """Hold a lease or a lock, and release it even if the caller is interrupted while acquiring it."""
-        acquired: Future[H] = Future()
+        # Unlike `concurrent.futures.wait`, a SimpleQueue cannot be interrupted while it holds a lock.
+        acquired: SimpleQueue[H | Exception] = SimpleQueue()
+        released: SimpleQueue[None] = SimpleQueue()
         release = asyncio.Event()
-        holding: Future[Any] = self._submit_to_wait(_hold(block, acquired, release))
+        is_submitted = False
         try:
-            wait([acquired, holding], return_when=FIRST_COMPLETED)
-            if not acquired.done():
-                holding.result()
-                raise closed_error(False)
-            held = acquired.result()
+            self._holders[release] = threading.current_thread()
+            self._submit_to_wait(_hold(block, acquired, release, released))
+            is_submitted = True
+            held = acquired.get()
+            if isinstance(held, Exception):
+                raise held
             yield held
             if self.process.is_current:
                 held.check()
         finally:
-            if self.call_soon(release.set) and not self._is_own_thread:
-                wait([holding])
+            is_running = self.call_soon(release.set)
+            self._holders.pop(release, None)
+            if is_running and is_submitted and not self._is_own_thread:
+                with suppress(Empty):
+                    released.get(timeout=CLEAN_UP_S)
 
     def successor(self) -> "ClientThread":
         """In a forked child, return the thread that replaces this one. Concurrent callers get the same one."""
@@ -117,6 +125,9 @@ class ClientThread:
         """Begin to close the client, without waiting. In a forked child, this does nothing."""
         if not self.process.is_current:
             return
+        for release, holder in self._holders.copy().items():
+            if holder is threading.current_thread() or not holder.is_alive():
+                self.call_soon(release.set)
         with self._submitting:
             if self._loop is not None and not self.is_closed:
                 self.call_soon(self._loop.stop)
@@ -133,6 +144,7 @@ class ClientThread:
         paused = threading.Event()
 
         def pause() -> None:
+            self.client._doubt_session()  # the sessions of many short-lived children can evict it
             paused.set()
             resume.wait(_PAUSE_S)
 
@@ -210,22 +222,37 @@ class ClientThread:
         await asyncio.get_running_loop().shutdown_asyncgens()
 
 
-async def _hold(block: AbstractAsyncContextManager[T], acquired: Future[T], release: asyncio.Event) -> None:
-    """Enter the block and stay in it until `release` is set, which also abandons entering it."""
+async def _hold(
+    block: AbstractAsyncContextManager[T],
+    acquired: SimpleQueue[T | Exception],
+    release: asyncio.Event,
+    released: SimpleQueue[None],
+) -> None:
+    """Enter the block for another thread, and stay in it until `release` is set, which also abandons entering it."""
 
     async def stay_inside() -> None:
         async with block as held:
-            acquired.set_result(held)
-            await asyncio.get_running_loop().create_future()
+            abandoning.cancel()
+            acquired.put(held)
+            with suppress(asyncio.CancelledError):  # the block is told to end, but a thread cannot be cancelled
+                await release.wait()
+            await release.wait()
 
+    async def abandon() -> None:
+        await release.wait()
+        inside.cancel()
+
+    abandoning = asyncio.create_task(abandon())
     inside = asyncio.create_task(stay_inside())
-    released = asyncio.create_task(release.wait())
-    released.add_done_callback(lambda _: inside.cancel())
     try:
-        with suppress(asyncio.CancelledError):
-            await inside
+        await inside
+    except asyncio.CancelledError:
+        acquired.put(closed_error(False))
+    except Exception as error:  # noqa: BLE001 (the other thread raises it)
+        acquired.put(error)
     finally:
-        released.cancel()
+        abandoning.cancel()
+        released.put(None)
 
 
 def _close_all() -> None:

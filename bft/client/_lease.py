@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from bft import kv
 from bft.client._errors import DISK_FULL, LeaseLost, closed_error
-from bft.client._held_leases import HeldLeases
+from bft.client._held_leases import HeldLeases, Hold
 from bft.client._kv import KeyValueClient, read
 from bft.errors import ApplicationError, BftError
 from bft.net.forks import OwningProcess
@@ -131,35 +131,37 @@ async def held_with_lease(
     block = asyncio.timeout(None)
     has_entered = False
     await lease.begin()
-    leases.add(lease)
+    hold = Hold(lease.end)
+    leases.add(hold)
     try:
-        if leases.is_closed:
-            raise closed_error(False)
         async with block:
-            ending = asyncio.ensure_future(_end_with(lease, block))
+            endings = [asyncio.create_task(_end_after(cause, block)) for cause in (lease.lost, leases.closing.wait)]
             try:
                 held = await acquire(lease)
                 lease.check()
                 has_entered = True
                 yield held
             finally:
-                ending.cancel()
+                for ending in endings:
+                    ending.cancel()
             if process.is_current:
                 lease.check()  # a block that does not await anything cannot be cancelled
-    except (BftError, TimeoutError) as error:
-        if leases.is_closed and not has_entered:  # closing has revoked the lease with which the client was waiting
-            raise closed_error(False) from None
-        if isinstance(error, TimeoutError) and block.expired():
-            lease.check()
-        raise
+    except TimeoutError:
+        if not block.expired():
+            raise
+        lease.check()
+        if has_entered:
+            raise LeaseLost(f"lease {lease.id} was given up, because the client is closing") from None
+        raise closed_error(False) from None
     finally:
         if process.is_current:
-            await leases.release(lease)
+            await leases.release(hold)
 
 
-async def _end_with(lease: Lease, block: asyncio.Timeout) -> None:
-    await lease.lost()
-    block.reschedule(asyncio.get_running_loop().time())
+async def _end_after(cause: Callable[[], Awaitable[object]], block: asyncio.Timeout) -> None:
+    await cause()
+    if not block.expired():
+        block.reschedule(asyncio.get_running_loop().time())
 
 
 def _now() -> float:

@@ -9,6 +9,7 @@ import inspect
 import os
 import signal
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
@@ -168,6 +169,26 @@ async def closes_inside_a_lock() -> None:
             await done(client.close())
 
     await report(close_inside)
+
+
+async def exits_while_a_block_is_running() -> None:
+    async def work() -> None:
+        async with entered(client.lock(NAME, ttl=TTL_S)) as lock:
+            is_inside.set()
+            with suppress(asyncio.CancelledError):
+                while threading.main_thread().is_alive():
+                    await done(sleep(0.05))
+            await done(sleep(0.3))
+            say("still held:", lock.lease.remaining > 0)
+
+    client = await opened()
+    is_inside = threading.Event()
+    if IS_BLOCKING:
+        threading.Thread(target=run, args=(work(),), daemon=True).start()
+    else:
+        left_open.append(asyncio.create_task(work()))
+    while not is_inside.is_set():
+        await done(sleep(0.05))
 
 
 async def calls_after_closing() -> None:

@@ -1,5 +1,6 @@
 """Both clients are safe across forks, cancellation, Ctrl-C, exit, threads and event loops."""
 
+import multiprocessing
 import os
 import signal
 import subprocess
@@ -13,7 +14,7 @@ import pytest
 
 import bft
 from bft.sync import SyncClient
-from tests.e2e.harness import ENVIRONMENT, ProcessCluster, wait_until
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e
 PYTHON = [sys.executable, "-W", "ignore:This process"]  # Python 3.12 warns about fork with threads
@@ -124,6 +125,10 @@ def test_exiting_without_closing_releases_the_locks(program: Program):
     wait_until(lambda: program.contenders == 0)
 
 
+def test_exiting_does_not_take_the_lock_from_a_running_block(program: Program):
+    assert program.run("exits_while_a_block_is_running") == ["still held: True"]
+
+
 def test_closing_fails_a_concurrent_waiter_and_removes_it_from_the_queue(program: Program, observer: SyncClient):
     with observer.lock(program.name, ttl=3600):
         (line,) = program.run("closes_while_a_lock_is_awaited")
@@ -167,3 +172,30 @@ def test_a_blocking_client_closes_with_its_last_reference(shared: ProcessCluster
     assert next(changes).revision == revision
     del changes
     wait_until(lambda: set(threading.enumerate()) <= before)
+
+
+def test_an_interrupt_while_entering_a_lock_does_not_leave_it_held(observer: SyncClient, monkeypatch):
+    submit = observer._thread._submit
+
+    def interrupted(coroutine) -> None:
+        monkeypatch.undo()
+        submit(coroutine)
+        wait_until(lambda: observer.holder("interrupted") is not None)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(observer._thread, "_submit", interrupted)
+    with pytest.raises(KeyboardInterrupt), observer.lock("interrupted", ttl=3600):
+        pass
+    wait_until(lambda: observer.holder("interrupted") is None)
+
+
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
+def test_a_parent_survives_the_eviction_of_its_session_by_its_children(cluster: ProcessCluster):
+    set_protocol(cluster, sessions_per_client_max=8)
+    cluster.up()
+    with bft.sync.connect(cluster.directory, timeout=120) as client:
+        for number in range(8):
+            child = multiprocessing.get_context("fork").Process(target=client.put, args=(str(number), ""))
+            child.start()
+            child.join()
+        assert client.cas("7", "", "the parent's")

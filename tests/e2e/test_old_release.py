@@ -1,20 +1,24 @@
-"""The real release 0.2.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
+"""The real release 0.3.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
 
 import itertools
+import json
 import os
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from bft.config import load_replica
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
+from bft.rules.versions import NEWEST
+from bft.storage import release_note
 from tests.e2e.harness import ProcessCluster, stop
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.programs import skip_unless_required
 from tests.upgrade import changelog, scenario
 from tests.upgrade.mixed_cluster import PATIENT
-from tests.upgrade.releases import NEW, ROOT, MissingHistory, Release, old_release
+from tests.upgrade.releases import NEW, OLD_EXECUTION, ROOT, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
@@ -30,12 +34,18 @@ def old() -> Release:
         skip_unless_required(str(error))
 
 
-@pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
+@pytest.mark.parametrize(("workload", "execution"), [(STORE, 2), (TYPED, OLD_EXECUTION)], ids=["store", "typed"])
 @pytest.mark.timeout(900)
-def test_upgrading_from_0_2_0_under_load_fails_no_call(old: Release, workload: Workload, tmp_path: Path) -> None:
-    """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short."""
+def test_upgrading_from_0_3_0_under_load_fails_no_call(
+    old: Release, workload: Workload, execution: int, tmp_path: Path
+) -> None:
+    """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short.
+
+    The store begins with an earlier version of execution, so that there is a switch even if today's code adds none.
+    """
     protocol = {"checkpoint_interval": 8, "window": 32, "archive_batches_max": 16}
-    scenario.run(old, workload, scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)]), tmp_path)
+    form = scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)], execution=execution)
+    scenario.run(old, workload, form, tmp_path)
 
 
 @pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
@@ -59,7 +69,9 @@ def test_a_consortium_follows_the_changelog_word_by_word_and_no_call_fails(
 
 
 @pytest.mark.timeout(600)
-def test_upgrading_bft_is_refused_while_an_inactive_service_release_is_installed(old: Release, tmp_path: Path) -> None:
+def test_only_data_of_0_2_is_refused_while_an_inactive_service_release_is_installed(
+    old: Release, tmp_path: Path
+) -> None:
     code = ShopCode(tmp_path / "code")
     old = old.with_service(code.directory)
     new = NEW.with_service(code.directory)
@@ -70,24 +82,28 @@ def test_upgrading_bft_is_refused_while_an_inactive_service_release_is_installed
         old.bft("cluster", "init", shop.directory, "--service", SERVICE, "--base-port", str(free_base_port(4)))
         old.bft("cluster", "up", shop.directory, *PATIENT)
         code.install(version=2)
-        assert "is newer than the one running" in new.bft_error(*upgrade, code=ExitCode.UNAVAILABLE)
         old.bft("cluster", "down", shop.directory, "--replica", "3")  # so that the next command restarts nobody
         assert "takes effect once" in old.bft(*upgrade)
 
-        assert "installed but not in force" in new.bft_error(*restart, "--together", code=ExitCode.SERVICE)
         old.bft("cluster", "down", shop.directory)
-        refusal = new.bft_error("replica", "run", shop.directory / "replica-0", code=ExitCode.SERVICE)
+
+        note = load_replica(shop.replica(0)).data / release_note.FILE_NAME
+        original = note.read_text()
+        as_of_0_2 = json.loads(original)
+        del as_of_0_2["is_from_0_2"]
+        note.write_text(json.dumps(as_of_0_2))
+        assert "installed but not in force" in new.bft_error(*restart, "--together", code=ExitCode.SERVICE)
+        refusal = new.bft_error("replica", "run", shop.replica(0), code=ExitCode.SERVICE)
         assert "installed but not in force" in refusal
 
-        code.install(version=1)
+        note.write_text(original)
         new.bft("cluster", "up", shop.directory, *PATIENT)
-        code.install(version=2)
-        assert "now use version 3.2" in new.bft(*upgrade)
+        assert f"now use version {NEWEST}.2" in new.bft(*upgrade)
     finally:
         stop(shop)
 
 
 @pytest.mark.timeout(900)
-def test_the_benchmarks_comparison_code_loads_on_0_2_0(old: Release):
+def test_the_benchmarks_comparison_code_loads_on_0_3_0(old: Release):
     script = "import bft_bench.systems.pbft, bft_bench.turns, bft_bench.worker"
     old.with_service(ROOT / "bench").run("-c", script)

@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import Final
 
 from bft.config import load_cluster
+from bft.rules.versions import NEWEST
 from tests.e2e.harness import ENVIRONMENT, wait_until
 from tests.e2e.transcript import Transcript
 from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import Status, status_at
-from tests.upgrade.releases import NEW, ROOT, Release, old_sources
+from tests.upgrade.releases import NEW, OLD_EXECUTION, ROOT, Release, old_sources
 from tests.upgrade.workloads import Workload
 
 _PAGE: Final = ROOT / "docs" / "CHANGELOG.md"
@@ -33,7 +34,7 @@ _POLICIES: Final = {
 
 
 def follow(old: Release, workload: Workload, folder: Path) -> None:
-    section = _PAGE.read_text().partition("### Upgrading from 0.2\n")[2].partition("\n### ")[0]
+    section = _PAGE.read_text().partition("### Upgrading from 0.3\n")[2].partition("\n### ")[0]
     blocks = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     code = folder / "code"
     shutil.copytree(Path(depot.__file__).parent, code / "depot")
@@ -44,14 +45,13 @@ def follow(old: Release, workload: Workload, folder: Path) -> None:
         _found(page, workload)
         load.start(old.with_service(code), north)
         _wait_under(load, lambda: all(status["stable_checkpoint"]["seq"] for status in _statuses(north)))
-        assert _versions_of_execution(north) == {"2"}
+        assert _versions_of_execution(north) == {str(OLD_EXECUTION)}
 
-        for block in blocks[:-1]:
+        for block in blocks:
             page.run(block)
-        assert _versions_of_execution(north) == {"2"}
+        assert {status["version"] for status in _statuses(north)} == {NEW.version}
         load.start(NEW.with_service(code), north)  # the old clients keep running, as if they had been forgotten
-        page.run(blocks[-1])  # the switch to the new version of execution
-        wait_until(lambda: _versions_of_execution(north) == {"3"})
+        wait_until(lambda: _versions_of_execution(north) == {str(NEWEST)})
 
         since_ns = time.monotonic_ns()
         _wait_under(load, lambda: load.has_every_client_worked(since_ns))

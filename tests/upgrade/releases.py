@@ -1,6 +1,6 @@
-"""Today's code and release 0.2.0, each run as a separate program.
+"""Today's code and release 0.3.0, each run as a separate program.
 
-Release 0.2.0 comes from the repository's history, and is installed once into the user's cache.
+Release 0.3.0 comes from the repository's history, and is installed once into the user's cache.
 `python -m tests.upgrade.releases` does that ahead of the tests.
 """
 
@@ -16,8 +16,9 @@ from typing import IO, Final
 
 import bft
 
-OLD_VERSION: Final = "0.2.0"
-OLD_COMMIT: Final = "b3d54d987cc949c7c2e4853ad23a01ab43c4dc0d"
+OLD_VERSION: Final = "0.3.0"
+OLD_COMMIT: Final = "d0d040c145f677de2e41503b85d3ae2c457ae14a"
+OLD_EXECUTION: Final = 3  # the newest version of execution that the old release knows
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases run these
 
@@ -84,7 +85,7 @@ NEW: Final = Release(bft.__version__, Path(sys.executable), (ROOT, ROOT / "crypt
 
 
 def old_release() -> Release:
-    """Return release 0.2.0, and install it first if necessary.  Raises MissingHistory."""
+    """Return release 0.3.0, and install it first if necessary.  Raises MissingHistory."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft"
     cache.mkdir(parents=True, exist_ok=True)
     name = f"release-{OLD_COMMIT[:8]}-{sys.implementation.cache_tag}"
@@ -118,7 +119,7 @@ def _install(environment: Path, lock: IO[bytes]) -> None:
 
 
 def old_sources() -> bytes:
-    """Return the files of release 0.2.0 as a tar archive.  Raises MissingHistory."""
+    """Return the files of release 0.3.0 as a tar archive.  Raises MissingHistory."""
     if shutil.which("git") is None:
         raise MissingHistory(f"cannot install release {OLD_VERSION}: git is not installed")
     done = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True, check=False)

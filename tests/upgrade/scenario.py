@@ -1,4 +1,4 @@
-"""The life of a cluster that release 0.2.0 founds, and that today's code takes over."""
+"""The life of a cluster that release 0.3.0 founds, and that today's code takes over."""
 
 import json
 import shutil
@@ -11,11 +11,12 @@ from typing import Final
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
+from bft.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, set_protocol, stop
 from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
-from tests.upgrade.releases import NEW, PROGRAMS, Release
+from tests.upgrade.releases import NEW, OLD_EXECUTION, PROGRAMS, Release
 from tests.upgrade.workloads import TYPED, Workload
 
 _VIEW_CHANGES_MAX: Final = 8
@@ -28,6 +29,7 @@ class Form:
     protocol: dict[str, int]  # the parameters that differ from the defaults
     pause_s: float  # after each of a client's rounds of calls
     first_upgraded: list[tuple[int, int]]  # for each round, the two replicas that get today's code first
+    execution: int = OLD_EXECUTION  # the version of execution with which the cluster is founded
 
 
 def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
@@ -41,6 +43,7 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
         port = str(free_base_port(len(REPLICAS)))
         old.bft("cluster", "init", cluster.directory, "--service", workload.implementation, "--base-port", port)
         set_protocol(cluster, **form.protocol)
+        _set_execution(cluster, form.execution)
         old.bft("cluster", "up", cluster.directory, *PATIENT)
 
         load = stack.enter_context(closing(Load(workload, folder, form.pause_s)))
@@ -63,13 +66,20 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
                 mixed.install(replica, new)
             mixed.install_everywhere(old)  # the rollback
         mixed.install_everywhere(new)
-        _switch_to_version_3(mixed, old, new)
+        assert mixed.status()["execution"]["active"].startswith(f"{form.execution}.")
+        _switch_to_newest_execution(mixed, old, new)
 
         _finish_load(mixed, load)
         files.assert_archive_continues(mixed.status()["execution"]["active"])
         files.assert_proofs_verify()
     _select_release(code, "first")
-    files.assert_backup_restores()
+    files.assert_backup_restores(f"{form.execution}.1")
+
+
+def _set_execution(cluster: ProcessCluster, version: int) -> None:
+    """Change the version of execution of a cluster that has not run yet.  `bft cluster init` has no such option."""
+    for path in cluster.directory.rglob("cluster.toml"):
+        path.write_text(path.read_text().replace(f'execution = "{OLD_EXECUTION}.', f'execution = "{version}.'))
 
 
 def _select_release(code: Path, module: str) -> None:
@@ -85,7 +95,7 @@ def _begin_migration(mixed: MixedCluster, old: Release, code: Path) -> None:
     old.run(PROGRAMS / "tour.py", mixed.directory)
     _select_release(code, "second")
     old.bft("cluster", "upgrade", mixed.directory, *PATIENT)
-    assert mixed.settle()["execution"]["active"] == "2.3"
+    assert mixed.settle()["execution"]["active"] == f"{OLD_EXECUTION}.3"
 
 
 def _finish_migration(mixed: MixedCluster, old: Release, new: Release) -> None:
@@ -120,14 +130,17 @@ def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release, new: Rele
         mixed.replace(mixed.replicas_of(release)[0])
 
 
-def _switch_to_version_3(mixed: MixedCluster, old: Release, new: Release) -> None:
-    assert mixed.status()["execution"]["active"].startswith("2.")
+def _switch_to_newest_execution(mixed: MixedCluster, old: Release, new: Release) -> None:
+    """After the switch, the old release refuses the data unless it knows that version too."""
     new.bft("cluster", "upgrade", mixed.directory, *PATIENT)
-    assert mixed.settle()["execution"]["active"].startswith("3.")
+    assert mixed.settle()["execution"]["active"].startswith(f"{NEWEST}.")
 
+    if NEWEST == OLD_EXECUTION:
+        mixed.install(3, old)
+        return
     mixed.stop(3)
     error = old.bft_error("replica", "run", mixed.directory / "replica-3", code=ExitCode.OUTDATED)
-    assert "version 3." in error
+    assert f"version {NEWEST}." in error
     mixed.start(3)
     mixed.settle()
 
@@ -142,7 +155,7 @@ def _finish_load(mixed: MixedCluster, load: Load) -> None:
 
 
 class OldFiles:
-    """Files that 0.2.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
+    """Files that 0.3.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
 
     def __init__(self, old: Release, new: Release, workload: Workload, cluster: Path, folder: Path) -> None:
         self._old = old
@@ -183,7 +196,7 @@ class OldFiles:
         for receipt in (self._call_receipt, self._later_receipt):
             assert self._new.bft("receipt", "verify", receipt, *self._of_cluster).startswith("valid")
 
-    def assert_backup_restores(self) -> None:
+    def assert_backup_restores(self, version: str) -> None:
         """The restored cluster has the data, and keeps the backup's version of execution."""
         directory = self._restored.directory
         port = str(free_base_port(len(REPLICAS)))
@@ -193,6 +206,6 @@ class OldFiles:
             assert "kept" in self._new.bft(*self._workload.read, "--cluster", directory, *PATIENT)
             statuses = [status_at(replica.admin) for replica in load_cluster(directory).replicas]
             versions = {(status["version"], status["execution"]["active"]) for status in statuses if status}
-            assert versions == {(NEW.version, "2.1")}
+            assert versions == {(NEW.version, version)}
         finally:
             stop(self._restored)

@@ -274,7 +274,7 @@ class PbftSystem(ManagedSystem):
         self._add_identities()
 
     def _add_identities(self) -> None:
-        """Use only what release 0.2.0 has as well, because `bench/tools.py compare` runs this with either build."""
+        """Use only what release 0.3.0 has as well, because `bench/tools.py compare` runs this with either build."""
         authority = CertificateAuthority.load(self.directory / "ca")
         for name in map(self.options.identity_of, range(1, self.options.identities)):
             home = self.directory / "clients" / name

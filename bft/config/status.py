@@ -86,7 +86,7 @@ class MigrationStatus(Struct, frozen=True):
     rows_left: int
     duplicates: int
     failing_key: str
-    set_aside: int = 0  # release 0.2 reports neither this nor the keys
+    set_aside: int = 0
     set_aside_keys: Annotated[list[str], Meta(max_length=SET_ASIDE_LISTED_MAX)] = []
 
 
@@ -181,7 +181,7 @@ class PeerLink(Struct, frozen=True):
     error: str
     dropped_frames: int = 0
     wire_version: int | None = None  # None while the peer cannot be reached
-    silent_ms: int = 0  # since the peer's latest probe; 0 if either end runs release 0.2
+    silent_ms: int = 0  # since the peer's latest probe
     round_trip_ms: int = 0  # recently; 0 if unknown
 
 

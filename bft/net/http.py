@@ -62,13 +62,11 @@ class HttpServer:
         headers: Mapping[str, str] | None = None,
         *,
         obstacle: Callable[[], str] = lambda: "",
-        rewrite: Callable[[bytes], bytes] = lambda head: head,
     ) -> None:
         """While the event loop is blocked, a thread calls `obstacle` and serves any text it returns with status 503.
 
-        A query string is ignored unless `pages` lists the path with it.  `rewrite` may replace the head of a request.
+        A query string is ignored unless `pages` lists the path with it.
         """
-        self._rewrite = rewrite
         self._pages = pages
         self._strangers = strangers
         self._headers = headers or {}
@@ -96,7 +94,7 @@ class HttpServer:
 
     def _answer(self, head: bytes, accepted_ns: int, respond: Callable[[bytes], None]) -> None:
         """Answer a request.  A page started after the caller connected is reused, so a crowd costs only one page."""
-        line = self._rewrite(head).partition(b"\n")[0]
+        line = head.partition(b"\n")[0]
         words = line.decode("latin-1").split()
         if len(words) != 3:
             respond(_response(HTTPStatus.BAD_REQUEST))

@@ -121,10 +121,10 @@ async def test_dashboard_polling_does_not_compute_an_expensive_state_root(tmp_pa
     assert (local.reachable, local.status.state_root, remote["state_root"]) == (True, None, None)
 
 
-async def test_current_and_0_2_commands_receive_the_live_state_root(tmp_path, node, server):
+async def test_commands_receive_the_live_state_root(tmp_path, node, server):
     await write(tmp_path, node, 1000)
     statuses = [
-        json.loads(await fetch(node, "GET /status HTTP/1.0\r\nHost: 127.0.0.1:7300")),
+        json.loads(await fetch(node, "GET /status?root HTTP/1.0")),
         await inspect(node.config.cluster, 0, identity_of(tmp_path, "admin"), needs_root=True),
         (await asyncio.to_thread(cluster_status, ClusterDirectory.open(tmp_path)))["replicas"][0],
     ]

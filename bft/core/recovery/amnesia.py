@@ -43,7 +43,7 @@ from bft.protocol.rejections import Rejection
 
 _GRACE_INTERVALS = 2  # the number of status intervals to wait for the remaining peers
 _VIEW_MAX = (1 << 64) - 1  # the largest view that fits into a message or record
-LOST: Final = "lost its disk"  # the tools of release 0.2 recognise an amnesiac by this prefix of its state
+LOST: Final = "lost its disk"
 
 
 @dataclass(slots=True)

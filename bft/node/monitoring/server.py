@@ -5,7 +5,6 @@ reveals stored data.
 """
 
 import asyncio
-import re
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -17,12 +16,6 @@ from bft.node.supervisor import report_readiness
 from bft.rounds.strangers import Strangers
 
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
-
-
-def _add_root_for_0_2(head: bytes) -> bytes:
-    """The commands of release 0.2 require the root, and are recognised by a request with no header except Host."""
-    is_from_0_2 = re.fullmatch(rb"GET /status HTTP/1\.0\r\nHost: \S+\r\n\r\n", head)
-    return b"GET /status?root HTTP/1.0" if is_from_0_2 else head
 
 
 class Monitored(Protocol):
@@ -73,7 +66,6 @@ class MonitoringServer:
             },
             strangers,
             obstacle=self._obstacle,
-            rewrite=_add_root_for_0_2,
         )
 
     async def start(self) -> None:

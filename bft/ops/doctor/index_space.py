@@ -45,7 +45,7 @@ def _outermost(quotas: Mapping[str, int]) -> dict[str, int]:
 
 
 def lacking_index_space(observations: Sequence[Observation], *, weak: int) -> list[Finding]:
-    """Return a finding if the reports of f+1 replicas show the same shortage.  A replica of 0.2 reports no indexes."""
+    """Return a finding if the reports of f+1 replicas show the same shortage."""
     said = Counter(map(_shortage, observations))
     return [finding for finding, replicas in said.items() if finding and replicas >= weak]
 

@@ -111,7 +111,7 @@ def _check_cutoffs(directory: Path, registry: CertificateRegistry, held: Revocat
         return
     text = (
         f"{len(unlisted)} certificates are revoked only by a cutoff, and the replicas do not report version 3 of "
-        "execution, so their holders may still get in through a replica that is faulty or runs bft 0.2; run "
+        "execution, so their holders may still get in through a faulty replica; run "
         f"`bft cluster upgrade {quote(str(directory))}`"
     )
     if any(each.serial in unlisted and each.not_after > time.time_ns() for each in registry.issued):

@@ -23,7 +23,7 @@ from bft.ops.status.finding import Kind, listed
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others, release_of
-from bft.ops.status.versions import NotYet, claimed_code, claimed_versions, skipped_release_advice
+from bft.ops.status.versions import claimed_code, claimed_versions
 
 _POLL_S: Final = 0.2
 
@@ -61,8 +61,6 @@ class RollingRestart:
         """
         left = self._supervisor.select(only)
         earlier = observe(self._cluster)
-        if advice := skipped_release_advice(earlier, self._quorums):
-            raise NotYet(f"nothing was changed: {advice}")
         release_to_override(self._cluster, left, earlier, is_allowed=False)
         restarted = []
         has_warned = False

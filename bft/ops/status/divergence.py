@@ -150,7 +150,7 @@ class _Replicas:
         digests: dict[int, dict[int, str]] = {}
         answers = await self.examine()
         keyed = [replica for replica, answer in answers.items() if answer.is_keyed]
-        plain = [replica for replica, answer in answers.items() if not answer.is_keyed]  # also those of release 0.1
+        plain = [replica for replica, answer in answers.items() if not answer.is_keyed]
         self._replicas = max(keyed, plain, key=len)
         for replica in self._replicas:
             for seq, digest in answers[replica].batches:

@@ -9,7 +9,7 @@ from bft.config.status import PeerLink, ReplicaStatus
 from bft.core.quorum import Quorums
 from bft.ops.status.observation import CONNECTION_TIMEOUT_S, Observation, answers
 from bft.protocol.parameters import SECOND, Parameters
-from bft.protocol.voting import ClockLead, Obstacle, is_clock_wrong
+from bft.protocol.voting import ClockLead, Obstacle
 
 _SILENT_MS: Final = 3000  # six probes
 
@@ -36,7 +36,7 @@ def participation_of(observations: Sequence[Observation], parameters: Parameters
     """Combine one observation of each replica.  Liars cannot make a correct replica look unsound."""
     quorums = Quorums.of(parameters.n)
     statuses = answers(observations)
-    obstacles = {status.id: _obstacle(status, statuses, parameters) for status in statuses}
+    obstacles = {status.id: status.obstacle for status in statuses}
     convicted = {proof.accused for o in observations for proof in o.proofs}
     broken = _broken_pairs(statuses, parameters)
     views = Counter(status.view for status in statuses if status.active and not status.recovery_state)
@@ -97,17 +97,6 @@ def is_broken(link: PeerLink) -> bool:
 def _broken_among(replicas: set[int], broken: Collection[frozenset[int]]) -> Counter[int]:
     """Count each replica's broken links to the other `replicas`."""
     return Counter([end for link in broken if link <= replicas for end in link])
-
-
-def _obstacle(status: ReplicaStatus, everyone: Sequence[ReplicaStatus], parameters: Parameters) -> Obstacle | None:
-    """Return a replica's obstacle.  Its clock is checked here too, because release 0.2 sends no probes."""
-    if status.obstacle and status.obstacle.prevents_ordering:
-        return status.obstacle
-    leads = _leads(status, everyone).values()
-    dispensable = parameters.n - Quorums.of(parameters.n).quorum
-    if is_clock_wrong(leads, bound_ns=parameters.clock_bound_ns, dispensable=dispensable):
-        return Obstacle.CLOCK
-    return status.obstacle
 
 
 def _leads(status: ReplicaStatus, everyone: Sequence[ReplicaStatus]) -> dict[int, ClockLead]:

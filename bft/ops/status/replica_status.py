@@ -6,13 +6,13 @@ The result is safe to print and to compute with, but it is not necessarily true.
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct, convert
-from msgspec.structs import asdict, fields, replace
+from msgspec.structs import asdict, fields
 
-from bft.config.status import DISK_HANGS_MS, Accusation, ProcessStatus, ReplicaStatus
+from bft.codec.versions import UPGRADE_ADVICE
+from bft.config.status import Accusation, ProcessStatus, ReplicaStatus
 from bft.governance.versions import Versions
 from bft.ops.escaping import plain
 from bft.protocol.samples import INTERVAL_S, Sample
-from bft.protocol.voting import Obstacle
 from bft.rules.limits import REPLICAS_MAX
 
 _Status = TypeVar("_Status", bound=ProcessStatus)
@@ -21,7 +21,6 @@ _NATURAL_END: Final = 1 << 64
 _TIME_END: Final = 1 << 33  # seconds since 1970; times below this can always be converted to dates
 _TEXT_MAX: Final = 300
 _REQUIRED: Final = ("id", "view", "primary", "active", "last_executed", "stable_checkpoint")
-_AMNESIA_OF_0_2: Final = "lost its disk"  # the only sign that this release gives, at the start of `recovery_state`
 
 
 def read_process(document: Any) -> ProcessStatus:
@@ -36,23 +35,9 @@ def read_status(document: Any, *, n: int) -> ReplicaStatus:
         raise ValueError(f"it lists more than {n} peers or accusations")
     Versions.parse(status.execution.active)
     Versions.parse(status.execution.known)
-    if "obstacle" not in document:
-        return replace(status, obstacle=_obstacle_of_0_2(status))
+    if "obstacle" not in document:  # null means that the replica votes, so it must not be the default
+        raise ValueError(f"the field obstacle is missing; {UPGRADE_ADVICE}")
     return status
-
-
-def _obstacle_of_0_2(status: ReplicaStatus) -> Obstacle | None:
-    """Derive the obstacle.  `not_ready` is of no use, because a faulty primary can make this release unready."""
-    applies = {
-        Obstacle.AMNESIA: status.recovery_state.startswith(_AMNESIA_OF_0_2),
-        Obstacle.DISK_HANGS: status.disk.waiting_ms >= DISK_HANGS_MS,
-        Obstacle.RECOVERING: bool(status.recovery_state),
-        Obstacle.UNAPPROVED_RELEASE: status.release is not None and not status.release.may_execute,
-        Obstacle.VIEW_CHANGE: not status.active,
-        Obstacle.STATE_TRANSFER: status.transferring or status.repairing,
-        Obstacle.BEHIND: status.last_executed < status.stable_checkpoint.seq,
-    }
-    return next(filter(applies.get, Obstacle), None)
 
 
 def _read(document: Any, kind: type[_Status], *, required: tuple[str, ...]) -> _Status:

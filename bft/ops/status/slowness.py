@@ -21,7 +21,7 @@ _OR_WAIT_LONGER: Final = "or raise the timeouts with `bft settings set` to avoid
 
 
 def causes_of_slowness(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> list[Finding]:
-    """Return a finding for each measured cause.  Replicas of release 0.2 measure none."""
+    """Return a finding for each measured cause."""
     return [*_disks(statuses), *_cpus(statuses), *_links(statuses), *_service(statuses, quorums)]
 
 

@@ -42,8 +42,6 @@ def older_bft_advice(
     Such replicas prevent the cluster from switching to the newest rules.  Usually the new bft has been installed, but
     the replicas have not been restarted yet.
     """
-    if advice := skipped_release_advice(observations, quorums):
-        return advice
     excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
     older = [o.id for o in observations if o.reachable and o.id not in excused and claimed_versions(o)[1].bft < NEWEST]
     if not older or versions_in_force(observations, quorums).bft >= NEWEST:
@@ -51,15 +49,4 @@ def older_bft_advice(
     return (
         f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}; "
         f"install it on any other machines and restart with `bft cluster restart {quote(str(directory))}`"
-    )
-
-
-def skipped_release_advice(observations: Sequence[Observation], quorums: Quorums) -> str:
-    """Return advice if f + 1 replicas run a bft that has no wire version in common with this one, or "" otherwise."""
-    oldest = [o.id for o in observations if o.status.version.startswith("0.1.")]
-    if len(oldest) < quorums.weak:
-        return ""
-    return (
-        f"bft 0.1 is running at replica {', '.join(map(str, oldest))}, and cannot connect to the bft that is installed "
-        "here; upgrade all replicas to 0.2 first"
     )

@@ -15,11 +15,11 @@ ADDRESS = Address("127.0.0.1", 1)
 
 
 def document(replica: int, **changes: Any) -> Any:
-    """A status as parsed JSON.  Without `obstacle`, it has the format of release 0.2."""
+    """A status as parsed JSON."""
     peers = [{"id": peer, "connected": True, "error": ""} for peer in range(4) if peer != replica]
     status = {
         "id": replica, "view": 0, "primary": 0, "active": True, "last_executed": 8, "transferring": False,
-        "state_root": "aa",
+        "state_root": "aa", "obstacle": None,
         "stable_checkpoint": {"seq": 0, "root": ""}, "peers": peers, "queues": {}, "rejections": {},
     }  # fmt: skip
     return json.loads(json.dumps(status | changes))

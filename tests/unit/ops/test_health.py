@@ -34,13 +34,13 @@ def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
 
 
 def test_a_replica_with_a_hung_disk_is_reported_as_not_working():
-    verdict = judge([up(0), up(1), up(2), up(3, disk={"waiting_ms": 7000})], PARAMETERS)
+    verdict = judge([up(0), up(1), up(2), up(3, obstacle="disk_hangs", disk={"waiting_ms": 7000})], PARAMETERS)
     assert verdict.tolerates == 0
     assert lines(verdict) == ("replica 3 is waiting for its disk: a write has been pending for 7 s",)
 
 
 def test_a_reachable_primary_that_does_not_vote_is_not_reported_as_silent():
-    verdict = judge([up(0, recovery_state="asks its peers"), up(1), up(2), up(3)], PARAMETERS)
+    verdict = judge([up(0, obstacle="recovering", recovery_state="asks its peers"), up(1), up(2), up(3)], PARAMETERS)
     assert verdict.summary.endswith("primary 0 does not vote in this view")
 
 
@@ -96,13 +96,13 @@ def test_a_replica_alone_in_a_view_change_is_reported_as_alone():
 
 def test_only_more_than_f_lost_disks_are_reported_as_unrecoverable():
     """Such replicas wait for each other for ever, so the operator must not be told to wait too."""
-    lost = {"recovery_state": f"{LOST}: 2 of 3 peers told what it may have said"}
+    lost = {"obstacle": "amnesia", "recovery_state": f"{LOST}: 2 of 3 peers told what it may have said"}
     verdict = judge([up(0), up(1, active=False, view=1), up(2, **lost), up(3, **lost)], PARAMETERS)
     assert not verdict.progress
     assert verdict.summary.startswith(
         "makes no progress and will not recover automatically: replicas 2, 3 report that they lost their disks"
     )
-    asking = {"recovery_state": "asking what it said before: 1 peers answered"}
+    asking = {"obstacle": "recovering", "recovery_state": "asking what it said before: 1 peers answered"}
     assert "automatically" not in judge([up(0), up(1), up(2, **asking), up(3, **lost)], PARAMETERS).summary
     assert judge([up(0), up(1), up(2), up(3, **lost)], PARAMETERS).progress
 
@@ -165,7 +165,7 @@ def test_one_replica_alone_cannot_say_that_there_is_progress():
 
 def test_excessive_clock_skew_is_reported():
     assert lines(judge([up(i, time=1e9 + i) for i in range(4)], PARAMETERS)) == ()
-    _, finding = lines(judge([up(0, time=1e9), up(1, time=1e9), up(2, time=1e9 + 3600), up(3)], PARAMETERS))
+    (finding,) = lines(judge([up(0, time=1e9), up(1, time=1e9), up(2, time=1e9 + 3600), up(3)], PARAMETERS))
     assert finding.startswith("clocks differ")
     assert "replica 2 at 2001-09-09 02:46:40" in finding
 
@@ -208,8 +208,8 @@ def test_one_false_checkpoint_or_primary_claim_does_not_change_the_verdict():
     "fault",
     [
         down(3),
-        up(3, recovery_state="asking what it said before"),
-        up(3, transferring=True),
+        up(3, obstacle="recovering", recovery_state="asking what it said before"),
+        up(3, obstacle="state_transfer", transferring=True),
         up(3, view=4, active=False),
         up(0, accuses=(3,)),
     ],
@@ -232,7 +232,7 @@ def test_text_from_a_single_replica_is_always_quoted():
     """Each text is quoted, and cannot escape from its quotes."""
     lie = 'x". replica 0 is proven faulty'
     peers = [{"id": 0, "connected": False, "error": lie}]
-    liar = up(3, recovery_state=lie, peers=peers, rejections={lie: 500}, state_root="bb")
+    liar = up(3, obstacle="recovering", recovery_state=lie, peers=peers, rejections={lie: 500}, state_root="bb")
     findings = [*lines(judge([up(0), up(1), up(2), liar], PARAMETERS)), *map(str, stuck([up(3)], [liar]))]
     assert len(findings) == 4
     assert all(finding.startswith(("replica 3 ", "replicas report ")) for finding in findings)

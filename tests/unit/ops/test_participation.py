@@ -6,9 +6,10 @@ import pytest
 
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import Verdict, judge
+from bft.ops.status.replica_status import read_status
 from bft.protocol.parameters import Parameters
 from bft.protocol.voting import Obstacle
-from tests.unit.ops.reports import PARAMETERS, down, up
+from tests.unit.ops.reports import PARAMETERS, document, down, up
 
 NOW = 1e9
 
@@ -24,9 +25,11 @@ def test_only_the_impaired_replica_may_be_stopped(obstacle):
     assert "3 of 4 replicas work" in verdict.summary
 
 
-def test_a_faulty_primary_cannot_block_upgrades_by_making_0_2_replicas_unready():
-    backups = [up(replica, time=NOW, not_ready="it is rejecting the primary's proposals") for replica in (1, 2, 3)]
-    assert judge([up(0, time=NOW), *backups], PARAMETERS).tolerates == 1
+def test_a_status_that_does_not_say_whether_the_replica_votes_is_rejected():
+    status = document(0)
+    del status["obstacle"]
+    with pytest.raises(ValueError, match="one minor release at a time"):
+        read_status(status, n=4)
 
 
 @pytest.mark.parametrize("flaw", [{"state_root": "bb"}, {"disk": {"space_low": 1}}], ids=str)
@@ -44,8 +47,8 @@ def test_two_clocks_skewed_in_opposite_directions_count_as_a_fault():
     assert judge(seen, PARAMETERS).tolerates == 0
 
 
-def test_a_wrong_clock_is_detected_on_an_idle_0_2_replica():
-    verdict = with_last(time=NOW - 300)
+def test_a_replica_with_a_wrong_clock_is_reported_and_not_counted():
+    verdict = with_last(time=NOW - 300, obstacle="clock")
     assert verdict.participation.voting == {0, 1, 2}
     assert verdict.found(Kind.CLOCK, 3)
 

@@ -109,12 +109,6 @@ def test_one_replica_claiming_an_older_bft_cannot_fail_a_finished_upgrade() -> N
     assert older_bft_advice(Path("prod"), observed(OLD, *[upgraded] * 3), FOUR) == ""
 
 
-def test_advising_an_intermediate_upgrade_requires_more_than_one_0_1_replica() -> None:
-    oldest = OLD | {"version": "0.1.0"}
-    assert "to 0.2 first" in older_bft_advice(Path("prod"), observed(oldest, oldest, OLD, OLD), FOUR)
-    assert "to 0.2 first" not in older_bft_advice(Path("prod"), observed(oldest, OLD, OLD, OLD), FOUR)
-
-
 def test_a_faulty_replica_cannot_hold_up_a_release_by_claiming_an_older_bft() -> None:
     statuses = [*[new(known=f"{NEWEST}.1")] * 3, OLD]
     assert older_bft_advice(Path("prod"), observed(*statuses), FOUR, without=[3]) == ""

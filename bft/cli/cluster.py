@@ -422,7 +422,8 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
 
     Each row of the table is a replica's own report, which is not verified. The column "journal" shows the age of the
     oldest batch that the replica keeps. The command also lists the tenants whose requests have waited longer than the
-    request timeout. Exits with 7 if the cluster is not making progress.
+    request timeout. Exits with 7 if the cluster is not making progress, and otherwise with 9 if no quorum of replicas
+    shares a state.
     """
     from bft.cli.output import print_json, print_table
     from bft.core.quorum import Quorums
@@ -449,7 +450,9 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
         notes = migration_notes(service_report(observations, Quorums.of(len(observations))))
         for line in [*map(str, verdict.findings), *notes]:
             click.echo(f"  {current_hints().complete(line)}")
-    return ExitCode.OK if verdict.progress else ExitCode.UNAVAILABLE
+    if not verdict.progress:
+        return ExitCode.UNAVAILABLE
+    return ExitCode.DIVERGED if verdict.is_diverged else ExitCode.OK
 
 
 cluster.add_command(kubernetes)

@@ -1,7 +1,9 @@
 """A service that is changed, nondeterministic or crashing: the replicas report the problem, and the remedy works."""
 
+import json
 import re
 import shlex
+import shutil
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -15,6 +17,7 @@ from bft.ops.status.observation import observe
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
+from tests.unit.cli.dashboard import fetch, served
 
 pytestmark = pytest.mark.e2e
 
@@ -140,6 +143,32 @@ def test_a_replica_stopped_by_divergence_restarts_with_the_correct_code(shop: Pr
 
 def resume(cluster: ProcessCluster, *options: str, code: int = 0) -> str:
     return cluster.bft("cluster", "resume", cluster.directory, *options, code=code)
+
+
+def test_the_status_fails_while_no_quorum_shares_a_state_and_the_remedies_still_work(
+    shop: ProcessCluster, code: ShopCode, tmp_path: Path
+) -> None:
+    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
+    code.install(refund=BY_LOCAL_CLOCK)
+    shop.up()
+    call(shop, "refund", "item=vase")
+    wait_until(lambda: shop.status()["diverged"])
+    remote = tmp_path / "remote"
+    shutil.copytree(shop.directory, remote, ignore=shutil.ignore_patterns("replica-*"))
+    for directory in (shop.directory, remote):
+        told = shop.bft("cluster", "status", directory, code=ExitCode.DIVERGED)
+        assert "no quorum shares a state" in told
+        assert "`bft doctor" in told
+        assert json.loads(shop.bft("cluster", "status", directory, "--json", code=ExitCode.DIVERGED))["diverged"]
+    with served(remote) as address:
+        wait_until(lambda: json.loads(fetch(address, "/cluster.json")[1])["diverged"])
+
+    shop.up()
+    assert "refunded/vase" in doctor(shop, ExitCode.DIVERGED)
+    code.install(refund=BY_AGREED_CLOCK)
+    resume(shop, "--accept-results")
+    call(shop, "sell", "item=vase")
+    assert not shop.status()["diverged"]
 
 
 @pytest.mark.slow

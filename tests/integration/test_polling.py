@@ -121,6 +121,20 @@ async def test_dashboard_polling_does_not_compute_an_expensive_state_root(tmp_pa
     assert (local.reachable, local.status.state_root, remote["state_root"]) == (True, None, None)
 
 
+async def test_the_dashboard_asks_for_the_state_root_only_while_a_replica_is_idle(tmp_path, node, server):
+    observer = Observer(ClusterDirectory.open(tmp_path))
+
+    async def polled_root() -> str | None:
+        (observation,) = await asyncio.to_thread(observer.observe)
+        return observation.status.state_root
+
+    for keys in (1000, 1, 1):
+        await write(tmp_path, node, keys)
+        assert await polled_root() is None
+    roots = [await polled_root() for _ in range(4)]
+    assert roots[-1] == node.core.state_root.hex()
+
+
 async def test_commands_receive_the_live_state_root(tmp_path, node, server):
     await write(tmp_path, node, 1000)
     statuses = [

@@ -168,8 +168,8 @@ function showProposals({ proposals, threshold }) {
 /** Returns the replicas that are proven faulty.  The server has already verified the proofs. */
 const convicted = (now) => new Set(now.replicas.flatMap((replica) => replica.evidence));
 
-/** Returns the colour for the cluster's health: working, degraded (long waits or less fault tolerance), or stalled. */
-const colourOf = (now) => (!now.progress ? "bad" : now.overdue || now.tolerates < weak(now) - 1 ? "warn" : "good");
+/** Returns the colour for the cluster's health: working, degraded (long waits or less fault tolerance), or stalled or diverged. */
+const colourOf = (now) => (!now.progress || now.diverged ? "bad" : now.overdue || now.tolerates < weak(now) - 1 ? "warn" : "good");
 
 /** Returns a replica's role or problem, and its severity. */
 function roleOf(replica, now) {

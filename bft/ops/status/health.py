@@ -1,5 +1,6 @@
 """The verdict on a cluster's health: its progress, its remaining fault tolerance, and its problems."""
 
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -34,7 +35,7 @@ class Verdict:
     participation: Participation
     primary: int | None
     overdue: Overdue | None
-    is_diverged: bool = False  #: the doctor has found replicas whose states differ
+    is_diverged: bool = False  #: no quorum shares a state; in the doctor's verdict, any states differ
 
     def found(self, kind: Kind, replica: int | None = None) -> bool:
         """Check for a finding of this kind about `replica`, or about the cluster."""
@@ -51,6 +52,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
     participation = participation_of(observations, parameters)
     primary = None if participation.view is None else quorums.primary(participation.view)
     halt = _halt(observations, participation, parameters)
+    diverged_at = _batch_without_shared_state(statuses, quorums)
     findings = list(find_symptoms(observations, participation, quorums, unstarted))
     overdue = find_overdue(observations, parameters)
     if overdue:
@@ -65,6 +67,8 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
     may_stop: set[int] = set()
     if halt:
         summary = "has not started yet" if unstarted else halt
+    elif diverged_at is not None:
+        summary = f"has diverged: no quorum shares a state after batch {diverged_at}"
     else:
         tolerates = max(0, min(quorums.f - len(participation.convicted), spare))
         if tolerates:
@@ -81,12 +85,32 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
         participation=participation,
         primary=primary,
         overdue=overdue,
+        is_diverged=diverged_at is not None,
     )
 
 
 def judge_with_markers(cluster: ClusterDirectory, observations: Sequence[Observation]) -> Verdict:
     """Evaluate the cluster's health, taking the first-start markers in the directory into account."""
     return judge(observations, cluster.config.parameters, awaiting_first_start(cluster, observations))
+
+
+def _batch_without_shared_state(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> int | None:
+    """Return a batch after which no quorum can have the same state, or None if the reports do not prove that.
+
+    A replica that reports no root for a batch is assumed to agree with the largest group.  If that group still is no
+    quorum, more than f replicas contradict every root, so two correct replicas differ.  For example, if 0 and 1 agree,
+    2 differs and 3 is down or lagging, nothing is proven, because 2 may be lying.
+    """
+    roots: defaultdict[int, Counter[str]] = defaultdict(Counter)
+    for status in statuses:
+        has_state = status.last_executed > 0 and not status.transferring and not status.repairing
+        if has_state and status.state_root:
+            roots[status.last_executed][status.state_root] += 1
+    for seq, counts in sorted(roots.items()):
+        unknown = quorums.n - counts.total()
+        if max(counts.values()) + unknown < quorums.quorum:
+            return seq
+    return None
 
 
 def _halt(observations: Sequence[Observation], participation: Participation, parameters: Parameters) -> str:
@@ -215,6 +239,7 @@ def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> 
         "view": verdict.participation.view,
         "primary": verdict.primary,
         "progress": verdict.progress,
+        "diverged": verdict.is_diverged,
         "tolerates": verdict.tolerates,
         "overdue": verdict.overdue and asdict(verdict.overdue),
         "summary": verdict.summary,

@@ -11,7 +11,7 @@ import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -104,9 +104,22 @@ class Observer:
     def __init__(self, cluster: ClusterDirectory) -> None:
         self.cluster = cluster  # as of the latest observations
         self._administrator = _Administrator(cluster)
+        self._executed: dict[int, int] = {}  # each replica's last batch
+        self._idle: set[int] = set()  # the replicas that executed nothing between the last two observations
 
     def observe(self) -> list[Observation]:
-        observations = _observe(self.cluster, None, self._administrator)
+        """Query all replicas, and ask the idle ones for the roots of their states, so that a divergence shows.
+
+        A replica hashes only the changes since its last root, so an idle one does that work once.
+        """
+        observations = self._observe_present()
+        executed = {o.id: o.status.last_executed for o in observations if o.reachable}
+        self._idle = {replica for replica, seq in executed.items() if self._executed.get(replica) == seq}
+        self._executed = executed
+        return observations
+
+    def _observe_present(self) -> list[Observation]:
+        observations = _observe(self.cluster, None, self._administrator, with_root=self._idle)
         if not all(o.reachable for o in observations):  # a replica in a later epoch appears unreachable
             with suppress(BftError):
                 present = open_present(self.cluster.directory, self.cluster.administrator)
@@ -123,7 +136,8 @@ def observe(
 
     With `needs_root`, each replica computes the root of its state, which is too expensive for regular polling.
     """
-    return _observe(cluster, replicas, _Administrator(cluster), needs_root=needs_root)
+    with_root = range(len(cluster.config.replicas)) if needs_root else ()
+    return _observe(cluster, replicas, _Administrator(cluster), with_root=with_root)
 
 
 def _observe(
@@ -131,12 +145,12 @@ def _observe(
     replicas: Sequence[int] | None,
     administrator: "_Administrator",
     *,
-    needs_root: bool = False,
+    with_root: Collection[int] = (),
 ) -> list[Observation]:
     wanted = range(len(cluster.config.replicas)) if replicas is None else replicas
     with ThreadPoolExecutor(max_workers=min(32, len(wanted))) as pool:
         return list(
-            pool.map(lambda replica: _observe_one(cluster, replica, administrator, needs_root=needs_root), wanted)
+            pool.map(lambda each: _observe_one(cluster, each, administrator, needs_root=each in with_root), wanted)
         )
 
 

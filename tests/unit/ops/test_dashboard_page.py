@@ -142,3 +142,7 @@ def test_a_replica_is_shown_with_its_member_unless_one_organisation_runs_all():
     cards = shown([now])["replicas"]
     assert "Replica 2 of south" in cards
     assert "owner" not in cards
+
+
+def test_the_verdict_is_red_when_no_quorum_shares_a_state():
+    assert shown([answer(1) | {"diverged": True}])["colour"] == "bad"

@@ -327,3 +327,37 @@ def test_a_service_failure_is_reported_as_most_replicas_describe_it():
 
 def test_an_old_failure_is_not_reported():
     assert not lines(judge([failing(replica, 3, age_s=86_400) for replica in range(4)], PARAMETERS))
+
+
+# --- no quorum shares a state
+
+
+def with_roots(roots: str) -> Verdict:
+    """Judge replicas that have executed the same batch.  Each letter is a root, and a dash is a stopped replica."""
+    seen = [down(replica) if root == "-" else up(replica, state_root=root) for replica, root in enumerate(roots)]
+    return judge(seen, Parameters(n=len(roots)))
+
+
+@pytest.mark.parametrize("roots", ["abcd", "aabb", "aabc", "abc-", "aaabbb", "aaaabbb", "aabbc--"])
+def test_a_cluster_in_which_no_quorum_can_share_a_state_has_diverged(roots):
+    verdict = with_roots(roots)
+    assert (verdict.is_diverged, verdict.progress, verdict.tolerates) == (True, True, 0)
+    assert "no quorum shares a state after batch 8" in verdict.summary
+    assert any("`bft doctor`" in line for line in lines(verdict))
+
+
+@pytest.mark.parametrize("roots", ["aaab", "aab-", "ab--", "----", "aaaaabc", "aaabc--", "abc----"])
+def test_f_liars_and_any_number_of_stopped_replicas_cannot_fake_a_divergence(roots):
+    assert not with_roots(roots).is_diverged
+
+
+def test_a_cluster_has_not_diverged_while_a_quorum_agrees_even_if_more_than_f_differ():
+    assert not with_roots("aaaabb").is_diverged
+
+
+@pytest.mark.parametrize(
+    "lag", [{"last_executed": 7}, {"transferring": True}, {"repairing": True}, {"state_root": None}], ids=str
+)
+def test_a_liar_and_a_replica_without_the_current_root_cannot_fake_a_divergence(lag):
+    lagging = up(2, **({"state_root": "bb"} | lag))
+    assert not judge([up(0), up(1), lagging, up(3, state_root="cc")], PARAMETERS).is_diverged

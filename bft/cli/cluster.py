@@ -233,6 +233,8 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     if verdict is None:
         for number in replicas:
             click.echo(f"replica {number} answers")
+    elif verdict.is_diverged:
+        click.echo(f"cluster {short_id(cluster.config.cluster)} {verdict.summary}")
     else:
         click.echo(f"cluster {short_id(cluster.config.cluster)} makes progress")
 

@@ -163,7 +163,7 @@ def test_the_status_fails_while_no_quorum_shares_a_state_and_the_remedies_still_
     with served(remote) as address:
         wait_until(lambda: json.loads(fetch(address, "/cluster.json")[1])["diverged"])
 
-    shop.up()
+    assert "has diverged" in shop.bft("cluster", "up", shop.directory)
     assert "refunded/vase" in doctor(shop, ExitCode.DIVERGED)
     code.install(refund=BY_AGREED_CLOCK)
     resume(shop, "--accept-results")

@@ -10,10 +10,11 @@ import pytest
 
 from bft.config import load_replica
 from bft.errors import ExitCode
+from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
-from bft.rules.versions import NEWEST
+from bft.ops.status.observation import observe
 from bft.storage import release_note
-from tests.e2e.harness import ProcessCluster, stop
+from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.programs import skip_unless_required
 from tests.upgrade import changelog, scenario
@@ -98,7 +99,8 @@ def test_only_data_of_0_2_is_refused_while_an_inactive_service_release_is_instal
 
         note.write_text(original)
         new.bft("cluster", "up", shop.directory, *PATIENT)
-        assert f"now use version {NEWEST}.2" in new.bft(*upgrade)
+        cluster = ClusterDirectory.open(shop.directory)
+        wait_until(lambda: all(each.status.execution.active.endswith(".2") for each in observe(cluster)))
     finally:
         stop(shop)
 

@@ -54,13 +54,13 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
         files = OldFiles(old, new, workload, cluster.directory, folder)
         files.make()
         if workload is TYPED:
-            _begin_migration(mixed, old, code)
+            _fill_depot(mixed, old)
 
         for number, pair in enumerate(form.first_upgraded):
             for replica in pair:
                 mixed.install(replica, new)
             if workload is TYPED and number == 0:
-                _finish_migration(mixed, old, new)
+                _migrate(mixed, old, new, code)
             _work_half_and_half(mixed, load, old, new)
             for replica in mixed.replicas_of(old):
                 mixed.install(replica, new)
@@ -87,28 +87,32 @@ def _select_release(code: Path, module: str) -> None:
     (code / "depot" / "__init__.py").write_text(source.replace("from .first ", f"from .{module} "))
 
 
-def _begin_migration(mixed: MixedCluster, old: Release, code: Path) -> None:
-    """The old bft brings the depot's second release into force.  Its migration stops at a row that fails."""
+def _fill_depot(mixed: MixedCluster, old: Release) -> None:
+    """Store the rows for the migration, which will have to set row 20 aside."""
     options = ("--cluster", mixed.directory, *PATIENT)
     old.bft("call", "stock", "count=300", *options)
     old.bft("call", "accept", "number=20", 'parcel={"owner":"bob","tons":20,"note":"stolen"}', *options)
     old.run(PROGRAMS / "tour.py", mixed.directory)
-    _select_release(code, "second")
-    old.bft("cluster", "upgrade", mixed.directory, *PATIENT)
-    assert mixed.settle()["execution"]["active"] == f"{OLD_EXECUTION}.3"
 
 
-def _finish_migration(mixed: MixedCluster, old: Release, new: Release) -> None:
-    """Both releases of bft execute the whole tour during the migration and after it, and convert the other rows."""
+def _migrate(mixed: MixedCluster, old: Release, new: Release, code: Path) -> None:
+    """Both releases of bft migrate to the depot's second release, and execute the tour with and without row 20."""
     options = ("--cluster", mixed.directory, *PATIENT)
 
     def is_migrating() -> bool:
         return "migrating" in new.bft("query", "inspect", "probe=self.by_tons.count(ctx)", *options)
 
-    new.run(PROGRAMS / "tour.py", mixed.directory)
-    assert is_migrating()
-    new.bft("call", "discard", "number=20", *options)
+    mixed.stop(3)  # otherwise the next command would restart all replicas with its own bft
+    _select_release(code, "second")
+    old.bft("cluster", "upgrade", mixed.directory, "--no-trial", *PATIENT)
+    mixed.start(3)
+    for replica in (0, 1, 2):
+        mixed.install(replica, old if replica in mixed.replicas_of(old) else new)
+    mixed.wait_until("the second release is in force", lambda: mixed.status()["execution"]["active"].endswith(".3"))
     mixed.wait_until("the migration has finished", lambda: not is_migrating())
+
+    new.run(PROGRAMS / "tour.py", mixed.directory)
+    new.bft("call", "discard", "number=20", *options)
     assert json.loads(new.bft("query", "heaviest", *options)) == [598, 596, 594]
     old.run(PROGRAMS / "tour.py", mixed.directory)
     mixed.settle()

@@ -4,7 +4,7 @@
 release does not report needs a default.
 """
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
@@ -23,7 +23,9 @@ from bft.rules.limits import (
 CERTIFICATES_MAX: Final = 16  # per member
 DECLARED_MAX: Final = 200  # applies separately to operations, tables and indexes
 DISK_HANGS_MS: Final = 2000  # the default request timeout
+THREADS_MAX: Final = 64
 THROTTLED_MAX: Final = 16
+VIEW_EVENTS_MAX: Final = 128
 _QUOTAS_MAX: Final = 300  # two units for each quota, plus the service's own limits
 _NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no spaces, so that a faulty replica cannot pass a sentence off as a name
 
@@ -32,6 +34,7 @@ AccountName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}/?(\+admin)?\Z"
 ClientName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}(/{_NAME})?\Z")]
 Counters: TypeAlias = Annotated[dict[str, int], Meta(max_length=100)]
 CountersByName: TypeAlias = Annotated[dict[str, Counters], Meta(max_length=REPLICAS_MAX)]
+LieSubject: TypeAlias = Literal["proposals", "votes", "replies", "other"]
 Revocation: TypeAlias = tuple[str, str]  # the CA's key, and the hash of its list
 
 
@@ -171,6 +174,34 @@ class Accusation(Struct, frozen=True):
 
     accused: int
     frame: str
+    time: float = 0  # when this replica got the proof, in seconds since 1970; 0 if unknown, as after a restart
+
+
+class ViewEvent(Struct, frozen=True):
+    """The replica started a change to `view`, or entered it."""
+
+    time: float  # seconds since 1970
+    view: int
+    is_entered: bool
+
+
+class Usage(Struct, frozen=True):
+    """The CPU time that the replica's process has used since it started, and its current memory."""
+
+    cpu_us: int
+    threads_cpu_us: Annotated[dict[str, int], Meta(max_length=THREADS_MAX)]  # by the id of each running thread
+    resident_bytes: int
+
+
+class LieCounts(Struct, frozen=True):
+    """What a deliberately faulty replica did to messages of one subject.  See `bft.sim.behaviours.lie_counter`."""
+
+    altered: int = 0
+    delayed: int = 0
+    dropped: int = 0
+    invented: int = 0
+    first_time: float = 0  # seconds since 1970
+    last_time: float = 0
 
 
 class PeerLink(Struct, frozen=True):
@@ -313,6 +344,9 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     peers: Annotated[list[PeerLink], Meta(max_length=REPLICAS_MAX)] = []  # at most one for each replica
     evidence: Annotated[list[Accusation], Meta(max_length=REPLICAS_MAX)] = []  # at most one for each replica
     convictions: Annotated[dict[int, int], Meta(max_length=REPLICAS_MAX)] = {}  # the batch, by replica
+    view_events: Annotated[list[ViewEvent], Meta(max_length=VIEW_EVENTS_MAX)] = []  # the latest, oldest first
+    settings: Counters = {}  # the value in force for each key of `[protocol]`
+    misbehaviour: dict[LieSubject, LieCounts] | None = None  # None unless the replica was started with a behaviour
 
     # --- the service and its administration
     execution: ExecutionVersions = ExecutionVersions()
@@ -364,6 +398,7 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     signatures: Counters = {}
 
     # --- timings
+    usage: Usage | None = None
     delays: Delays = Delays()
     phase_us: Counters = {}
     history: Annotated[list[Sample], Meta(max_length=SAMPLES_MAX)] = []

@@ -25,10 +25,12 @@ __all__ = [
 ]
 
 NAMES = tuple(BY_NAME)
+# Seeds draw the parts of `equivocate` separately.  Another name here would change what every recorded seed does.
+_DRAWN = tuple(name for name in NAMES if name != "equivocate")
 
 # Seeds choose from this list: each behaviour alone, plus combinations in which one behaviour enables another.
 SWARM = (
-    *NAMES,
+    *_DRAWN,
     "equivocate_one+drop_to",
     "equivocate_split+denying_new_view",
     "after(2s,silent)",
@@ -49,7 +51,7 @@ def draw(chance: random.Random) -> str:
     """Draw a behaviour from `SWARM`, sometimes combined with others at random, and return its specification."""
     text = chance.choice(SWARM)
     for _ in range(chance.choice((0, 0, 0, 1, 1, 2))):
-        other = chance.choice(NAMES)
+        other = chance.choice(_DRAWN)
         text = chance.choice(
             (
                 f"{text}+{other}",

@@ -10,6 +10,7 @@ import argparse
 import random
 import signal
 import sys
+import time
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from bft.config import load_replica
 from bft.errors import BftError, ConfigurationError
 from bft.node import run
 from bft.sim.behaviours.base import Behaviour
+from bft.sim.behaviours.lie_counter import LieCounter
 from bft.sim.behaviours.replica import ByzantineReplica, ByzantineState
 from bft.sim.byzantine import parse, pull_trigger
 
@@ -47,10 +49,11 @@ def main(arguments: list[str]) -> int:
     sys.stderr.write(
         f"WARNING: this replica is BYZANTINE on purpose ({options.behaviour}); never run it in production\n"
     )
+    lies = LieCounter(behaviour, time.time)
     return run(
         options.directory,
-        make_replica=partial(ByzantineReplica, behaviour=behaviour, chance=chance),
-        make_state=partial(ByzantineState, behaviour=behaviour),
+        make_replica=partial(ByzantineReplica, behaviour=behaviour, chance=chance, lies=lies),
+        make_state=partial(ByzantineState, behaviour=behaviour, lies=lies),
     )
 
 

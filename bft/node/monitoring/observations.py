@@ -1,10 +1,12 @@
 """Counting and logging the core's effects for operators."""
 
 import time
+from collections import deque
 from typing import Final
 
 import structlog
 
+from bft.config.status import VIEW_EVENTS_MAX, ViewEvent
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.errors import DivergedError
@@ -13,7 +15,7 @@ from bft.node.monitoring.delays import DelayMeter
 from bft.node.monitoring.phases import Phase, Phases
 from bft.node.monitoring.timeline import Timeline
 from bft.node.monitoring.transfer import TransferProgress
-from bft.protocol.messages import Seq, View
+from bft.protocol.messages import ReplicaId, Seq, View
 
 _log = structlog.get_logger()
 
@@ -27,6 +29,8 @@ class Observations:
         self.delays: Final = DelayMeter()
         self.phases: Final = Phases()
         self.transfer: Final = TransferProgress()
+        self.view_events: Final[deque[ViewEvent]] = deque(maxlen=VIEW_EVENTS_MAX)
+        self.evidence_times: Final[dict[ReplicaId, float]] = {}  # in seconds since 1970, by accused replica
 
     def note(self, effect: Effect, *, in_view: View) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Count and log an effect of the core.  Raises DivergedError if a wrong state cannot be replaced."""
@@ -45,10 +49,13 @@ class Observations:
                 _log.debug("stable checkpoint", seq=seq, root=root.hex())
             case fx.ViewChangeStarted(view, cause):
                 counters.view_changes += 1
+                self.view_events.append(ViewEvent(time.time(), view, is_entered=False))
                 _log.warning("view change started", view=view, cause=str(cause))
             case fx.ViewEntered(view, primary):
+                self.view_events.append(ViewEvent(time.time(), view, is_entered=True))
                 _log.info("view entered", view=view, primary=primary)
             case fx.EvidenceFound(evidence):
+                self.evidence_times[evidence.accused] = time.time()
                 kind = type(evidence.first.message).__name__
                 _log.error("replica proven faulty", accused=evidence.accused, conflicting=kind)
             case fx.Convicted(accused, seq):

@@ -72,7 +72,7 @@ def _harmless(value: Any) -> Any:
     elif kind is Sample:
         return _sample(value)
     elif kind is Accusation:  # its frame is verified but never shown
-        return Accusation(_harmless(value.accused), value.frame)
+        return Accusation(_harmless(value.accused), value.frame, _harmless(value.time))
     elif isinstance(value, Struct):
         return kind(**_harmless(asdict(value)))
     return value

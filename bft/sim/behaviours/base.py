@@ -53,8 +53,12 @@ class Behaviour:
         """Return the effects that replace one reply to a client."""
         return (effect,)
 
+    def held(self) -> Iterable[Effect | Event]:
+        """Return the effects and events that are being held back, so that they are not reported as dropped."""
+        return ()
+
     def answer(self, operation: bytes, result: bytes) -> bytes:
-        """Return the answer that a client's query receives instead of `result`."""
+        """Return the answer that a client's fast read or watch receives instead of `result`."""
         return result
 
 

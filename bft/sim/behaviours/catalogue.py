@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from bft.sim.behaviours import backup, batches, clients, collusion, network, primary, transfer, view_change
 from bft.sim.behaviours.base import MS, SECOND, Behaviour
+from bft.sim.behaviours.combinators import Together
 
 
 class MeasuredRole(StrEnum):
@@ -67,10 +68,26 @@ _S = MeasuredRole.SOURCE
 _W = MeasuredRole.NEW_BACKUP
 
 CATALOGUE: tuple[CatalogueEntry, ...] = (
+    CatalogueEntry(
+        "equivocate",
+        lambda: Together(
+            primary.equivocate_split(),
+            backup.WrongVotes(split=True),
+            clients.LyingReplies(split=False),
+            clients.LyingReads(),
+        ),
+        *(
+            _P,
+            "never stops lying: conflicting proposals while it leads, conflicting votes, false replies",
+            1,
+            0.5,
+            _PROVEN,
+        ),
+    ),
     # --- the primary's proposals
     CatalogueEntry(
         "equivocate_split",
-        lambda: primary.Equivocate(lambda target, context: int(target in context.second_half)),
+        primary.equivocate_split,
         *(_P, "sends half of the backups a different batch for the same (view, seq)", 1, 0.9, _PROVEN),
     ),
     CatalogueEntry(

@@ -15,6 +15,7 @@ from bft_crypto.digests import tagged
 from bft_crypto.merkle import all_proofs
 
 _ANSWERS_MAX = 10_000
+_MADE_UP = b"\x00lie"
 
 
 class LyingReplies(Behaviour):
@@ -28,7 +29,7 @@ class LyingReplies(Behaviour):
         if isinstance(reply, Refusal) or (self._split and tagged(b"half", effect.client)[0] % 2):
             return (effect,)
         honest = reply.outcome
-        outcome = replace(honest, results=tuple(b"\x00lie" for _ in honest.results))
+        outcome = replace(honest, results=tuple(_MADE_UP for _ in honest.results))
         if isinstance(reply, EarlyReply):
             return (SendReply(effect.client, EarlyReply(reply.view, outcome)),)
         # Sign again so that the lie is well-formed.  The tree has a single leaf, which is also its root.
@@ -59,6 +60,13 @@ class NoReplies(Behaviour):
 
     def alter_reply(self, effect: SendReply, context: BehaviourContext) -> Iterable[Effect]:
         return ()
+
+
+class LyingReads(Behaviour):
+    """Answers every fast read with a fabricated result."""
+
+    def answer(self, operation: bytes, result: bytes) -> bytes:
+        return _MADE_UP
 
 
 class StaleReads(Behaviour):

@@ -44,6 +44,9 @@ class Together(Behaviour):
             effects = part.transform(effects, context)
         return effects
 
+    def held(self) -> Iterable[Effect | Event]:
+        return [item for part in self._parts for item in part.held()]
+
     def answer(self, operation: bytes, result: bytes) -> bytes:
         for part in self._parts:
             result = part.answer(operation, result)
@@ -82,6 +85,9 @@ class Conditional(Behaviour):
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         return self._inner.transform(effects, context) if self._look(context) else effects
+
+    def held(self) -> Iterable[Effect | Event]:
+        return self._inner.held() if self._open else ()
 
     def answer(self, operation: bytes, result: bytes) -> bytes:
         return self._inner.answer(operation, result) if self._open else result
@@ -186,6 +192,9 @@ class OnlyTo(Behaviour):
         if isinstance(effect, Send):
             return effect.to in targets
         return self._clients if isinstance(effect, SendReply) else otherwise
+
+    def held(self) -> Iterable[Effect | Event]:
+        return self._inner.held()
 
     def answer(self, operation: bytes, result: bytes) -> bytes:
         return self._inner.answer(operation, result) if self._clients else result

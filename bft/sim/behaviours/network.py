@@ -40,6 +40,9 @@ class Delay(Behaviour):
         self._delay_ns = delay_ns
         self._held: deque[tuple[int, Effect]] = deque()
 
+    def held(self) -> Iterable[Effect]:
+        return [effect for _, effect in self._held]
+
     def delays(self, effect: Effect) -> bool:
         """Return whether `effect` should be delayed."""
         return isinstance(effect, Send | Broadcast | SendReply)

@@ -133,6 +133,9 @@ class Favour(_Clients):
         self._percent = percent
         self._waiting: list[tuple[int, Event]] = []
 
+    def held(self) -> Iterable[Event]:
+        return [event for _, event in self._waiting]
+
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         due = [held for at_ns, held in self._waiting if at_ns <= context.now_ns]
         self._waiting = self._waiting[len(due) :]
@@ -152,6 +155,11 @@ def _request_of(event: Event) -> Request | None:
             return relayed
         case _:
             return None
+
+
+def equivocate_split() -> Behaviour:
+    """Return a behaviour that proposes a different batch to half of the backups."""
+    return Equivocate(lambda target, context: int(target in context.second_half))
 
 
 def jump_to_high() -> Behaviour:

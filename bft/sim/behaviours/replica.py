@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from typing import Any
 
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import Event, Instant, Received, Start
+from bft.config.status import LieCounts, LieSubject
+from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause, ViewChangeStarted
+from bft.core.events import Event, Instant, Received, Start, TransferLeadership
 from bft.core.ports import Executor, Signer, TransferableState, WrittenBatches
 from bft.core.replica import Replica
 from bft.execution.reads import Reads
@@ -19,6 +21,7 @@ from bft.service.store_hooks import Poll
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.behaviours.lie_counter import LieCounter
 
 
 class ByzantineReplica(Replica):
@@ -27,6 +30,8 @@ class ByzantineReplica(Replica):
     Evidence against the replica is hidden from the core, unless the behaviour opts out.  For the same reason, the core
     does not ask its peers for its earlier statements: it would receive the behaviour's lies and conclude that its disk
     had been lost.
+
+    If `lies` is given, it counts everything that the behaviour changes.  Hiding the evidence is not counted.
     """
 
     def __init__(
@@ -41,11 +46,15 @@ class ByzantineReplica(Replica):
         chance: random.Random,
         conspiracy: Conspiracy | None = None,
         wal: WrittenBatches | None = None,
+        lies: LieCounter | None = None,
     ) -> None:
         super().__init__(id=id, parameters=parameters, signer=signer, executor=executor, state=state, wal=wal)
         self._behaviour = behaviour
         self._chance = chance
         self._conspiracy = conspiracy
+        self._lies = lies
+        self._receivers = [replica for replica in range(parameters.n) if replica != id]
+        self._was_asked_to_transfer = False  # by the host, rather than by the behaviour
         # A twin runs correct code and is unaware of the other instance.
         self._hides = behaviour.hides_evidence and type(behaviour) is not Behaviour
 
@@ -56,6 +65,15 @@ class ByzantineReplica(Replica):
         if own_ns is None or wake_ns is None:
             return wake_ns if own_ns is None else own_ns
         return min(own_ns, wake_ns)
+
+    def count_lies(self, clock: Callable[[], float]) -> LieCounter:
+        """Count the lies from now on, and return the counter.  An ordinary simulation does not spend time on this."""
+        self._lies = LieCounter(self._behaviour, clock)
+        return self._lies
+
+    def misbehaviour(self) -> dict[LieSubject, LieCounts] | None:
+        """Return the lies so far for the replica's status, or None if they are not counted."""
+        return None if self._lies is None else self._lies.report(self._receivers)
 
     def step(self, event: Event, now: Instant) -> list[Effect]:
         return self._behave(super().step, event, now)
@@ -70,7 +88,11 @@ class ByzantineReplica(Replica):
         effects: list[Effect] = []
         if self._hides and isinstance(event, Start) and not event.amnesiac:
             event = Start()
-        for heard in self._behaviour.hear(event, self._look(now)):
+        events = list(self._behaviour.hear(event, self._look(now)))
+        if self._lies is not None:
+            self._lies.compare([event], events, self._receivers)
+            self._was_asked_to_transfer |= isinstance(event, TransferLeadership)
+        for heard in events:
             if not (self._hides and self._incriminates(heard)):
                 effects += take(heard, now)
         return self._say(effects, now)
@@ -78,12 +100,21 @@ class ByzantineReplica(Replica):
     def _say(self, effects: list[Effect], now: Instant) -> list[Effect]:
         if self._hides:
             effects = self._without_own_evidence(effects)
-        return self._behaviour.transform(effects, self._look(now))
+        if self._lies is None:
+            return self._behaviour.transform(effects, self._look(now))
+        actual = self._behaviour.transform(list(effects), self._look(now))
+        self._lies.compare(effects, actual, self._receivers)
+        if not self._was_asked_to_transfer and any(map(_transfers_leadership, effects)):
+            self._lies.add("other", "invented", len(self._receivers))  # the core's VIEW-CHANGE
+        return actual
 
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
-        return self._behaviour.propose(
-            super()._next_batch(proofs), self._look(Instant(self._context.now_ns, self._context.wall_ns))
-        )
+        honest = super()._next_batch(proofs)
+        batch = self._behaviour.propose(honest, self._look(Instant(self._context.now_ns, self._context.wall_ns)))
+        if self._lies is not None and batch != honest:
+            is_emptied = honest.size and not batch.size  # the core then has nothing to propose
+            self._lies.add("proposals", "dropped" if is_emptied else "altered", len(self._receivers))
+        return batch
 
     def _look(self, now: Instant) -> BehaviourContext:
         return BehaviourContext(
@@ -125,26 +156,48 @@ class ByzantineReplica(Replica):
         ]
 
 
-class ByzantineState(ReplicatedState):
-    """The replicated state of a Byzantine replica, whose answers to client queries pass through the behaviour."""
+def _transfers_leadership(effect: Effect) -> bool:
+    return isinstance(effect, ViewChangeStarted) and effect.cause is ViewChangeCause.LEADERSHIP_TRANSFER
 
-    def __init__(self, service: StateMachine, behaviour: Behaviour) -> None:
+
+class ByzantineState(ReplicatedState):
+    """The replicated state of a Byzantine replica, whose fast reads and watches pass through the behaviour."""
+
+    def __init__(self, service: StateMachine, behaviour: Behaviour, lies: LieCounter | None = None) -> None:
         super().__init__(service)
-        self.reads = _ByzantineReads(self._workspace, behaviour)
+        self.reads = _ByzantineReads(self._workspace, behaviour, lies)
 
 
 class _ByzantineReads(Reads):
-    def __init__(self, workspace: Workspace, behaviour: Behaviour) -> None:
+    def __init__(self, workspace: Workspace, behaviour: Behaviour, lies: LieCounter | None) -> None:
         super().__init__(workspace)
         self._behaviour = behaviour
+        self._lies = lies
+        self._is_ordered = False
+
+    def query_within(self, *arguments: Any, number: int = 0, **options: Any) -> tuple[list[bytes], int]:
+        """Execute ordered reads correctly, because a false result would make the replica's own state diverge."""
+        self._is_ordered = number > 0
+        try:
+            return super().query_within(*arguments, number=number, **options)
+        finally:
+            self._is_ordered = False
+
+    def _told(self, operation: bytes, honest: bytes) -> bytes:
+        if self._is_ordered:
+            return honest
+        answer = self._behaviour.answer(operation, honest)
+        if self._lies is not None and answer != honest:
+            self._lies.add("replies", "altered")
+        return answer
 
     def answer(self, context: ReadContext, operation: bytes) -> bytes:
-        return self._behaviour.answer(operation, super().answer(context, operation))
+        return self._told(operation, super().answer(context, operation))
 
     def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         answer, quiet = super().poll(operation, since, client=client, client_name=client_name)
-        return Poll(self._behaviour.answer(operation, answer), quiet)
+        return Poll(self._told(operation, answer), quiet)
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         answer, quiet = super().poll_events(question, since, client=client, client_name=client_name)
-        return Poll(self._behaviour.answer(question, answer), quiet)
+        return Poll(self._told(question, answer), quiet)

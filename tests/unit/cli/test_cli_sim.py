@@ -106,7 +106,7 @@ def test_the_behaviour_option_makes_a_simulated_replica_misbehave(bft, monkeypat
 @pytest.mark.parametrize(
     ("behaviours", "says"),
     [
-        (["0=equivocate"], "unknown name"),
+        (["0=equivocat"], "unknown name"),
         (["4=silent"], "replica 4"),
         (["0=silent", "1=silent"], "too many faulty replicas"),
     ],

@@ -11,6 +11,7 @@ from bft.execution.executor import BatchExecutor
 from bft.kv import KeyValue, encode_get
 from bft.protocol.messages import Authenticated, Commit, Evidence, FetchBatches
 from bft.protocol.parameters import Parameters
+from bft.sim.behaviours.lie_counter import LieCounter
 from bft.sim.behaviours.replica import ByzantineReplica, ByzantineState
 from bft.sim.byzantine import Behaviour, BehaviourContext, parse
 from bft.sim.run_byzantine import main
@@ -66,6 +67,15 @@ def test_a_query_may_be_answered_from_an_old_state():
     state = ByzantineState(KeyValue(), parse("stale_reads"))
     first = state.reads.query(encode_get(b"k"), client=b"c" * 32, client_name="c")
     assert state.reads.query(encode_get(b"k"), client=b"c" * 32, client_name="c") is first
+
+
+@pytest.mark.parametrize(("number", "count"), [(0, 1), (7, 0)])
+def test_the_equivocator_falsifies_fast_reads_but_executes_ordered_reads_correctly(number, count):
+    behaviour = parse("equivocate")
+    lies = LieCounter(behaviour, lambda: 0)
+    reads = ByzantineState(KeyValue(), behaviour, lies).reads
+    results, _ = reads.query_within((encode_get(b"k"),), client=b"c" * 32, client_name="c", budget=1000, number=number)
+    assert results.count(b"\x00lie") == lies.total == count
 
 
 @pytest.mark.parametrize("spec", ["nonsense", "silent@soon", "after(2s)"])

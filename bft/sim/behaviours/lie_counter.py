@@ -1,0 +1,124 @@
+"""Count a Byzantine replica's lies by comparing what its correct core would have sent or heard with what happened.
+
+Messages are compared within a *stream*: those of one type for one receiver.  A missing message counts as dropped at
+first.  It is recounted as delayed if it appears later, or as altered if another message appears in its place.  Any
+further message is invented.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from bft.config.status import LieCounts, LieSubject
+from bft.core.effects import Broadcast, Effect, Send, SendReply
+from bft.core.events import ClientRequest, Event, Received
+from bft.protocol.messages import Authenticated, Checkpoint, Commit, Prepare, Proposal, ReplicaId
+from bft.sim.behaviours.base import Behaviour
+
+LieKind: TypeAlias = Literal["altered", "delayed", "dropped", "invented"]
+
+_MISSING_MAX: Final = 8192  # per stream; an older message stays counted as dropped
+_SUBJECTS: Final[dict[type, LieSubject]] = {
+    Proposal: "proposals",
+    Prepare: "votes",
+    Commit: "votes",
+    Checkpoint: "votes",
+}
+
+
+class _Stream(NamedTuple):
+    subject: LieSubject
+    receiver: ReplicaId | Literal["clients", "core"]  # clients share their streams, because their number is unbounded
+    message_type: type
+
+
+class LieCounter:
+    """The lies of one behaviour, counted once for each receiver.  `clock` returns the time in seconds."""
+
+    def __init__(self, behaviour: Behaviour, clock: Callable[[], float]) -> None:
+        self._behaviour = behaviour
+        self._clock = clock
+        self._counts: defaultdict[LieSubject, Counter[LieKind]] = defaultdict(Counter)
+        self._first_time: dict[LieSubject, float] = {}
+        self._last_time: dict[LieSubject, float] = {}
+        # Only hashes are kept, because a message may be large.
+        self._missing: defaultdict[_Stream, deque[int]] = defaultdict(lambda: deque(maxlen=_MISSING_MAX))
+
+    @property
+    def total(self) -> int:
+        return sum(counts.total() for counts in self._counts.values())
+
+    def add(self, subject: LieSubject, kind: LieKind, count: int = 1) -> None:
+        now = self._clock()
+        self._counts[subject][kind] += count
+        self._first_time.setdefault(subject, now)
+        self._last_time[subject] = now
+
+    def compare(
+        self, honest: Sequence[Effect | Event], actual: Sequence[Effect | Event], peers: Sequence[ReplicaId]
+    ) -> None:
+        """Count the differences between the messages in the input and in the output of one call of the behaviour."""
+        if honest == actual:
+            return
+        expected = _messages(honest, peers)
+        found = _messages(actual, peers)
+        for stream, fingerprint in (expected - found).elements():
+            self._missing[stream].append(fingerprint)
+            self.add(stream.subject, "dropped")
+        for stream, fingerprint in (found - expected).elements():
+            self._on_unexpected(stream, fingerprint)
+
+    def _on_unexpected(self, stream: _Stream, fingerprint: int) -> None:
+        missing = self._missing[stream]
+        if not missing:
+            self.add(stream.subject, "invented")
+            return
+        self._counts[stream.subject]["dropped"] -= 1
+        if fingerprint in missing:
+            missing.remove(fingerprint)
+            self.add(stream.subject, "delayed")
+        else:
+            missing.pop()
+            self.add(stream.subject, "altered")
+
+    def report(self, peers: Sequence[ReplicaId]) -> dict[LieSubject, LieCounts]:
+        """Return the counts so far.  The messages that the behaviour is still holding back count as delayed."""
+        held_by_stream = Counter(stream for stream, _ in _messages(self._behaviour.held(), peers).elements())
+        held: Counter[LieSubject] = Counter()
+        for stream, count in held_by_stream.items():
+            held[stream.subject] += min(count, len(self._missing[stream]))
+        return {
+            subject: LieCounts(
+                altered=counts["altered"],
+                delayed=counts["delayed"] + held[subject],
+                dropped=counts["dropped"] - held[subject],
+                invented=counts["invented"],
+                first_time=self._first_time[subject],
+                last_time=self._last_time[subject],
+            )
+            for subject, counts in self._counts.items()
+        }
+
+
+def _messages(items: Iterable[Effect | Event], peers: Sequence[ReplicaId]) -> Counter[tuple[_Stream, int]]:
+    """Return the stream and the hash of each message, with a broadcast split into one message for each peer."""
+    found: Counter[tuple[_Stream, int]] = Counter()
+    for item in items:
+        if isinstance(item, Send | Broadcast):
+            message_type = _type_of(item.message)
+            fingerprint = hash(item.message)
+            receivers = [item.to] if isinstance(item, Send) else peers
+            for receiver in receivers:
+                found[_Stream(_SUBJECTS.get(message_type, "other"), receiver, message_type), fingerprint] += 1
+        elif isinstance(item, SendReply):
+            found[_Stream("replies", "clients", type(item.reply)), hash(item)] += 1
+        elif isinstance(item, Received | ClientRequest):
+            message = item.message if isinstance(item, Received) else item.request
+            found[_Stream("other", "core", _type_of(message)), hash(message)] += 1
+    return found
+
+
+def _type_of(message: object) -> type:
+    return type(message.message if isinstance(message, Authenticated) else message)

@@ -738,12 +738,12 @@ def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> 
 
     Raises `Violation` if a property does not hold.  The exception includes the options and a command to replay the run.
     """
-    with _gc_disabled():
+    with gc_disabled():
         return Simulation(options, show).run()
 
 
 @contextmanager
-def _gc_disabled() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Defer garbage collection until the end.  It took a seventh of the time, and a run keeps nearly all objects."""
     if not gc.isenabled():
         yield

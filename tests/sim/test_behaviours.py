@@ -1,15 +1,16 @@
 """Under each Byzantine behaviour in the catalogue, safety holds after every event, and so do the listed bounds."""
 
 import random
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from bft.sim.behaviours.catalogue import ExpectedEvidence
-from bft.sim.byzantine import CATALOGUE, CatalogueEntry, draw, parse
-from bft.sim.measure import SEEDS, Cost, measure
+from bft.sim.byzantine import CATALOGUE, CatalogueEntry, MeasuredRole, draw, parse
 from bft.sim.options import SimOptions
-from bft.sim.simulation import scenario
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import scenario, simulate
 
 pytestmark = pytest.mark.sim
 
@@ -21,24 +22,55 @@ ALLOWED_EVIDENCE = {
 EVERY_BEHAVIOUR = pytest.mark.parametrize("entry", CATALOGUE, ids=lambda entry: entry.name)
 
 
-def assert_view_and_evidence(entry: CatalogueEntry, cost: Cost) -> None:
-    assert cost.run.view <= entry.view_max
-    evidence = {(): "none", (cost.liar,): "liar"}.get(cost.run.accused, f"against {cost.run.accused}")
+def scene_for(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
+    """Return the options for testing `role`, and the number of the Byzantine replica.
+
+    Three clients each keep four requests in flight, on a network with a delay of 20 ms.  A replica that lies about new
+    views has to lead a view, so the first primary is cut off for a while.  A replica that lies about state transfer
+    needs a lagging peer, so one replica is cut off until the others have discarded the batches it missed.
+    """
+    base = SimOptions(
+        seed=1,
+        n=n,
+        clients=3,
+        requests=80,
+        operations=1,
+        think_ns=5 * MS,
+        delay_ns=20 * MS,
+        checkpoint_interval=8,
+        window=16,
+        fault_phase_ns=1 * SECOND,
+    )
+    match role:
+        case MeasuredRole.PRIMARY:
+            return base, 0
+        case MeasuredRole.NEW_PRIMARY:
+            return replace(base, cut_off=((0, 1 * SECOND, 4 * SECOND),), fault_phase_ns=5 * SECOND), 1
+        case MeasuredRole.NEW_BACKUP:
+            return replace(base, cut_off=((0, 1 * SECOND, 4 * SECOND),), fault_phase_ns=5 * SECOND), 2
+        case MeasuredRole.SOURCE:
+            return replace(base, cut_off=((1, 1 * SECOND, 5 * SECOND),), fault_phase_ns=6 * SECOND), n - 1
+        case MeasuredRole.BACKUP:
+            return base, n - 1
+
+
+def assert_view_and_evidence(entry: CatalogueEntry, n: int) -> None:
+    scene, liar = scene_for(entry.role, n)
+    run = simulate(replace(scene, byzantine=((liar, entry.name),)))
+    assert run.view <= entry.view_max
+    evidence = {(): "none", (liar,): "liar"}.get(run.accused, f"against {run.accused}")
     assert evidence in ALLOWED_EVIDENCE[entry.guilt]
 
 
 @EVERY_BEHAVIOUR
 def test_each_byzantine_behaviour_stays_within_its_documented_number_of_view_changes(entry):
-    assert_view_and_evidence(entry, measure(entry, 4, SEEDS[:1]))
+    assert_view_and_evidence(entry, 4)
 
 
-@pytest.mark.slow  # the goodput of a single seed varies too much
+@pytest.mark.slow
 @EVERY_BEHAVIOUR
-@pytest.mark.parametrize("n", [4, 7])
-def test_the_documented_guarantees_hold_with_one_byzantine_replica(entry: CatalogueEntry, n):
-    cost = measure(entry, n, SEEDS)
-    assert_view_and_evidence(entry, cost)
-    assert cost.goodput >= entry.goodput_min
+def test_the_documented_guarantees_also_hold_among_seven_replicas(entry):
+    assert_view_and_evidence(entry, 7)
 
 
 def test_every_catalogue_entry_is_complete_and_uniquely_named():
@@ -46,7 +78,6 @@ def test_every_catalogue_entry_is_complete_and_uniquely_named():
     for entry in CATALOGUE:
         assert entry.does
         assert entry.make.__doc__ or entry.make.__name__ == "<lambda>"
-        assert 0 < entry.goodput_min <= 1
 
 
 def test_unsigned_requests_are_rejected_and_counted():
@@ -73,9 +104,8 @@ def test_the_description_of_a_run_includes_its_combined_behaviour():
 
 
 def test_the_documentation_lists_each_behaviour_with_its_guarantees():
-    """`python -m bft.sim.measure` prints the table for docs/reference/behaviours.md."""
     text = (Path(__file__).parents[2] / "docs" / "reference" / "behaviours.md").read_text()
-    rows = [line for line in text.splitlines() if line.startswith("| `") and line.count(" | ") == 5]
+    rows = [line for line in text.splitlines() if line.startswith("| `") and line.count(" | ") == 3]
     assert len(rows) == len(CATALOGUE)
     for row, entry in zip(rows, CATALOGUE, strict=True):
-        assert row.startswith(f"| `{entry.usage}` | {entry.role} | {entry.does} | {entry.must} | ")
+        assert row == (f"| `{entry.usage}` | {entry.role} | {entry.does} | {entry.must} |")

@@ -1,6 +1,6 @@
-"""`make demo`: shows how a cluster of four replica processes recovers when its primary starts to equivocate.
+"""`make demo`: four replica processes replace an equivocating primary, and stay correct while it keeps lying.
 
-The demo uses only the `bft` command and the SDK.  It exits with 0 only if every claim was confirmed.
+The demo uses the `bft` command, the SDK and the liar's status.  It exits with 0 only if every claim was confirmed.
 """
 
 import argparse
@@ -24,13 +24,14 @@ import bft
 from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.status.observation import observe, open_present
 from deploy.load import DemoLoad
 from deploy.show import Show
 
 REPLICAS: Final = 4
 EQUIVOCATOR: Final = 0  # the primary of view 0
 CORRECT: Final = tuple(replica for replica in range(REPLICAS) if replica != EQUIVOCATOR)
-BEHAVIOUR: Final = "equivocate_split"
+BEHAVIOUR: Final = "equivocate"
 _SEQUENTIAL_KEYS: Final = 20  # keys written and read one after the other
 _VIEW_CHANGE_S: Final = 30.0
 _SETTLE_S: Final = 30.0
@@ -48,6 +49,7 @@ class Findings:
 
     checks: list[tuple[str, bool]] = field(default_factory=list)
     evidence: dict[str, Any] = field(default_factory=dict)
+    lies: dict[str, int] = field(default_factory=dict)  # by subject
     executed: int = 0
     checkpoint: int = 0
     roots: dict[int, str] = field(default_factory=dict)
@@ -91,6 +93,14 @@ class DemoCluster:
         )["replicas"]
         return replicas
 
+    def lies(self) -> dict[str, int]:
+        """Return how many messages the equivocator has falsified by its own count, by subject."""
+        (observation,) = observe(open_present(self.directory), [EQUIVOCATOR])
+        if not observation.reachable:
+            raise DemoFailed(f"could not read the status of replica 0: {observation.trouble}")
+        misbehaviour = observation.status.misbehaviour or {}
+        return {subject: counts.altered for subject, counts in misbehaviour.items()}
+
     def replica(self, replica: int) -> Path:
         return self.directory / f"replica-{replica}"
 
@@ -119,9 +129,15 @@ async def demo(cluster: DemoCluster, show: Show, *, concurrency: int, seconds: f
             load.begin("attack")
             await _attack(cluster, show, found)
             load.begin("after")
-            show.step("the load continues under the new primary")
+            show.step(
+                "the load continues under the new primary; replica 0, now a backup, still lies in votes and replies"
+            )
+            earlier_lies = await asyncio.to_thread(cluster.lies)
             await show.watch(load, seconds)
             await _until_stable(cluster, show, load)
+        found.lies = await asyncio.to_thread(cluster.lies)
+        kept_lying = all(found.lies.get(each, 0) > earlier_lies.get(each, 0) for each in ("votes", "replies"))
+        found.check("replica 0 kept lying as a backup", kept_lying)
         await _evidence(cluster, show, found)
         show.step(f"reading back all {len(load.written)} acknowledged values")
         found.check("every acknowledged write is there", await _all_there(store, load))
@@ -162,7 +178,7 @@ async def _attack(cluster: DemoCluster, show: Show, found: Findings) -> None:
     process = launcher.find(cluster.replica(EQUIVOCATOR))
     if process is None:
         raise DemoFailed("replica 0 is no longer running")
-    show.step("replica 0 begins to equivocate: two batches under one sequence number, both properly signed")
+    show.step("replica 0 begins to lie: two signed batches for one sequence number, conflicting votes, false replies")
     began = time.monotonic()
     os.kill(process.pid, signal.SIGUSR1)
     while True:
@@ -259,7 +275,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run the demo and return its exit code, which is 0 if every claim held."""
     parser = argparse.ArgumentParser(prog="python -m deploy.demo", description=__doc__.splitlines()[0])
     parser.add_argument("--concurrency", type=int, default=32, help="number of operations in flight")
-    parser.add_argument("--seconds", type=float, default=8.0, help="seconds of load before and after the attack")
+    parser.add_argument("--seconds", type=float, default=8.0, help="seconds of load before and after the view change")
     parser.add_argument("--keep", action="store_true", help="keep the cluster's files and logs")
     options = parser.parse_args(arguments)
     show = Show(Console(highlight=False, width=None if sys.stdout.isatty() else 120))

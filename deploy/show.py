@@ -21,6 +21,7 @@ class DemoResult(Protocol):
 
     checks: list[tuple[str, bool]]
     evidence: dict[str, Any]
+    lies: dict[str, int]
     executed: int
     checkpoint: int
     roots: dict[int, str]
@@ -97,13 +98,16 @@ class Show:
         self._console.print(facts)
 
 
-_PHASES: Final = {"before": "correct primary", "attack": "equivocation", "after": "new primary"}
+_PHASES: Final = {"before": "nobody lies", "attack": "lying primary, view change", "after": "lying backup"}
 
 
 def _facts(load: DemoLoad, outcome: DemoResult) -> Mapping[str, str]:
     roots = sorted(set(outcome.roots.values()))
     return {
         "operations": f"{load.operations:,}",
+        "messages that replica 0 falsified": ", ".join(
+            f"{subject}: {count:,}" for subject, count in sorted(outcome.lies.items())
+        ),
         "view changes": f"{outcome.view_changes} (now in view {outcome.view})",
         "longest time without a completion": f"{load.longest_pause_s * 1000:.0f} ms",
         f"state root after sequence number {outcome.executed}": ", ".join(root[:16] or "-" for root in roots)

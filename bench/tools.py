@@ -67,7 +67,9 @@ def compare(
 
     def parse(*arguments: str) -> BenchOptions:
         given = run.make_context("bft bench run", list(arguments), obj=current_invocation()).params
-        del given["out"], given["as_json"]
+        if given.pop("varied") or given.pop("repeat") > 1:
+            raise click.UsageError("a comparison does not support --vary or --repeat: use --only-b and --rounds")
+        del given["out"], given["as_json"], given["p99_ms"]
         options = options_of(**given)
         check(options)
         return options

@@ -8,8 +8,8 @@ from typing import Final
 
 from bft.errors import VerificationFailed
 from bft_bench.helper import output_of, spawn
+from bft_bench.run import in_turns
 from bft_bench.systems.base import ManagedSystem
-from bft_bench.turns import in_turns
 
 _KEY: Final = "bench/command"
 

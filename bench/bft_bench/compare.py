@@ -7,14 +7,15 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from bft.errors import ConfigurationError, VerificationFailed
+from bft.errors import ConfigurationError
 from bft.ops import launcher
 from bft_bench import helper, machine
-from bft_bench.figures import BUSY_CORES
+from bft_bench.costs import BUSY_CORES
 from bft_bench.helper import Helper, Step, together
 from bft_bench.janitor import workplace
 from bft_bench.options import BenchOptions
 from bft_bench.ratios import CONFIDENCE, Ratio, ratio
+from bft_bench.verdict import require_no_violation
 
 _TURN_S: Final = 0.4  # shorter than a disturbance on the machine, but longer than an operation
 _TURNS_MIN: Final = 4  # per build and round
@@ -31,6 +32,7 @@ _DECIDING: Final = {
 _SECONDARY: Final = {
     "CPU time of the busiest server": "busiest_cpu_us_per_operation",
     "CPU time of the busiest thread": "thread_cpu_us_per_operation",
+    "CPU time of the clients": "load_cpu_us_per_operation",
     "p50": "p50_ms",
     "p99": "p99_ms",
     "memory after start": "start_mb",
@@ -109,12 +111,7 @@ async def _measure_pairs(sides: Sequence[Helper], duration_s: float) -> Pairs:
         answers = {side: await sides[side].ask(_TURN_S) for side in order}
         pairs.append((answers[0], answers[1]))
     for name, side in zip("AB", sides, strict=True):
-        verdict = (await side.finish())["verdict"]
-        if not verdict["safe"]:
-            broken = [f"{check['claim']}: {check['found']}" for check in verdict["checks"] if not check["holds"]]
-            raise VerificationFailed(
-                f"build {name} failed a safety check, so no results are reported: {'; '.join(broken)}"
-            )
+        require_no_violation(f"build {name}", (await side.finish())["checks"])
     return usable(pairs)
 
 

@@ -8,6 +8,7 @@ from bft.errors import ConfigurationError
 from bft.sim.byzantine import parse
 
 CRASH: Final = "crash"  # the replica is killed abruptly, and restarted when the fault ends
+NONE: Final = "none"  # as a value of --vary: the option is not given
 _FORM: Final = "REPLICA=NAME, REPLICA=NAME@8s or REPLICA=NAME@8s..12s, for example 0=equivocate_split@8s"
 
 
@@ -17,7 +18,7 @@ class Fault:
 
     replica: int
     behaviour: str  # CRASH, or a behaviour of `bft.sim.byzantine`
-    at_s: float | None = None  # None: the replica misbehaves from the start
+    at_s: float | None = None  # None: the replica misbehaves from the start of the measurement
     until_s: float | None = None  # None: to the end
 
     @classmethod

@@ -1,157 +1,125 @@
-"""Pure functions that compute the figures of a report from the measurements of a run."""
+"""Pure functions that derive the figures of a run from the records of its calls.  All percentiles are exact."""
 
 from collections.abc import Mapping, Sequence
-from functools import reduce
 from itertools import pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-from bft_bench.load import TimedAnswers
-from bft_bench.usage import ResourceUse
+import numpy as np
+
+from bft_bench.calls import Calls, Numbers
 
 INTERVAL_S: Final = 0.1
-BUSY_CORES: Final = 0.25  # if other processes use more cores than this, the figures are too low to be quoted
-_LOADED: Final = 0.85  # a load process that uses more than this fraction of a core may be the bottleneck
-_PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
-# Counters of a replica that are reported per operation, each with a path in `/status`.
-_COUNTERS: Final = {
-    "batches": ("executed_batches",),
-    "wal_syncs": ("wal", "syncs"),
-    "wal_bytes": ("wal", "bytes"),
-    "signatures_made": ("signatures", "made"),
-    "signatures_verified": ("signatures", "verified"),
-    "bytes_to_peers": ("traffic", "peer", "sent"),
-}
-
-Status: TypeAlias = Mapping[str, Any] | None  # None: the server has no status, or does not answer
+PERCENTILES: Final = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9, "max": 100.0}
+_PERIOD_S_MIN: Final = 0.1  # a shorter period before or after a fault has no figures
+# The generator has kept up if its own delay is below either limit, both at the median and at p99.
+_LAG_SHARE_MAX: Final = 0.2  # of the latency
+_LAG_MS_MAX: Final = {"p50": 2.0, "p99": 20.0}
 
 
-def percentile(ordered: Sequence[float], percent: float) -> float:
-    """Return the smallest value that `percent` percent of the sorted values do not exceed.
-
-    All percentiles in a report use this definition.
-    """
-    return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)]
-
-
-def latency_ms(latencies: Sequence[float]) -> dict[str, float]:
-    """Return the latency percentiles shown in a report, or an empty dict if there are no latencies."""
-    if not latencies:
+def percentiles(values: Numbers, weights: Numbers | None = None) -> dict[str, float]:
+    """Return for each percentile the smallest value that this share of the weight does not exceed, or {} for none."""
+    if not len(values):
         return {}
-    ordered = sorted(latencies)
-    values = {f"p{percent:g}": percentile(ordered, percent) for percent in _PERCENTILES}
-    return {name: round(ms, 3) for name, ms in (values | {"max": ordered[-1]}).items()}
+    order = np.argsort(values)
+    totals = np.arange(1, len(values) + 1) if weights is None else np.cumsum(weights[order])
+    # In thousandths, so that counts stay integers and no rounding error moves a rank.
+    ranks = np.searchsorted(totals * 1000, [round(percent * 10) * totals[-1] for percent in PERCENTILES.values()])
+    return {name: round(float(values[order[rank]]), 3) for name, rank in zip(PERCENTILES, ranks, strict=True)}
 
 
-def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: float, end_s: float) -> list[Any]:
-    """Return the number of completed operations and their median and maximum latency, for each 100 ms interval.
+def speed(calls: Calls, begin_s: float, end_s: float, *, of: Calls | None = None) -> dict[str, Any]:
+    """Return the figures of a period.
 
-    The latencies are None for an interval without any completed operations.
+    Throughput counts the calls that succeeded in it.  The other figures describe the calls `of`, by default all that
+    were in flight at any time in it, however late they ended.  In `latency_by_time_ms`, each call weighs as much as its
+    caller waited during the period, so a stall shows even if a closed loop made few calls meanwhile.
     """
-    answered: list[list[float]] = [[] for _ in range(round((end_s - begin_s) / INTERVAL_S))]
-    for at_s, ms in zip(ended_s, latencies, strict=True):
-        if begin_s <= at_s < end_s:
-            answered[min(int((at_s - begin_s) / INTERVAL_S), len(answered) - 1)].append(ms)
-    return [
-        {
-            "begin_s": round(number * INTERVAL_S, 1),
-            "operations": len(ms),
-            "p50_ms": round(percentile(sorted(ms), 50), 3) if ms else None,
-            "max_ms": round(max(ms), 3) if ms else None,
-        }
-        for number, ms in enumerate(answered)
-    ]
-
-
-def speed(work: TimedAnswers, begin_s: float, end_s: float, *, is_last: bool = True) -> dict[str, Any]:
-    """Return the throughput and latency for one part of the measurement.
-
-    Throughput counts the operations that completed within that part.  For the last part, the latencies also include
-    operations that completed after it ended.  Otherwise a run that ends in a stall would look as fast as before.
-    """
-    answers = [(at_s, ms) for at_s, ms in zip(work.ended_s, work.latency_ms, strict=True) if at_s >= begin_s]
-    inside = [ms for at_s, ms in answers if at_s < end_s]
+    own = calls.in_flight_between(begin_s, end_s) if of is None else of
+    successes = calls.succeeded_between(begin_s, end_s)
+    waited_s = np.minimum(own.ended_s, end_s) - np.maximum(own.due_s, begin_s)
+    moments = np.concatenate(([begin_s], np.sort(successes.ended_s), [end_s]))
     return {
-        "operations_per_s": round(len(inside) / (end_s - begin_s), 1),
-        "latency_ms": latency_ms([ms for _, ms in answers] if is_last else inside),
+        "seconds": round(end_s - begin_s, 6),
+        "operations": len(successes),
+        "operations_per_s": round(len(successes) / (end_s - begin_s), 1),
+        "offered_per_s": round(int(((calls.due_s >= begin_s) & (calls.due_s < end_s)).sum()) / (end_s - begin_s), 1),
+        "outcomes": dict(own.outcomes),
+        "failed_share": float((~own.is_ok).mean()) if len(own) else 0.0,
+        "latency_ms": percentiles(own.latency_ms),
+        "latency_by_time_ms": percentiles(own.latency_ms, waited_s),
+        "longest_pause_s": round(float(np.diff(moments).max()), 3),
     }
 
 
-def longest_pause_s(ended_s: Sequence[float], *, begin_s: float, end_s: float) -> float:
-    """Return the longest period, in seconds, during which no operation completed."""
-    moments = [begin_s, *sorted(at_s for at_s in ended_s if begin_s <= at_s < end_s), end_s]
-    return round(max(later - earlier for earlier, later in pairwise(moments)), 3)
-
-
-def of(
-    work: TimedAnswers,
-    used: ResourceUse,
-    statuses: Sequence[tuple[Status, Status]],
-    *,
-    begin_s: float,
-    end_s: float,
-    changes: Sequence[Mapping[str, Any]],
-    faults: Sequence[Mapping[str, Any]],
-) -> dict[str, Any]:
-    """Compute the figures of a run.  `statuses` contains each server's status at the start and at the end."""
-    seconds = end_s - begin_s
-    lines = timeline(work.ended_s, work.latency_ms, begin_s=begin_s, end_s=end_s)
-    operations = sum(line["operations"] for line in lines)
-    fault_s = begin_s + min((fault["begin_s"] for fault in faults), default=0.0)  # the first fault
-    replicas = [_replica(used, number, *both, operations) for number, both in enumerate(statuses)]
-    cores = [replica["cores"] for replica in replicas]
-    known = bool(cores) and None not in cores and operations > 0
-    # Replicas can be in different views, so use the primary of the latest one.
-    primaries = sorted((s for _, s in statuses if s and s["id"] == s["primary"]), key=lambda status: status["view"])
-    return {
-        "seconds": seconds,
-        "operations": operations,
-        **speed(work, begin_s, end_s),
-        "errors": dict(work.errors),
-        "longest_pause_s": longest_pause_s(work.ended_s, begin_s=begin_s, end_s=end_s),
-        "view_changes": list(changes),
-        "faults": list(faults),
-        "before_fault": speed(work, begin_s, fault_s, is_last=False) if fault_s > begin_s else None,
-        "since_fault": speed(work, fault_s, end_s) if fault_s > begin_s else None,
-        "cpu_us_per_operation": round(sum(cores) * seconds * 1e6 / operations, 1) if known else None,
-        "busiest_cpu_us_per_operation": round(max(cores) * seconds * 1e6 / operations, 1) if known else None,
-        "thread_cpu_us_per_operation": round(used.busiest_thread_s * 1e6 / operations, 1) if known else None,
-        "phase_us": primaries[-1]["phase_us"] if primaries else {},
-        "replicas": replicas,
-        "load_cores": [round(load_s / used.seconds, 2) for load_s in used.load_s],
-        "others_cores": round(used.others_s / used.seconds, 2) if replicas else None,
-        "timeline": lines,
-    }
-
-
-def _replica(used: ResourceUse, number: int, status: Status, status_then: Status, operations: int) -> dict[str, Any]:
-    """Compute the figures of one replica or member.  A figure is None if it is unknown, for example after a crash."""
-    cpu_s = used.servers_s[number]
-    resident_mb = used.resident_mb[number]
-    per_operation = None
-    if status and status_then and status["pid"] == status_then["pid"] and operations:
-        grown = {name: _at(status_then, path) - _at(status, path) for name, path in _COUNTERS.items()}
-        per_operation = {name: round(count / operations, 4) for name, count in grown.items()}
-    return {
-        "cores": None if cpu_s is None else round(cpu_s / used.seconds, 3),
-        "resident_mb": None if resident_mb is None else round(resident_mb, 1),
-        "per_operation": per_operation,
-    }
-
-
-def _at(status: Mapping[str, Any], path: Sequence[str]) -> float:
-    found: Any = reduce(lambda inner, name: inner[name], path, status)
-    return float(found)
-
-
-def notes(document: Mapping[str, Any]) -> list[str]:
-    """Return warnings that the reader needs in order to interpret the figures."""
-    figures = document["figures"]
-    found = []
-    if (figures["others_cores"] or 0.0) > BUSY_CORES:
-        found.append(f"other processes used {figures['others_cores']:g} cores, so the results are too low")
-    if max(figures["load_cores"]) > _LOADED:
-        found.append("a load process used most of a core and may be the bottleneck; use more --clients")
-    if figures["view_changes"] and not figures["faults"]:
-        found.append("the view changed without a fault because operations waited too long; lower --concurrency")
-    found += [f"{count} operations failed: {text}" for text, count in figures["errors"].items()]
+def around(calls: Calls, begin_s: float, end_s: float | None, seconds: float) -> dict[str, Any]:
+    """Return the figures before, during and after a fault.  A call that overlaps the fault counts only as during it."""
+    end_s = seconds if end_s is None else min(end_s, seconds)
+    measured = calls.in_flight_between(0.0, seconds)
+    found: dict[str, Any] = dict.fromkeys(("before", "during", "after"))
+    if begin_s >= _PERIOD_S_MIN:
+        found["before"] = speed(calls, 0.0, begin_s, of=measured.where(measured.ended_s < begin_s))
+    if begin_s < end_s:
+        found["during"] = speed(calls, begin_s, end_s)
+    if seconds - end_s >= _PERIOD_S_MIN:
+        found["after"] = speed(calls, end_s, seconds, of=measured.where(measured.due_s >= end_s))
     return found
+
+
+def timeline(calls: Calls, seconds: float) -> list[dict[str, Any]]:
+    """Return the number of successful calls that ended in each 100 ms, with their median and maximum latency."""
+    successes = calls.succeeded_between(0.0, seconds)
+    order = np.argsort(successes.ended_s)
+    elapsed_ms = successes.elapsed_ms[order]
+    begins_s = np.arange(max(1, round(seconds / INTERVAL_S))) * INTERVAL_S
+    firsts = [*np.searchsorted(successes.ended_s[order], begins_s).tolist(), len(successes)]
+    lines = []
+    for begin_s, (first, following) in zip(begins_s.tolist(), pairwise(firsts), strict=True):
+        latency = percentiles(elapsed_ms[first:following])
+        lines.append(
+            {
+                "begin_s": round(begin_s, 1),
+                "operations": following - first,
+                "p50_ms": latency.get("p50"),
+                "max_ms": latency.get("max"),
+            }
+        )
+    return lines
+
+
+def generator(calls: Calls) -> dict[str, Any]:
+    """Return how late the generator started the calls that it was free to start, and how many it had to queue."""
+    free = calls.where(~calls.was_queued)
+    lag_ms = percentiles((free.sent_s - free.due_s) * 1000)
+    latency_ms = percentiles(free.elapsed_ms)
+    kept_up = not lag_ms or all(
+        lag_ms[name] <= max(limit_ms, _LAG_SHARE_MAX * latency_ms[name]) for name, limit_ms in _LAG_MS_MAX.items()
+    )
+    return {"kept_up": kept_up, "lag_ms": lag_ms, "queued": len(calls) - len(free)}
+
+
+def latency_growth(calls: Calls) -> float:
+    """Return the seconds that the median latency gains per second.  It is 0.1 at 1.1 times a system's capacity."""
+    third = len(calls) // 3
+    if not third:
+        return 0.0
+    elapsed_s = calls.ended_s - calls.due_s
+    gained_s = np.median(elapsed_s[-third:]) - np.median(elapsed_s[:third])
+    passed_s = np.median(calls.due_s[-third:]) - np.median(calls.due_s[:third])
+    return round(float(gained_s / max(passed_s, INTERVAL_S)), 4)
+
+
+def of_calls(calls: Calls, seconds: float, faults: Sequence[Mapping[str, Any]] = ()) -> dict[str, Any]:
+    """Return all figures that derive from the records.  Each fault needs `begin_s` and `end_s`."""
+    first_s = min((fault["begin_s"] for fault in faults), default=0.0)
+    first = around(calls, first_s, None, seconds) if first_s >= _PERIOD_S_MIN else {}
+    measured = calls.in_flight_between(0.0, seconds)
+    return {
+        **speed(calls, 0.0, seconds),
+        "errors": dict(calls.errors),
+        "generator": generator(measured),
+        "latency_growth": latency_growth(measured),
+        "faults": [{**fault, **around(calls, fault["begin_s"], fault["end_s"], seconds)} for fault in faults],
+        "before_fault": first.get("before"),
+        "since_fault": first.get("during"),
+        "timeline": timeline(calls, seconds),
+    }

@@ -17,11 +17,13 @@ from bft_bench import machine
 from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
 from bft_bench.options import BenchOptions
+from bft_bench.run import in_turns, run_on
 from bft_bench.scale import WRITERS, store_bytes_for
 from bft_bench.show import rate
 from bft_bench.systems.base import BUNDLE, System
 from bft_bench.systems.etcd import EtcdSystem, GatewaySystem, GrpcSession
-from bft_bench.turns import alternate, in_turns
+from bft_bench.turns import compared
+from bft_bench.verdict import require_no_violation
 
 _CLIENTS: Final = 4
 _INFLIGHT: Final = 32  # per client
@@ -124,11 +126,13 @@ async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOpt
     """Apply the load of `bft bench run` to each side in turn, and check each side's history."""
     reads = 1.0 if calls == "gets" else 0.0
     load = BenchOptions(clients=_CLIENTS, concurrency=_CLIENTS * _INFLIGHT, value_size=options.value_size, reads=reads)
-    running = [(replace(load, system=side.name), side.system) for side in sides]
-    found = await alternate(running, turns=options.turns, turn_s=_TURN_S)
-    for side in sides:
-        side.samples[f"{calls}_per_s"] = [turn["operations_per_s"] for turn in found[side.name]]
-        side.samples[f"{calls}_cpu_us"] = [turn["replicas_cpu_us_per_operation"] for turn in found[side.name]]
+    running = [(replace(load, system=side.name, duration_s=_TURN_S), side.system) for side in sides]
+    found = await run_on(running, lambda _: None, turns=options.turns)
+    for side, results in zip(sides, found, strict=True):
+        require_no_violation(side.name, results[0].document["checks"])
+        turns = [compared(result.document["figures"]) for result in results]
+        side.samples[f"{calls}_per_s"] = [turn["operations_per_s"] for turn in turns]
+        side.samples[f"{calls}_cpu_us"] = [turn["replicas_cpu_us_per_operation"] for turn in turns]
 
 
 async def _measure_pages(sides: Sequence[_Side], options: GatewayOptions, step: Step) -> None:

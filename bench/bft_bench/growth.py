@@ -10,6 +10,7 @@ import os
 import statistics
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from bft.errors import EnvironmentFailure, VerificationFailed
@@ -18,10 +19,12 @@ from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
 from bft_bench.options import BenchOptions
 from bft_bench.show import rate
+from bft_bench.sweep import Point, Sweep
 from bft_bench.systems.base import POLL_S, WAIT_MAX_S
 from bft_bench.systems.pbft import PbftSystem, SdkSession
-from bft_bench.turns import alternate
+from bft_bench.turns import compared
 from bft_bench.usage import ResourceUse
+from bft_bench.verdict import require_no_violation
 
 CONCURRENCY: Final = 32
 _TURNS: Final = 3
@@ -42,19 +45,27 @@ ROWS: Final = {
 }
 
 
-async def measure(sizes: Sequence[int], step: Step) -> dict[str, Any]:
+async def measure(sizes: Sequence[int], directory: Path, step: Step) -> dict[str, Any]:
     """Measure a cluster of each size, and return the contents of growth.json.  Raises BftError or OSError."""
     figures = []
     for n in sizes:
         replicas_a_core = math.ceil(n / len(os.sched_getaffinity(0)))
         timeout_ms = min(_TIMEOUT_MS * replicas_a_core, _TIMEOUT_MS_MAX)
-        options = BenchOptions(replicas=n, clients=2, concurrency=CONCURRENCY, bundle=1, timeout_ms=timeout_ms)
-        step(f"starting {n} replicas, with timeouts of {timeout_ms / 1000:g} s")
+        protocol = {"request_timeout_ms": timeout_ms, "view_change_timeout_ms": timeout_ms}
+        options = BenchOptions(
+            replicas=n, clients=2, concurrency=CONCURRENCY, bundle=1, duration_s=_TURN_S, protocol=protocol
+        )
+        step(f"{n} replicas, with timeouts of {timeout_ms / 1000:g} s: puts at concurrency {CONCURRENCY}")
+        sweep = Sweep([Point({"replicas": str(n)}, options)], _TURNS, directory / f"replicas-{n}")
+        [turns] = await sweep.measure_in_turns()
+        require_no_violation(options.system, turns[0]["checks"])
+        loaded_us = statistics.median(compared(turn["figures"])["thread_cpu_us_per_operation"] for turn in turns)
         with workplace() as scratch:
             system = PbftSystem(scratch / "system", options)
             system.directory.mkdir()
             async with system.running():
-                figures.append({"replicas": n, **await _measure(system, timeout_ms / 1000, step)})
+                change = await _view_change(system, timeout_ms / 1000, step)
+        figures.append({"replicas": n, "loaded_thread_us": loaded_us, **change})
     return {"schema": "bft-bench-growth/1", "machine": machine.describe(), "figures": figures}
 
 
@@ -64,16 +75,14 @@ def rows(figures: Sequence[Mapping[str, float]]) -> Iterator[tuple[str, ...]]:
         yield title, *[rate(found[name]) for found in figures]
 
 
-async def _measure(system: PbftSystem, timeout_s: float, step: Step) -> dict[str, float]:
-    step(f"puts at concurrency {CONCURRENCY}")
-    turns = await alternate([(system.options, system)], turns=_TURNS, turn_s=_TURN_S)
-    loaded_us = statistics.median(turn["thread_cpu_us_per_operation"] for turn in turns[system.options.system])
+async def _view_change(system: PbftSystem, timeout_s: float, step: Step) -> dict[str, float]:
+    """Kill the primary at the worst position in the log, which a fault at a fixed time would miss."""
     async with system.patient_session() as session:
         step("sending one put at a time until the log is full")
         lone = await _fill_log(system, session)
         step("killing the primary")
         change = await _kill_primary(system, session, timeout_s)
-    return {"loaded_thread_us": loaded_us, "timeout_s": timeout_s, **lone, **change}
+    return {"timeout_s": timeout_s, **lone, **change}
 
 
 async def _fill_log(system: PbftSystem, session: SdkSession) -> dict[str, float]:

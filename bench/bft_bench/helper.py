@@ -23,6 +23,7 @@ BFT: Final = (sys.executable, "-P", "-m", "bft.cli.main")
 _AT_ONCE: Final = 64
 _LINE_BYTES_MAX: Final = 1 << 30  # a whole history is sent as one line
 _END_S: Final = 10.0
+_ANSWERS: Final = sys.stdout  # a load process redirects `sys.stdout` later
 
 
 class ProcessFailed(BftError):
@@ -139,7 +140,7 @@ async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]]) -
         for item in left:
             await call(item)
 
-    await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
+    await together(*(work() for _ in range(_AT_ONCE)))
 
 
 async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
@@ -167,5 +168,5 @@ async def commands() -> asyncio.StreamReader:
 
 def send(document: object) -> None:
     """Write one line of JSON to the parent.  This is called in the helper process."""
-    sys.stdout.write(json.dumps(document) + "\n")
-    sys.stdout.flush()
+    _ANSWERS.write(json.dumps(document) + "\n")
+    _ANSWERS.flush()

@@ -1,33 +1,29 @@
 """Generate the load for a run, using at most one process per core and dividing the clients among them."""
 
+import asyncio
 import contextlib
 import os
 import secrets
+import sys
 import time
-from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from bft.client import connect
 from bft.client.identity import identity_directory, load_identity
+from bft.config import load_cluster
+from bft.config.cluster import KEY_VALUE
+from bft.errors import BftError
 from bft_bench import helper
-from bft_bench.helper import Helper, for_each
+from bft_bench.calls import Calls
+from bft_bench.helper import Helper
 from bft_bench.operations import OPERATIONS_MAX, Row
 from bft_bench.options import BenchOptions
 from bft_crypto.names import prefix_of
 
 _START_S: Final = 0.02  # until every process has received the start time
-
-
-@dataclass(frozen=True, slots=True)
-class TimedAnswers:
-    """The timings of all operations that completed during one period of work."""
-
-    ended_s: Sequence[float]  # when each operation was answered, CLOCK_MONOTONIC
-    latency_ms: Sequence[float]
-    errors: Counter[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +35,8 @@ class LoadRecord:
     failed: int  # operations with an unknown outcome
     keys: int  # keys with a lower number have all their operations in `rows`
     rows: list[Row]
+    until_ns: int | None = None  # if set, `rows` lacks the operations that were invoked later
+    has_used_sdk: bool = False  # whether the workload made further calls, which are neither counted nor logged
 
     @property
     def ordered(self) -> int:
@@ -62,15 +60,12 @@ class LoadGenerator:
         """Return the earliest time, on CLOCK_MONOTONIC, at which all processes can start together."""
         return time.monotonic() + _START_S
 
-    async def work(self, begin_s: float, end_s: float) -> TimedAnswers:
-        """Run the load from `begin_s` to `end_s`, and return once the last operation completes.  Raises BftError."""
-        command = (int(begin_s * 1e9), int(end_s * 1e9))
+    async def work(self, begin_s: float, seconds: float, *, warmup_s: float = 0.0) -> Calls:
+        """Run the load for a measurement that starts at `begin_s`, and return all its calls.  Raises BftError."""
+        command = (int((begin_s - warmup_s) * 1e9), int((begin_s + seconds) * 1e9))
         answers = await helper.together(*(worker.ask(command) for worker in self._workers))
-        return TimedAnswers(
-            [ended_ns / 1e9 for part in answers for ended_ns in part["ended_ns"]],
-            [latency_ns / 1e6 for part in answers for latency_ns in part["latency_ns"]],
-            sum((Counter(part["errors"]) for part in answers), Counter()),
-        )
+        parts = ((Path(part["file"]).read_bytes(), part["kinds"]) for part in answers)  # noqa: ASYNC240 (in a thread)
+        return await asyncio.to_thread(Calls.of_generators, parts, int(begin_s * 1e9))
 
     async def finish(self) -> LoadRecord:
         """Stop the load and return the log of its operations.  Raises BftError."""
@@ -82,6 +77,8 @@ class LoadGenerator:
             failed=sum(part["failed"] for part in answers),
             keys=keys,
             rows=[tuple(row) for part in answers for row in part["rows"] if row[0] < keys],
+            until_ns=min(filter(None, [part["until_ns"] for part in answers]), default=None),
+            has_used_sdk=any(part["has_used_sdk"] for part in answers),
         )
 
 
@@ -94,6 +91,7 @@ async def connected(options: BenchOptions, directory: Path, scratch: Path) -> As
         identity = load_identity(identity_directory(options.cluster, "default"))
         prefix = prefix_of(identity.subject.member) + prefix
     async with contextlib.AsyncExitStack() as stack:
+        after_the_workers = await stack.enter_async_context(contextlib.AsyncExitStack())
         # The argument tells `bft_bench.janitor` which run the process belongs to.
         processes = [helper.started("bft_bench.worker", str(scratch)) for _ in range(count)]
         workers = [await stack.enter_async_context(process) for process in processes]
@@ -103,14 +101,16 @@ async def connected(options: BenchOptions, directory: Path, scratch: Path) -> As
             for number in range(count)
         ]
         await helper.together(*(worker.ask(plan | share) for worker, share in zip(workers, shares, strict=True)))
-        try:
-            yield LoadGenerator(prefix, workers)
-        finally:
-            if options.cluster is not None:
-                await _remove(options.cluster, [f"{prefix}{key}".encode() for key in range(options.keys)])
+        if options.cluster is not None and load_cluster(options.cluster).service == KEY_VALUE:
+            after_the_workers.push_async_callback(_remove, options.cluster, prefix, options.timeout_s)
+        yield LoadGenerator(prefix, workers)
 
 
-async def _remove(cluster: Path, keys: Iterable[bytes]) -> None:
-    """Delete the run's keys from a cluster that has other users.  Raises BftError."""
-    async with connect(cluster) as client:
-        await for_each(keys, client.delete)
+async def _remove(cluster: Path, prefix: str, timeout_s: float) -> None:
+    """Delete the run's keys from a cluster that has other users.  A failure must not cost the run's results."""
+    try:
+        async with connect(cluster, timeout=timeout_s) as client:
+            while (await client.delete_range(prefix=prefix)).next is not None:
+                pass
+    except BftError as error:
+        sys.stderr.write(f"warning: could not delete the run's keys: {error}; run `bft kv del --prefix {prefix}`\n")

@@ -1,25 +1,39 @@
 """The options of a benchmark run.  Invalid combinations are rejected before anything is started."""
 
-from dataclasses import asdict, dataclass
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
+from bft.config.settings import PROTOCOL, chosen_parameters, read_parameters
+from bft.config.table import Table
 from bft.errors import ConfigurationError
+from bft.protocol.parameters import Parameters
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import Fault, check
 
 PBFT: Final = "pbft"  # this project's
 ETCD: Final = "etcd"
+GATEWAY: Final = "gateway"
+UNIFORM: Final = "bft_bench.workloads:uniform"
+_OPEN_LOOP_BYTES_MAX: Final = 128 << 20  # of the values in flight, by default
+_CALLS_MAX: Final = 50_000_000  # the figures need about 200 bytes of memory for each
 _BUNDLES_MAX: Final = 128  # in flight in a session
 _INFLIGHT: Final = 16
 _CLIENT_CONCURRENCY_MAX: Final = 8192  # per client, as in the SDK
 _CONCURRENCY_MAX: Final = 32_768  # more would wait so long that replicas suspect the primary
 
 
-def concurrency_for(*, clients: int, bundle: int | None) -> int:
-    """Return the concurrency that the command line uses by default."""
-    return _INFLIGHT * clients * (bundle or 1)
+def concurrency_for(*, clients: int, bundle: int | None, rate: float | None, value_size: int) -> int:
+    """Return the concurrency that the command line uses by default.  For an open loop it is only a generous limit."""
+    size = bundle or 1
+    if rate is None:
+        return _INFLIGHT * clients * size
+    each = min(_CLIENT_CONCURRENCY_MAX, _CONCURRENCY_MAX // clients, _OPEN_LOOP_BYTES_MAX // value_size // clients)
+    if bundle is not None:
+        each = min(each, _BUNDLES_MAX * bundle)
+    return clients * size * max(1, each // size)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,9 +45,12 @@ class BenchOptions:
     cluster: Path | None = None  # an already running cluster; if None, one is created for the run
     clients: int = 4
     identities: int = 1  # certificates, each for a different tenant; assigned to the clients in rotation
-    concurrency: int = 64  # operations in flight, across all clients
+    concurrency: int = 64  # operations in flight, across all clients; with a `rate`, at most
+    rate: float | None = None  # calls that arrive per second; None: a closed loop
+    timeout_s: float = 30.0  # for a call
     bundle: int | None = None  # operations in a signed request; None: the SDK bundles the waiting operations
-    is_typed: bool = False  # whether the load calls a typed service instead of the store; only the suite sets this
+    service: str | None = None  # module:Class; None: the key-value store, or whatever `cluster` runs
+    workload: str = UNIFORM  # module:function
     value_size: int = 100
     reads: float = 0.0  # the fraction of operations that are reads
     ordered_reads: bool = False  # False: the SDK's default
@@ -41,7 +58,7 @@ class BenchOptions:
     full_history_mib: int | None = None  # the history's limit, which the load reaches first; None: the default limit
     duration_s: float = 10.0
     warmup_s: float = 2.0
-    timeout_ms: int | None = None  # for requests and view changes; None: the default
+    protocol: Mapping[str, int] = field(default_factory=dict)  # keys of [protocol] and [internal] in cluster.toml
     durability: str = "fsync"
     faults: tuple[Fault, ...] = ()
     network: Profile | None = None  # delay and bandwidth of each link to a replica; None: no proxies
@@ -50,6 +67,7 @@ class BenchOptions:
     def __post_init__(self) -> None:
         self._check_load()
         self._check_system()
+        self._check_sessions()
         check(self.faults, replicas=self.replicas, duration_s=self.duration_s)
 
     def _check_load(self) -> None:
@@ -75,21 +93,46 @@ class BenchOptions:
             )
         if self.full_history_mib is not None and self.reads == 1:
             raise ConfigurationError("--full-history requires some writes to fill the history; set --reads below 1")
+        if (self.rate or 0) * (self.warmup_s + self.duration_s) > _CALLS_MAX:
+            raise ConfigurationError(f"a run can record at most {_CALLS_MAX:,} calls; lower --rate or --duration")
 
     def _check_system(self) -> None:
-        if self.cluster is not None and (
-            self.faults or self.is_slowed or self.system != PBFT or self.identities > 1 or self.full_history_mib
-        ):
+        of_replicas = {
+            "--behaviour": self.faults,
+            "--durability": self.durability != "fsync",
+            "--full-history": self.full_history_mib,
+            "--protocol": self.protocol,
+        }
+        if self.cluster is not None:
+            others = {"--system": self.system != PBFT, "--identities": self.identities > 1}
+            others |= {"--replicas": self.replicas != 4, "--network": bool(self.network), "--disk": bool(self.disk)}
+            if given := _given(of_replicas | others):
+                raise ConfigurationError(f"--cluster cannot be combined with {given}, because it is already running")
+        if self.system != PBFT:
+            others = {"--ordered-reads": self.ordered_reads, "--service": bool(self.service)}
+            others["--replicas"] = self.system in (ETCD, GATEWAY) and self.replicas != 4
+            if given := _given(of_replicas | others):
+                raise ConfigurationError(f"--system {self.system} does not support {given}")
+        if self.service is not None and (self.full_history_mib or self.ordered_reads):
+            raise ConfigurationError("--full-history and --ordered-reads apply only to the store, not to --service")
+
+    def _check_sessions(self) -> None:
+        most = self.parameters.sessions_per_client_max
+        needed = len(range(0, self.clients, self.identities))
+        if self.reads:  # another session writes the keys first
+            needed += 1
+        if self.system == PBFT and self.cluster is None and needed > most:
             raise ConfigurationError(
-                "--cluster cannot be combined with --system, --behaviour, --network, --disk, --identities or "
-                "--full-history, because the cluster is already running"
+                f"an identity can have {most} sessions, but this load needs {needed}; raise --identities"
             )
-        if self.system != PBFT and (
-            self.faults or self.durability != "fsync" or self.ordered_reads or self.full_history_mib
-        ):
-            raise ConfigurationError(
-                f"--system {self.system} does not support --behaviour, --durability, --ordered-reads or --full-history"
-            )
+
+    @property
+    def parameters(self) -> Parameters:
+        """The parameters of a cluster that is created for the run."""
+        public = {key: value for key, value in self.protocol.items() if key in PROTOCOL}
+        tables = {"protocol": public, "internal": {key: self.protocol[key] for key in self.protocol.keys() - public}}
+        chosen_parameters(public, self.replicas)  # checks their ranges
+        return read_parameters(Table(tables, "--protocol", tables), "--protocol", self.replicas)
 
     @property
     def is_slowed(self) -> bool:
@@ -106,15 +149,16 @@ class BenchOptions:
         return f"tenant-{number}" if number else "default"
 
     def for_helper(self) -> dict[str, Any]:
-        """Convert the options to JSON for a helper process, omitting `faults` and `cluster`, which it does not need."""
-        return asdict(self) | {"faults": (), "cluster": None}
+        """Convert the options to JSON for a helper process, omitting `faults`, which it does not need."""
+        return asdict(self) | {"faults": (), "cluster": self.cluster and str(self.cluster)}
 
     @classmethod
     def in_helper(cls, given: dict[str, Any]) -> Self:
         """Recreate the options from the output of `for_helper`."""
         network = given["network"] and Profile(**given["network"])
         disk = given["disk"] and SlowDisk(**given["disk"])
-        return cls(**given | {"faults": (), "network": network, "disk": disk})
+        cluster = given["cluster"] and Path(given["cluster"])
+        return cls(**given | {"faults": (), "cluster": cluster, "network": network, "disk": disk})
 
     def document(self) -> dict[str, Any]:
         """Return the options in the form used in result.json."""
@@ -125,6 +169,12 @@ class BenchOptions:
             "clients": self.clients,
             "identities": self.identities,
             "concurrency": self.concurrency,
+            "loop": "closed" if self.rate is None else "open",
+            "rate": self.rate,
+            "timeout_s": self.timeout_s,
+            "service": self.service,
+            "workload": self.workload,
+            "protocol": dict(self.protocol),
             "bundle": "auto" if self.bundle is None else self.bundle,
             "value_size": self.value_size,
             "reads": self.reads,
@@ -138,3 +188,7 @@ class BenchOptions:
             "network": None if self.network is None else str(self.network),
             "disk": None if self.disk is None else str(self.disk),
         }
+
+
+def _given(options: Mapping[str, object]) -> str:
+    return ", ".join(name for name, value in options.items() if value)

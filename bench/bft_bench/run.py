@@ -1,90 +1,181 @@
-"""Perform a single benchmark run: apply load to a system, inject faults, and report figures and a safety verdict."""
+"""Measure running systems: apply load, inject faults, record every call, and decide whether the system was safe."""
 
 import asyncio
+import math
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import asdict
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, TypeVar
 
 from bft_bench import figures, machine
+from bft_bench.calls import Calls
+from bft_bench.costs import costs
+from bft_bench.events import Injection, RunEvents
 from bft_bench.faults import Fault
-from bft_bench.figures import Status
 from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
 from bft_bench.load import LoadGenerator, connected
 from bft_bench.options import BenchOptions
 from bft_bench.systems import System, started
-from bft_bench.systems.pbft import PbftSystem
+from bft_bench.systems.statuses import Status
 from bft_bench.usage import ResourceUse
-from bft_bench.verdict import checks
+from bft_bench.verdict import Check, Verdict, checks, verdict_of
 
-SCHEMA: Final = "bft-bench-run/6"
+SCHEMA: Final = "bft-bench-run/7"
+_TRAILING_S_MAX: Final = 0.1
+
+T = TypeVar("T")
 
 
-async def run(options: BenchOptions, step: Step) -> dict[str, Any]:
-    """Perform a run and return the contents of result.json, in which `figures` is None if the run was not safe.
+class Measurement(NamedTuple):
+    """One period of load."""
 
-    Raises BftError or OSError if the run cannot be performed.
+    figures: dict[str, Any]
+    calls: Calls
+    statuses: Sequence[Status]  # at its end
+
+
+class Result(NamedTuple):
+    """The contents of result.json, in which `figures` is None if safety was violated, and the records behind it."""
+
+    document: dict[str, Any]
+    calls: Calls
+
+
+async def run(sides: Sequence[BenchOptions], step: Step, *, turns: int | None = None) -> list[list[Result]]:
+    """Start a system for each of the options, and continue as `run_on`."""
+    async with AsyncExitStack() as stack:
+        running = []
+        for options in sides:
+            scratch = stack.enter_context(workplace())
+            running.append((options, await stack.enter_async_context(started(options, scratch, step))))
+        return await run_on(running, step, turns=turns)
+
+
+async def run_on(
+    sides: Sequence[tuple[BenchOptions, System]], step: Step, *, turns: int | None = None
+) -> list[list[Result]]:
+    """Measure each system once or, after a turn of warm-up, in `turns` alternating turns, and return its results.
+
+    Raises BftError or OSError if the measurement cannot be performed.
     """
     began = datetime.now(UTC)
-    with workplace() as scratch:
-        async with started(options, scratch, step) as system, connected(options, system.directory, scratch) as load:
-            phases = f"{options.warmup_s:g} s of warm-up, then {options.duration_s:g} s measured"
-            step(f"concurrency {options.concurrency}: {phases}")
-            found = await _measure(options, system, load, step)
-            record = await load.finish()
-            step("reading every key back and comparing the replicas")
-            verdict = await checks(options, system, load.prefix, record)
-    safe = all(check.holds for check in verdict)
-    return {
+    found: list[list[Measurement]] = [[] for _ in sides]
+    results = []
+    async with AsyncExitStack() as stack:
+        scratch = stack.enter_context(workplace())
+        loaded = [
+            (options, system, await stack.enter_async_context(connected(options, system.directory, scratch)), own)
+            for (options, system), own in zip(sides, found, strict=True)
+        ]
+        if turns is None:
+            for options, system, load, own in loaded:
+                own.append(await _measure(options, system, load, step))
+        else:
+            for options, system, load, _ in reversed(loaded):
+                await turn(system, load, options.duration_s)
+            for options, system, load, own in in_turns(loaded, turns):
+                own.append(await turn(system, load, options.duration_s))
+        step("checking safety")
+        for options, system, load, own in loaded:
+            verdict = await checks(options, system, load.prefix, await load.finish())
+            results.append([_result(options, system, measurement, verdict, began) for measurement in own])
+    return results
+
+
+def in_turns(sides: Sequence[T], turns: int) -> Iterator[T]:
+    """Yield each side `turns` times, reversing the order on every other pass."""
+    for number in range(turns):
+        yield from reversed(sides) if number % 2 else sides
+
+
+async def turn(system: System, load: LoadGenerator, seconds: float) -> Measurement:
+    """Start calls for `seconds`, and measure until the last one has ended.
+
+    With a fixed length, a turn could include one wave of responses more or fewer whenever the latency is a large
+    fraction of it.
+    """
+    before = await system.statuses()
+    first = ResourceUse.now(system, load.pids)
+    begin_s = load.soon()
+    calls = await load.work(begin_s, seconds)
+    # After an early reply the replicas still commit and execute.  That work belongs to this turn, not to the next.
+    await asyncio.sleep(float((calls.elapsed_ms / 1000).min(initial=_TRAILING_S_MAX)))
+    used = ResourceUse.now(system, load.pids).since(first)
+    took_s = math.nextafter(calls.ended_s.max(initial=seconds), math.inf)
+    return _measurement(system, calls, used, (before, await system.statuses()), begin_s=begin_s, seconds=took_s)
+
+
+async def _measure(options: BenchOptions, system: System, load: LoadGenerator, step: Step) -> Measurement:
+    step(f"{options.warmup_s:g} s of warm-up, then {options.duration_s:g} s measured")
+    await system.statuses()  # opens the connections
+    begin_s = load.soon() + options.warmup_s
+
+    async def sample(after_s: float) -> tuple[ResourceUse, list[Status]]:
+        await _sleep_until(begin_s + after_s)
+        return ResourceUse.now(system, load.pids), await system.statuses()
+
+    calls, (first, before), (last, after), *injections = await together(
+        load.work(begin_s, options.duration_s, warmup_s=options.warmup_s),
+        sample(0.0),
+        sample(options.duration_s),
+        *(_inject(fault, system, begin_s, step) for fault in options.faults),
+    )
+    used = last.since(first)
+    return _measurement(system, calls, used, (before, after), injections, begin_s=begin_s, seconds=options.duration_s)
+
+
+async def _inject(fault: Fault, system: System, origin_s: float, step: Step) -> Injection:
+    """Start and end a fault on schedule."""
+    await _sleep_until(origin_s + (fault.at_s or 0.0))
+    step(f"replica {fault.replica}: {fault.behaviour}")
+    begin_s = round(time.monotonic() - origin_s, 3)
+    await system.begin(fault)
+    if fault.until_s is None:
+        return Injection(fault, begin_s, None)
+    await _sleep_until(origin_s + fault.until_s)
+    step(f"replica {fault.replica}: {fault.behaviour} ends")
+    await system.end(fault)
+    return Injection(fault, begin_s, round(time.monotonic() - origin_s, 3))
+
+
+async def _sleep_until(at_s: float) -> None:
+    await asyncio.sleep(max(0.0, at_s - time.monotonic()))
+
+
+def _measurement(
+    system: System,
+    calls: Calls,
+    used: ResourceUse,
+    statuses: tuple[Sequence[Status], Sequence[Status]],
+    injections: Sequence[Injection] = (),
+    *,
+    begin_s: float,
+    seconds: float,
+) -> Measurement:
+    before, after = statuses
+    origins = [begin_s + system.wall_clock_lead_s(status) for status in after]
+    events = RunEvents(after, origins, [injection.fault for injection in injections])
+    found = figures.of_calls(calls, seconds, [events.of_fault(injection) for injection in injections])
+    found["view_changes"] = [asdict(change) for change in events.changes_until(seconds)]
+    found["silent_replicas"] = [number for number, status in enumerate(after) if not (status and status.get("usage"))]
+    return Measurement(found | costs(used, before, after, found["operations"]), calls, after)
+
+
+def _result(
+    options: BenchOptions, system: System, measurement: Measurement, found: Sequence[Check], began: datetime
+) -> Result:
+    verdict = verdict_of(found)
+    document = {
         "schema": SCHEMA,
         "began": began.isoformat(timespec="seconds"),
-        "options": options.document(),
+        "options": options.document() | system.actual_options(measurement.statuses),
         "machine": machine.describe(),
-        "safe": safe,
-        "checks": [check._asdict() for check in verdict],
-        "figures": found if safe else None,
+        "verdict": verdict.value,
+        "safe": verdict is Verdict.SAFE,
+        "checks": [check.document() for check in found],
+        "figures": None if verdict is Verdict.VIOLATED else measurement.figures,
     }
-
-
-async def _measure(options: BenchOptions, system: System, load: LoadGenerator, step: Step) -> dict[str, Any]:
-    begin_s = load.soon() + options.warmup_s
-    end_s = begin_s + options.duration_s
-    cluster = system if isinstance(system, PbftSystem) else None
-
-    async def sample(at_s: float) -> tuple[ResourceUse, Sequence[Status]]:
-        await asyncio.sleep(max(0.0, at_s - time.monotonic()))
-        used = ResourceUse.now(system, load.pids)
-        return used, [None] * len(used.servers_s) if cluster is None else await cluster.statuses()
-
-    async def fault(one: Fault) -> dict[str, Any]:
-        return await _inject(one, cluster, begin_s, step)
-
-    work, (first, before), (last, after), *faults = await together(
-        load.work(begin_s - options.warmup_s, end_s), sample(begin_s), sample(end_s), *map(fault, options.faults)
-    )
-    changes = []
-    if cluster is not None:
-        correct = [i for i in cluster.replicas if i not in {one.replica for one in options.faults}]
-        epoch_s = time.time() - time.monotonic() + begin_s  # when the measurement began, by the clock of the logs
-        for change in cluster.view_changes(correct):
-            if epoch_s < change.end_s and change.begin_s < epoch_s + options.duration_s:
-                times = {"begin_s": round(change.begin_s - epoch_s, 3), "end_s": round(change.end_s - epoch_s, 3)}
-                changes.append({"view": change.view, **times})
-    statuses = list(zip(before, after, strict=True))
-    return figures.of(work, last.since(first), statuses, begin_s=begin_s, end_s=end_s, changes=changes, faults=faults)
-
-
-async def _inject(fault: Fault, cluster: PbftSystem | None, begin_s: float, step: Step) -> dict[str, Any]:
-    """Start and end a fault on schedule, and return the actual times in seconds from the start of the measurement."""
-    name = f"replica {fault.replica}: {fault.behaviour}"
-    mark: dict[str, Any] = {"name": name, "begin_s": 0.0, "end_s": None}
-    if cluster is None or fault.at_s is None:
-        return mark
-    for at_s, edge, act in ((fault.at_s, "begin_s", cluster.begin), (fault.until_s, "end_s", cluster.end)):
-        if at_s is not None:
-            await asyncio.sleep(max(0.0, begin_s + at_s - time.monotonic()))
-            step(name if edge == "begin_s" else f"{name} ends")
-            await act(fault)
-            mark[edge] = round(time.monotonic() - begin_s, 3)
-    return mark
+    return Result(document, measurement.calls)

@@ -7,23 +7,24 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bft.errors import EnvironmentFailure
 from bft_bench import command, machine, scale
+from bft_bench.costs import BUSY_CORES
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import Fault
-from bft_bench.figures import BUSY_CORES
 from bft_bench.helper import Step
 from bft_bench.janitor import workplace
 from bft_bench.options import ETCD, PBFT, BenchOptions
-from bft_bench.run import run
 from bft_bench.show import python, rate
+from bft_bench.sweep import Point, Sweep
 from bft_bench.systems import find, started
 from bft_bench.systems.base import ManagedSystem
-from bft_bench.turns import alternate
-from bft_bench.verdict import Check, require_safe
+from bft_bench.turns import compared
+from bft_bench.verdict import require_no_violation
 
 Figures: TypeAlias = dict[str, dict[str, float]]  # for one case: by system, then by the name of the figure
 
@@ -51,6 +52,15 @@ _PROGRAM: Final = BenchOptions(clients=1, concurrency=200)
 _TENANTS: Final = BenchOptions(clients=12, identities=12, concurrency=200)
 _UNBUNDLED: Final = replace(_TENANTS, bundle=1)
 _WAN: Final = replace(_LONE, network=Profile.parse("wan"))
+_LIARS: Final = (Fault(0, "equivocate", 4.0), Fault(1, "equivocate", 4.0))
+_ONE_LIAR: Final = BenchOptions(clients=2, bundle=1, reads=0.5, duration_s=8.0, warmup_s=1.0, faults=_LIARS[:1])
+_TWO_LIARS: Final = replace(_ONE_LIAR, replicas=7, faults=_LIARS)
+_ATTACKED: Final = {
+    "before_per_s": "ops/s before",
+    "since_per_s": "ops/s since",
+    "lies": "lies told",
+    "pause_ms": "longest pause, ms",
+} | _SERVERS
 CASES: Final = (
     Case("one client, concurrency 200, the SDK's defaults", _PROGRAM, _PUTS | _CLIENTS),
     Case(
@@ -60,8 +70,8 @@ CASES: Final = (
     ),
     Case(
         "the same, a typed service",
-        replace(_PROGRAM, is_typed=True),
-        {"operations_per_s": "calls a second, each writing a row"} | _CPU,
+        replace(_PROGRAM, service="bft_bench.invoices:Invoices", workload="bft_bench.workloads:invoices"),
+        {"operations_per_s": "calls a second, each writing ten fields, two indexes and an event"} | _CPU,
     ),
     Case("12 clients and certificates, concurrency 200, the SDK's defaults", _TENANTS, _PUTS | _CLIENTS),
     Case("the same, one put a request", _UNBUNDLED, _PUTS | {"p99_ms": "put, p99 ms"}),
@@ -78,19 +88,8 @@ CASES: Final = (
     Case("concurrency 1, links of 1 ms, syncs 5 ms slower", replace(_LONE, network=Profile(1), disk=SlowDisk(5)), _PUT),
     Case("concurrency 1, links of 20 ms and 100 Mbit/s", _WAN, _PUT),
     Case("the same, reads", replace(_WAN, reads=1.0), _GET),
-    Case(
-        "concurrency 64, one operation a request, the primary equivocates",
-        BenchOptions(
-            clients=2,
-            concurrency=64,
-            bundle=1,
-            reads=0.5,
-            duration_s=8.0,
-            warmup_s=1.0,
-            faults=(Fault(0, "equivocate_split", 4.0),),
-        ),
-        {"before_per_s": "ops/s before", "since_per_s": "ops/s since", "pause_ms": "longest pause, ms"} | _SERVERS,
-    ),
+    Case("concurrency 64, one operation a request, the primary of four equivocates", _ONE_LIAR, _ATTACKED),
+    Case("the same, two of seven equivocate", _TWO_LIARS, _ATTACKED),
 )
 _LARGE_ROWS: Final = {
     name: scale.ROWS[name]
@@ -123,29 +122,29 @@ def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
 
 def _supports(system: str, case: Case) -> bool:
     options = case.options
-    if options.is_typed or options.faults or options.full_history_mib is not None:
+    if options.service or options.faults or options.full_history_mib is not None:
         return system == PBFT
     if case.is_command:
         return issubclass(find(system), ManagedSystem)
     return find(system).can_be_slowed or not options.is_slowed
 
 
-async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
+async def measure(options: SuiteOptions, directory: Path, step: Step) -> dict[str, Any]:
     """Measure all cases, and return the contents of suite.json.
 
-    Raises VerificationFailed as soon as a run is not safe, and BftError or OSError if a run cannot be performed.
+    Raises VerificationFailed as soon as a run violates safety, and BftError or OSError if it cannot be performed.
     """
     began = datetime.now(UTC)
     etcd = _etcd_version() if ETCD in options.systems else None
     cases = []
-    for case in CASES:
+    for number, case in enumerate(CASES, 1):
         if sides := sides_of(case, options.systems):
-            step(case.title)
-            if case.options.faults:
-                figures = await _with_fault(*sides)
+            step(f"case {number} of {len(CASES)}: {case.title}")
+            if case.is_command:
+                found = await _time_commands(sides, options.turns)
             else:
-                figures = await _in_turns(case, sides, options.turns)
-            cases.append({"title": case.title, "rows": case.rows, "figures": figures})
+                found = await _sweep(sides, options.turns, directory / f"case-{number}")
+            cases.append({"title": case.title, "rows": case.rows, **found})
     large = scale.ScaleOptions(options.keys, _LONE.value_size, _OVERWRITES_S)
     if systems := [system for system in options.systems if system in scale.SYSTEMS]:
         figures = (await scale.measure(systems, large, step))["figures"]
@@ -170,36 +169,44 @@ def _etcd_version() -> str:
     return printed.partition("\n")[0].removeprefix("etcd Version: ")
 
 
-async def _in_turns(case: Case, sides: Sequence[BenchOptions], turns: int) -> Figures:
-    """Run the systems in turns, and return the median figures of each."""
+async def _sweep(sides: Sequence[BenchOptions], turns: int, directory: Path) -> dict[str, Any]:
+    """Measure a case on each system, in turns unless it has a fault.  Returns its figures and what stayed unchecked."""
+    if sides[0].faults:
+        points = [Point({"system": side.system}, side) for side in sides]
+        documents = await Sweep(points, 1, directory).measure(lambda _: None)
+    else:
+        points = [Point({"system": side.system}, replace(side, duration_s=_TURN_S)) for side in sides]
+        documents = await Sweep(points, turns, directory).measure_in_turns()
+    runs = {}
+    for side, own in zip(sides, documents, strict=True):
+        require_no_violation(side.system, own[0]["checks"])
+        runs[side.system] = [_figures_of(document["figures"]) for document in own]
+    unchecked = {check["found"] for own in documents for check in own[0]["checks"] if not check["holds"]}
+    return {"figures": _medians(runs), "unchecked": sorted(unchecked)}
+
+
+def _figures_of(figures: Mapping[str, Any]) -> dict[str, float]:
+    found = compared(figures)
+    if figures["faults"]:
+        found["before_per_s"] = figures["before_fault"]["operations_per_s"]
+        found["since_per_s"] = figures["since_fault"]["operations_per_s"]
+        found["lies"] = sum(fault["lies"] for fault in figures["faults"])
+    return found
+
+
+async def _time_commands(sides: Sequence[BenchOptions], turns: int) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
-        running = []
+        managed = {}
         for side in sides:
-            scratch = stack.enter_context(workplace())
-            running.append((side, await stack.enter_async_context(started(side, scratch))))
-        if case.is_command:
-            managed = {side.system: system for side, system in running if isinstance(system, ManagedSystem)}
-            found = await command.measure(managed, turns * _COMMANDS_PER_TURN)
-        else:
-            found = await alternate(running, turns=turns, turn_s=_TURN_S)
-    return {
-        system: {name: statistics.median(turn[name] for turn in own) for name in own[0]}
-        for system, own in found.items()
-    }
+            system = await stack.enter_async_context(started(side, stack.enter_context(workplace())))
+            if isinstance(system, ManagedSystem):
+                managed[side.system] = system
+        return {"figures": _medians(await command.measure(managed, turns * _COMMANDS_PER_TURN))}
 
 
-async def _with_fault(options: BenchOptions) -> Figures:
-    document = await run(options, lambda _: None)
-    require_safe(options.system, (Check(**check) for check in document["checks"]))
-    figures = document["figures"]
+def _medians(runs: Mapping[str, Sequence[Mapping[str, float]]]) -> Figures:
     return {
-        options.system: {
-            "before_per_s": figures["before_fault"]["operations_per_s"],
-            "since_per_s": figures["since_fault"]["operations_per_s"],
-            "pause_ms": 1000 * figures["longest_pause_s"],
-            "replicas_cpu_us_per_operation": figures["cpu_us_per_operation"],
-            "others_cores": figures["others_cores"],
-        }
+        system: {name: statistics.median(run[name] for run in own) for name in own[0]} for system, own in runs.items()
     }
 
 
@@ -235,13 +242,16 @@ def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
         f"Linux {host['kernel'].partition('-')[0]}, {python(host)}{etcd}."
     )
     yield f"**All servers and the load shared {host['cores']} cores and one disk.**"
-    yield f"Values had {_LONE.value_size} bytes."
+    yield f"All loads were closed loops. Values had {_LONE.value_size} bytes."
     yield "The journal's throttle was off. By default, it limits sustained writes to 4.8 MB/s."
     yield (
         f"The systems worked in turns of {_TURN_S:g} s, {options['turns']} each, and the table has the medians; "
-        "the equivocation and the large store are single runs."
+        "the faults and the large store are single runs."
     )
-    yield "Verdict: **safe**. Each history was linearizable, and the sampled keys of the large store held their values."
+    yield "Verdict: **no violation** in the histories, the replicas' states or the sampled keys of the large store."
+    for case in document["cases"]:
+        for reason in case.get("unchecked", ()):
+            yield f'Unchecked in "{case["title"]}": {reason}.'
     others = [figures.get("others_cores", 0.0) for case in document["cases"] for figures in case["figures"].values()]
     if max(others, default=0.0) > BUSY_CORES:
         yield f"**Warning: other processes used up to {max(others):.2f} cores, so these figures are noise.**"

@@ -3,10 +3,11 @@
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Self
+from typing import Any, Self
 
 from bft_bench import machine
 from bft_bench.systems import System
+from bft_bench.systems.statuses import Status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,7 +17,7 @@ class ResourceUse:
     seconds: float
     busy_s: float  # CPU time of the whole machine, without the proxies
     servers_s: Sequence[float | None]  # None if the server is not running, or was down for part of the period
-    threads_s: Mapping[int, float]  # for the threads of all servers, by thread ID
+    threads_s: Mapping[Any, float]  # for the threads of all servers, by thread ID
     load_s: Sequence[float]
     resident_mb: Sequence[float | None]  # for each server, at the end
 
@@ -31,6 +32,24 @@ class ResourceUse:
             threads_s={thread: cpu_s for pid in pids for thread, cpu_s in machine.threads_cpu_s(pid).items()},
             load_s=[machine.cpu_s(pid) or 0.0 for pid in load_pids],
             resident_mb=[machine.resident_mb(pid) for pid in pids],
+        )
+
+    @classmethod
+    def reported(cls, statuses: Sequence[Status], seconds: float) -> Self:
+        """Return the counters that replicas report about themselves.  They may run on different machines."""
+        usages = [status and status["usage"] for status in statuses]
+        return cls(
+            seconds=seconds,
+            busy_s=0.0,
+            servers_s=[usage["cpu_us"] / 1e6 if usage else None for usage in usages],
+            threads_s={
+                (replica, thread): cpu_us / 1e6
+                for replica, usage in enumerate(usages)
+                if usage
+                for thread, cpu_us in usage["threads_cpu_us"].items()
+            },
+            load_s=(),
+            resident_mb=[usage["resident_bytes"] / 2**20 if usage else None for usage in usages],
         )
 
     def since(self, first: Self) -> "ResourceUse":

@@ -1,33 +1,55 @@
-"""Decide whether a run was safe.  The figures of an unsafe run are never shown."""
+"""Decide whether a run was safe, violated safety, or could not be checked.  After a violation no figures are shown."""
 
 import asyncio
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
-from typing import Any, Final, NamedTuple, TypeAlias
+from enum import StrEnum, unique
+from typing import Any, Final, NamedTuple
 
-from bft.errors import BftError, VerificationFailed
+from bft.errors import VerificationFailed
+from bft.sim.linearizability.checks import Judgement
 from bft_bench.faults import CRASH
 from bft_bench.helper import for_each
 from bft_bench.load import LoadRecord
-from bft_bench.operations import Row, judge, name_of
+from bft_bench.operations import Row, beginning_of, judge, name_of
 from bft_bench.options import BenchOptions
 from bft_bench.systems import System
 from bft_bench.systems.pbft import PbftSystem
+from bft_bench.systems.statuses import Status
 
 _SETTLE_S: Final = 30.0
 _POLL_S: Final = 0.1
+_IDLE_S: Final = 60.0  # after this long without a result, the SDK checks its session with a no-op
+_OWN_CALLS: Final = "the workload calls the SDK itself, and the benchmark has no model of those calls"
 
 
-Status: TypeAlias = dict[str, Any] | None  # None: the replica did not answer
+@unique
+class Verdict(StrEnum):
+    """The result of a check or of a run, from the best to the worst."""
+
+    SAFE = "safe"
+    UNCHECKED = "unchecked"
+    VIOLATED = "violated"
+
+    @classmethod
+    def of(cls, *, holds: bool) -> "Verdict":
+        return cls.SAFE if holds else cls.VIOLATED
 
 
 class Check(NamedTuple):
-    """The result of one safety check: the property, whether it holds, and what was observed."""
+    """One safety check: the property, the verdict, and what was observed or why it could not be checked."""
 
     claim: str
-    holds: bool
+    verdict: Verdict
     found: str
+
+    def document(self) -> dict[str, Any]:
+        return self._asdict() | {"holds": self.verdict is Verdict.SAFE}
+
+
+def verdict_of(found: Iterable[Check]) -> Verdict:
+    """Return the worst verdict of the checks."""
+    return max((check.verdict for check in found), key=list(Verdict).index)
 
 
 async def checks(options: BenchOptions, system: System, prefix: str, record: LoadRecord) -> list[Check]:
@@ -38,42 +60,58 @@ async def checks(options: BenchOptions, system: System, prefix: str, record: Loa
     """
     found = []
     if isinstance(system, PbftSystem):
-        since_start = replace(record, acknowledged=record.acknowledged + system.start_operations)
-        found = of_replicas(options, await _settled(options, system, since_start), since_start)
+        found = of_replicas(options, await _settled(options, system, record), record)
     return [await _linearizable(options, system, prefix, record), *found]
 
 
-def require_safe(system: str, verdict: Iterable[Check]) -> None:
-    """Raise VerificationFailed unless every check in `verdict` holds."""
-    if broken := [f"{check.claim}: {check.found}" for check in verdict if not check.holds]:
+def require_no_violation(system: str, found: Iterable[Mapping[str, Any]]) -> None:
+    """Raise VerificationFailed if one of a document's checks has found a violation."""
+    if broken := [f"{check['claim']}: {check['found']}" for check in found if check["verdict"] == Verdict.VIOLATED]:
         raise VerificationFailed(f"{system} failed a safety check, so no results are reported: {'; '.join(broken)}")
 
 
 async def _linearizable(options: BenchOptions, system: System, prefix: str, record: LoadRecord) -> Check:
     claim = "no acknowledged write is lost, and one order explains every answer"
-    rows: list[Row] = list(record.rows)
-    try:
-        async with system.unmeasured_session() as session:
+    rows = list(record.rows)
+    gap = _OWN_CALLS if record.has_used_sdk else ""  # why passing would not prove the claim
+    if all(returned_ns is None for *_, returned_ns in rows):
+        gap = gap or "no logged operation succeeded"
+    elif record.until_ns is not None:
+        rows = beginning_of(rows, record.until_ns)
+        gap = f"the history of one key is too long, so only its first {len(rows):,} operations were checked"
+    else:
+        try:
+            await _read_back(options, system, prefix, rows)
+        except Exception as error:  # noqa: BLE001 (a user's store may raise anything)
+            gap = f"the keys could not be read back: {str(error) or 'no answer'}"
+    result = await asyncio.to_thread(judge, rows)
+    if result.judgement is Judgement.NOT_LINEARIZABLE:
+        return Check(claim, Verdict.VIOLATED, str(result))
+    if result.judgement is Judgement.NO_VERDICT:
+        gap = "too many operations on one key overlap to search all their orders; use more --keys"
+    if gap:
+        return Check(claim, Verdict.UNCHECKED, gap)
+    return Check(claim, Verdict.SAFE, f"{len(rows)} operations on {len({row[0] for row in rows})} keys")
 
-            async def read(key: int) -> None:
-                invoked_ns = time.monotonic_ns()
+
+async def _read_back(options: BenchOptions, system: System, prefix: str, rows: list[Row]) -> None:
+    """Append a final read of each key.  If one fails, the others can still prove a violation."""
+    async with system.unmeasured_session() as session:
+
+        async def read(key: int) -> None:
+            invoked_ns = time.monotonic_ns()
+            async with asyncio.timeout(_SETTLE_S):
                 found = name_of(await session.get(f"{prefix}{key}".encode()), options.value_size)
-                rows.append((key, -1, None, found, invoked_ns, time.monotonic_ns()))
+            rows.append((key, -1, None, found, invoked_ns, time.monotonic_ns()))
 
-            await for_each(sorted({row[0] for row in record.rows}), read)
-    except BftError as error:
-        return Check(claim, holds=False, found=f"the keys could not be read back: {error}")
-    if not record.rows:
-        return Check(claim, holds=False, found="no key has a complete history; use more --keys or a shorter --duration")
-    verdict = judge(rows)
-    return Check(claim, bool(verdict), f"{len(rows)} operations on {record.keys} keys" if verdict else str(verdict))
+        await for_each(sorted({row[0] for row in rows}), read)
 
 
 async def _settled(options: BenchOptions, cluster: PbftSystem, record: LoadRecord) -> list[Status]:
     """Return the replicas' statuses once the correct replicas have caught up, or after a timeout."""
     deadline = time.monotonic() + _SETTLE_S
     while True:
-        statuses = await cluster.statuses()
+        statuses = await cluster.statuses(needs_root=True)
         if is_settled(options, statuses, record) or time.monotonic() > deadline:
             return statuses
         await asyncio.sleep(_POLL_S)
@@ -91,7 +129,7 @@ def of_replicas(options: BenchOptions, statuses: Sequence[Status], record: LoadR
     """Check the statuses that the replicas report."""
     correct = _correct(options, statuses)
     lying = {fault.replica for fault in options.faults if fault.behaviour != CRASH}
-    return [_roots(correct), _once(_executed(options, statuses), record), _accused(correct, lying)]
+    return [_roots(correct), _once(options, statuses, record), _accused(correct, lying)]
 
 
 def _correct(options: BenchOptions, statuses: Sequence[Status]) -> dict[int, Status]:
@@ -108,9 +146,16 @@ def _agree(statuses: Collection[Status]) -> bool:
 def _roots(correct: Mapping[int, Status]) -> Check:
     states = []
     for replica, status in correct.items():
-        state = f"{status['state_root'][:12]} at {status['last_executed']}" if status else "no answer"
+        state = f"{status['state_root']!s:.12} at {status['last_executed']}" if status else "no answer"
         states.append(f"replica {replica}: {state}")
-    return Check("all correct replicas have the same state", _agree(correct.values()), "; ".join(states))
+    claim = "all correct replicas have the same state"
+    found = "; ".join(states)
+    if _agree(correct.values()):
+        return Check(claim, Verdict.SAFE, found)
+    roots = {(s["last_executed"], s["state_root"]) for s in correct.values() if s and s["state_root"]}
+    if len({seq for seq, _ in roots}) < len(roots):
+        return Check(claim, Verdict.VIOLATED, found)
+    return Check(claim, Verdict.UNCHECKED, f"not all replicas reached the same batch ({found})")
 
 
 def _executed(options: BenchOptions, statuses: Sequence[Status]) -> int:
@@ -126,15 +171,25 @@ def _executed(options: BenchOptions, statuses: Sequence[Status]) -> int:
     return max(counts, default=0) - registrations
 
 
-def _once(executed: int, record: LoadRecord) -> Check:
+def _once(options: BenchOptions, statuses: Sequence[Status], record: LoadRecord) -> Check:
     """Check that each ordered operation executed once.  Fast reads are excluded, so they cannot hide a duplicate."""
-    holds = record.ordered <= executed <= record.ordered + record.failed
+    claim = "every ordered operation was executed once"
+    if record.has_used_sdk:
+        return Check(claim, Verdict.UNCHECKED, _OWN_CALLS)
+    executed = _executed(options, statuses)
     found = f"{record.ordered} acknowledged, {record.failed} of unknown outcome, {executed} executed"
-    apart = f"; {record.fast_reads} fast reads besides" if record.fast_reads else ""
-    return Check("every ordered operation was executed once", holds, found + apart)
+    if record.fast_reads:
+        found += f"; {record.fast_reads} fast reads besides"
+    surplus = executed - record.ordered - record.failed
+    if 0 < surplus <= options.clients * ((options.warmup_s + options.duration_s) // _IDLE_S):
+        return Check(claim, Verdict.UNCHECKED, f"the replicas also count the no-ops of idle clients ({found})")
+    has_counted_all = any(status and status["executed_batches"] >= status["last_executed"] for status in statuses)
+    if executed < record.ordered and not (has_counted_all and _agree(_correct(options, statuses).values())):
+        return Check(claim, Verdict.UNCHECKED, f"the replicas lag, or skipped batches by state transfer ({found})")
+    return Check(claim, Verdict.of(holds=record.ordered <= executed and surplus <= 0), found)
 
 
 def _accused(correct: Mapping[int, Status], lying: Collection[int]) -> Check:
     accused = {proof["accused"] for status in correct.values() if status for proof in status["evidence"]}
     found = f"proven faulty: {', '.join(map(str, sorted(accused)))}" if accused else "nobody is accused"
-    return Check("no correct replica is accused", accused <= set(lying), found)
+    return Check("no correct replica is accused", Verdict.of(holds=accused <= set(lying)), found)

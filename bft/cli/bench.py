@@ -2,7 +2,8 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
@@ -13,17 +14,25 @@ import click
 
 from bft.cli.options import PATH, Real, cluster_option, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.errors import EnvironmentFailure, ExitCode
+from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto.extras import installation_advice
 
 if TYPE_CHECKING:
     from bft_bench.options import BenchOptions
+    from bft_bench.sweep import Point
 
 F = TypeVar("F", bound=Callable[..., Any])
 OUT_OPTION: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
 JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+_P99_OPTION: Final = click.option(
+    "--p99",
+    "p99_ms",
+    metavar="MS",
+    type=Real(0.01, 600_000),
+    help="If the rate varies, report the highest one with at most this p99 latency.  [default: the saved one, or 100]",
+)
 
 
 class _Bundle(click.IntRange):
@@ -61,7 +70,35 @@ _OPTIONS: Final = (
     click.option(
         "--concurrency",
         type=click.IntRange(1),
-        help="Operations in flight, divided among the clients.  [default: 16 per client, times N of --bundle]",
+        help="Operations in flight, divided among the clients. With --rate, only a limit.  "
+        "[default: 16 per client, times N of --bundle; with --rate, thousands]",
+    ),
+    click.option(
+        "--rate",
+        type=Real(1, 1_000_000),
+        help="Offer this many calls a second, at random times and regardless of the answers (an open loop).",
+    ),
+    click.option(
+        "--timeout",
+        "timeout_s",
+        type=Real(0.5, 600),
+        default=30.0,
+        show_default=True,
+        help="Seconds after which a call fails. The run also waits this long for its last calls.",
+    ),
+    click.option("--service", metavar="MODULE:CLASS", help="Replicate this service instead of the key-value store."),
+    click.option(
+        "--workload",
+        metavar="MODULE:FUNCTION",
+        default="bft_bench.workloads:uniform",
+        show_default=True,
+        help="An `async def function(caller)` that makes one call. That module also has `skewed` and `invoices`.",
+    ),
+    click.option(
+        "--protocol",
+        multiple=True,
+        metavar="KEY=VALUE",
+        help="A protocol setting, or an internal one such as batch_requests_max=16. May be repeated.",
     ),
     click.option(
         "--bundle",
@@ -138,9 +175,11 @@ def options_of(
     clients: int | None,
     identities: int,
     concurrency: int | None,
+    protocol: tuple[str, ...],
     **same: Any,
 ) -> "BenchOptions":
     """Convert command-line options into `BenchOptions`.  Raises ConfigurationError if they are invalid."""
+    from bft_bench.caller import workload_named
     from bft_bench.emulation.disk import SlowDisk
     from bft_bench.emulation.network import Profile
     from bft_bench.faults import Fault
@@ -148,10 +187,12 @@ def options_of(
     from bft_bench.systems import class_for
 
     clients = clients or max(4, identities)
+    usual = concurrency_for(clients=clients, bundle=bundle, rate=same["rate"], value_size=same["value_size"])
     options = BenchOptions(
         clients=clients,
         identities=identities,
-        concurrency=concurrency or concurrency_for(clients=clients, bundle=bundle),
+        concurrency=concurrency or usual,
+        protocol=dict(map(_setting, protocol)),
         bundle=bundle,
         duration_s=duration,
         warmup_s=warmup,
@@ -160,15 +201,63 @@ def options_of(
         disk=None if disk is None else SlowDisk.parse(disk),
         **same,
     )
-    class_for(options)  # reject an invalid --system before starting anything
+    # Reject an invalid system, service or workload before starting anything.
+    class_for(options)
+    workload_named(options.workload)
     return options
+
+
+def _setting(text: str) -> tuple[str, int]:
+    key, _, value = text.partition("=")
+    if not re.fullmatch(r"[0-9]{1,18}", value):
+        raise ConfigurationError(f'invalid protocol setting "{text}": expected KEY=NUMBER, such as window=512')
+    return key, int(value)
+
+
+def _points_of(varied: Sequence[str], load: Mapping[str, Any]) -> "list[Point]":
+    """Return the valid options of every combination.  Raises ConfigurationError or click.UsageError."""
+    from bft.config.settings import ALL_KEYS
+    from bft_bench.faults import NONE
+    from bft_bench.sweep import Point, label_of
+    from bft_bench.vary import combinations
+
+    context = click.get_current_context()
+    parameters = {max(each.opts, key=len).lstrip("-"): each for each in context.command.params if each.name in load}
+    del parameters["protocol"]
+    points = []
+    for values in combinations(varied, [*parameters, *ALL_KEYS]):
+        given = dict(load)
+        for name, text in values.items():
+            if name in parameters:
+                given[str(parameters[name].name)] = _varied_value(context, parameters[name], text, load)
+            elif text != NONE:
+                given["protocol"] = (*given["protocol"], f"{name}={text}")
+        try:
+            points.append(Point(values, options_of(**given)))
+        except ConfigurationError as error:
+            if not values:
+                raise
+            raise ConfigurationError(f"with {label_of(values)}: {error}") from error
+    return points
+
+
+def _varied_value(context: click.Context, parameter: click.Parameter, text: str, load: Mapping[str, Any]) -> Any:
+    """Convert a value of --vary as its option would."""
+    from bft_bench.faults import NONE
+
+    name = str(parameter.name)
+    if context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+        raise click.UsageError(f"{parameter.opts[0]} is both given and varied: list all its values in --vary")
+    if text == NONE:
+        return load[name]
+    return parameter.type_cast_value(context, re.split(r" +(?=[0-9]+=)", text) if parameter.multiple else text)
 
 
 @click.group(
     cls=Group,
     epilog=examples(
         "bft bench run --clients 4 --concurrency 64",
-        "bft bench run --behaviour 0=equivocate_split@4s",
+        "bft bench run --rate 500 --behaviour 0=equivocate@4s",
         "bft bench suite",
         "bft bench scale",
         "bft bench growth",
@@ -182,32 +271,91 @@ def bench() -> None:
     epilog=examples(
         "bft bench run --clients 1 --concurrency 1",
         "bft bench run --clients 2 --concurrency 200 --bundle 1 --reads 0.5 --duration 20",
-        "bft bench run --behaviour 0=equivocate_split@8s --duration 20 --out equivocation",
+        "bft bench run --rate 500 --behaviour 0=equivocate@8s..14s --duration 20 --out equivocation",
+        "bft bench run --vary rate=500,1000,2000,4000 --vary behaviour=none,0=equivocate --repeat 3",
+        "bft bench run --service bft_bench.invoices:Invoices --workload bft_bench.workloads:invoices",
         "bft bench run --clients 1 --concurrency 1 --network ms=1 --disk ms=5 --system etcd",
         "bft bench run --cluster mycluster",
     )
 )
 @_load_options
+@click.option(
+    "--vary",
+    "varied",
+    multiple=True,
+    metavar="NAME=A,B,...",
+    help="Measure each of these values of an option or a protocol setting; `none` leaves an option out. "
+    "If repeated, all combinations are measured.",
+)
+@click.option("--repeat", type=click.IntRange(1, 100), default=1, show_default=True, help="Runs of each combination.")
+@_P99_OPTION
 @OUT_OPTION
 @JSON_OPTION
-def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
+def run(
+    *, varied: tuple[str, ...], repeat: int, p99_ms: float | None, out: Path | None, as_json: bool, **load: Any
+) -> int:
     """Put load on a cluster, measure throughput and latency, and check safety.
 
-    The load is a closed loop, in which each response triggers the next operation. If the run violated safety, the
-    command reports no measurements and exits with 8.
-    """
-    require_linux()
-    from bft_bench import show
+    Use --rate to see the latency that arriving users would get. Without it the load is a closed loop, in which each
+    response triggers the next call, to find the maximum throughput.
 
-    options = options_of(**load)
+    If a run violated safety, the command reports no measurements for it and exits with 8. It exits with 1 if a fault
+    never acted, or if one of several runs could not be performed.
+    """
+    _require_extra()
+    from bft_bench import results
+    from bft_bench.run import run as measure
+    from bft_bench.sweep import SWEEP_FILE, Sweep
+
+    points = _points_of(varied, load)
     with results_directory(out) as directory:
-        document = _run_and_save(options, directory)
+        if varied or repeat > 1:
+            try:
+                asyncio.run(Sweep(points, repeat, directory).measure(print_step, keeps_going=True))
+            except KeyboardInterrupt:
+                if (directory / SWEEP_FILE).exists():
+                    print_step("interrupted: reporting the finished runs")
+                    _report(directory, p99_ms=p99_ms, as_json=as_json)
+                raise
+        else:
+            [[result]] = asyncio.run(measure([points[0].options], print_step))
+            results.save(result, directory)
+    return _report(directory, p99_ms=p99_ms, as_json=as_json)
+
+
+@bench.command(
+    epilog=examples("bft bench report results --p99 50", "bft bench report results/point-2/run-1 --format pdf")
+)
+@click.argument("directory", metavar="DIR", type=PATH)
+@_P99_OPTION
+@click.option(
+    "--format",
+    "suffix",
+    type=click.Choice(["png", "pdf", "svg"]),
+    default="png",
+    show_default=True,
+    help="Format of the plots.",
+)
+@JSON_OPTION
+def report(directory: Path, *, p99_ms: float | None, suffix: str, as_json: bool) -> int:
+    """Print the figures and redraw the plots of saved results, without measuring again.
+
+    DIR was written by `bft bench run`, even one that was interrupted, or is one of the runs in such a directory. The
+    exit codes are those of that command.
+    """
+    _require_extra()
+    return _report(directory, p99_ms=p99_ms, as_json=as_json, suffix=suffix)
+
+
+def _report(directory: Path, *, p99_ms: float | None, as_json: bool, suffix: str = "png") -> int:
+    from bft_bench.report import report as produce
+
+    found = produce(directory, p99_ms=p99_ms, suffix=suffix)
     if as_json:
-        print_json(document)
+        print_json(found.document)
     else:
-        click.echo(show.summary(document))
-        click.echo(f"\nresults in {directory}")
-    return ExitCode.OK if document["safe"] else ExitCode.VERIFICATION
+        click.echo(f"{found.text}\nresults in {directory}")
+    return found.exit_code
 
 
 @bench.command(
@@ -229,22 +377,37 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 @click.option(
     "--keys", type=click.IntRange(1000), default=100_000, show_default=True, help="Number of keys in the large store."
 )
+@click.option(
+    "--attacks",
+    is_flag=True,
+    help="Instead, rank all Byzantine behaviours in the simulator, and confirm the worst on real processes.",
+)
 @OUT_OPTION
-def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) -> None:
+def suite(*, systems: tuple[str, ...], turns: int, keys: int, attacks: bool, out: Path | None) -> None:
     """Measure the standard cases side by side with etcd, and print a Markdown table.
 
     The cases cover the SDK's defaults, typed calls, a command's start, slow disks and networks, an equivocating primary
     and a large store. If any run violated safety, the command prints no table and exits with 8.
     """
-    require_linux()
+    _require_extra()
+    from bft_bench import attacks as attacking
     from bft_bench.suite import SuiteOptions, markdown, measure
 
-    options = SuiteOptions(tuple(dict.fromkeys(systems)), turns, keys)
+    sources = map(click.get_current_context().get_parameter_source, ("systems", "turns", "keys"))
+    if attacks and click.core.ParameterSource.COMMANDLINE in sources:
+        raise click.UsageError("--attacks cannot be combined with --system, --turns or --keys")
     with results_directory(out) as directory:
-        document = asyncio.run(measure(options, print_step))
-        (directory / "suite.json").write_text(json.dumps(document, indent=2) + "\n")
-        table = markdown(document)
-        (directory / "suite.md").write_text(table)
+        if attacks:
+            name = "attacks"
+            document = asyncio.run(attacking.confirm(attacking.screen_all(print_step), directory, print_step))
+            table = attacking.markdown(document)
+        else:
+            name = "suite"
+            options = SuiteOptions(tuple(dict.fromkeys(systems)), turns, keys)
+            document = asyncio.run(measure(options, directory, print_step))
+            table = markdown(document)
+        (directory / f"{name}.json").write_text(json.dumps(document, indent=2) + "\n")
+        (directory / f"{name}.md").write_text(table)
     print_step(f"results in {directory}")
     click.echo(table, nl=False)
 
@@ -277,7 +440,7 @@ def scale(
     Writes all keys and then overwrites random ones, in bundles of 64. The files of all servers are kept in the
     temporary directory (TMPDIR). Exits with 8 if a key does not contain the value that was written.
     """
-    require_linux()
+    _require_extra()
     from bft_bench.scale import ROWS, ScaleOptions, measure
     from bft_bench.show import rate
 
@@ -311,15 +474,14 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     Starts the clusters one after another on this machine, and kills the primary of each when its log is full. Exits
     with 8 if a response is incorrect.
     """
-    require_linux()
+    _require_extra()
+    from bft_bench import plots
     from bft_bench.growth import measure, rows
 
     with results_directory(out) as directory:
-        from bft_bench.plots import growth_png
-
-        document = asyncio.run(measure(sorted(set(sizes)), print_step))
+        document = asyncio.run(measure(sorted(set(sizes)), directory, print_step))
         (directory / "growth.json").write_text(json.dumps(document, indent=2) + "\n")
-        (directory / "growth.png").write_bytes(growth_png(document))
+        plots.growth(document).savefig(directory / "growth.png")
     if as_json:
         print_json(document)
         return
@@ -328,16 +490,11 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     click.echo(f"results in {directory}")
 
 
-def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:
-    """Run the benchmark and write result.json.  If the run was safe, also write run.png."""
-    from bft_bench import plots, show
-    from bft_bench.run import run as measure
-
-    document = asyncio.run(measure(options, print_step))
-    (directory / "result.json").write_text(json.dumps(document, indent=2) + "\n")
-    if document["safe"] and document["figures"]["operations"]:
-        (directory / "run.png").write_bytes(plots.png(document, show.headline(document)))
-    return document
+def _require_extra() -> None:
+    """Raise EnvironmentFailure unless the benchmark's modules can be imported here."""
+    require_linux()
+    if find_spec("matplotlib") is None:
+        raise EnvironmentFailure(f"the plots require matplotlib: {installation_advice('bench')}")
 
 
 @contextmanager
@@ -346,8 +503,6 @@ def results_directory(out: Path | None) -> Iterator[Path]:
 
     Raises EnvironmentFailure or OSError before anything is measured.
     """
-    if find_spec("matplotlib") is None:
-        raise EnvironmentFailure(f"the plots require matplotlib: {installation_advice('bench')}")
     directory = out or Path("bench-results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
     if any(directory.iterdir()):

@@ -41,6 +41,8 @@ PROTOCOL: Final = TIMEOUTS | {
     "sessions_per_client_max": Bounds(8, 4096),
     "batch_memory_bytes_max": Bounds(8 << 20, 1 << 30),
 }
+#: The keys of both `[protocol]` and `[internal]`.
+ALL_KEYS: Final = tuple(_NAMES)
 _TABLES: Final[dict[str, Collection[str]]] = {
     "protocol": PROTOCOL,
     "internal": [key for key in _NAMES if key not in PROTOCOL],

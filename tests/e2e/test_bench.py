@@ -1,6 +1,7 @@
 """`bft bench` on real processes: its figures and verdict are correct, and it leaves nothing behind."""
 
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,12 +15,8 @@ from bft.cli import main
 from bft.client import connect
 from bft.errors import ConfigurationError, ExitCode
 from bft_bench import gateway, suite
-from bft_bench.janitor import workplace
-from bft_bench.options import BenchOptions
 from bft_bench.scale import ROWS
-from bft_bench.systems.pbft import PbftSystem
-from bft_bench.turns import alternate
-from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, redirected, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, redirected, wait_until
 
 pytestmark = pytest.mark.e2e
 LIGHT = ("--warmup", "0", "--clients", "1", "--concurrency", "4", "--keys", "50")
@@ -72,11 +69,12 @@ def assert_nothing_is_left(scratch: Path) -> None:
 
 
 def test_a_run_with_an_equivocating_primary_is_measured_and_found_safe(tmp_path, scratch):
-    faulty = ("--behaviour", "0=equivocate_split@0.5s", "--network", "ms=1")
-    document = run(tmp_path / "out", *LIGHT, "--duration", "2", "--reads", "0.5", *faulty)
+    faulty = ("--behaviour", "0=equivocate@0.5s", "--network", "ms=1")
+    document = run(tmp_path / "out", *LIGHT, "--duration", "4", "--reads", "0.5", *faulty)
     figures = document["figures"]
     assert document["safe"]
     assert figures["view_changes"][0]["view"] == 1  # on a busy machine more may follow
+    assert figures["faults"][0]["messages"].keys() >= {"proposals", "replies"}
     assert "proven faulty: 0" in [check["found"] for check in document["checks"]]
     assert sum(line["operations"] for line in figures["timeline"]) == figures["operations"] > 0
     assert (tmp_path / "out" / "run.png").read_bytes().startswith(b"\x89PNG")
@@ -138,7 +136,7 @@ def test_no_figures_are_reported_for_a_build_that_loses_writes(tmp_path, monkeyp
     assert [check["claim"] for check in document["checks"] if not check["holds"]] == [
         "no acknowledged write is lost, and one order explains every answer"
     ]
-    assert [path.name for path in (tmp_path / "out").iterdir()] == ["result.json"]
+    assert {path.name for path in (tmp_path / "out").iterdir()} == {"calls.csv.gz", "result.json"}
 
 
 @pytest.mark.slow
@@ -262,24 +260,50 @@ def test_the_gateway_benchmark_compares_every_workload_with_etcd(tmp_path: Path,
     assert_nothing_is_left(scratch)
 
 
-@pytest.mark.slow
-async def test_a_typed_load_calls_the_service_and_is_found_safe() -> None:
-    options = BenchOptions(clients=1, concurrency=4, keys=50, is_typed=True)
-    with workplace() as directory:
-        system = PbftSystem(directory / "system", options)
-        async with system.running():
-            found = await alternate([(options, system)], turns=1, turn_s=0.5)
-            status = (await system.statuses())[0]
-    assert status is not None
-    assert status["service"]["operations"]["put"]["calls"] > 0
-    assert set(suite.CASES[0].rows) <= set(found["pbft"][0])
+def test_a_typed_service_is_measured_at_an_offered_rate_with_its_history_unchecked(tmp_path):
+    typed = ("--service", "bft_bench.invoices:Invoices", "--workload", "bft_bench.workloads:invoices")
+    document = run(tmp_path / "out", *SHORT, *typed, "--rate", "50", "--reads", "0.5", "--protocol", "window=640")
+    assert document["figures"]["outcomes"].keys() == {"ok"}
+    assert [check["verdict"] for check in document["checks"]] == ["unchecked", "safe", "unchecked", "safe"]
+    assert document["options"]["protocol"]["window"] == 640
+
+
+def test_a_fault_that_never_acts_fails_the_run(tmp_path):
+    document = run(tmp_path / "out", *SHORT, "--behaviour", "3=equivocate_split", code=ExitCode.FAILED)
+    assert document["figures"]["faults"][0]["acted"] is False
+
+
+def test_a_remote_clusters_settings_view_change_and_cpu_time_are_reported(tmp_path, running: ProcessCluster):
+    remote = shutil.copytree(running.directory, tmp_path / "remote", ignore=shutil.ignore_patterns("replica-*"))
+    process = start(tmp_path / "out", "--cluster", str(remote), *LIGHT, "--duration", "10")
+    primary = running.status()["primary"]
+    wait_until(lambda: running.status()["replicas"][primary]["last_executed"] > 30)
+    kill(running, primary)
+    _, err = process.communicate()
+    assert process.returncode == ExitCode.OK, err
+    document = json.loads((tmp_path / "out" / "result.json").read_text())
+    assert (document["options"]["replicas"], document["options"]["durability"]) == (4, "fsync")
+    assert document["figures"]["view_changes"]
+    assert sum(bool(replica["cores"]) for replica in document["figures"]["replicas"]) == 3
+
+
+@pytest.mark.parametrize(
+    ("workload", "says"), [("bft_bench.workloads:invoices", "does not fit"), ("mine:call", "mine.py, line 3")]
+)
+def test_an_unfit_workload_fails_before_the_measurement(tmp_path, monkeypatch, shared: ProcessCluster, workload, says):
+    (tmp_path / "mine.py").write_text("async def call(caller):\n    print('hello')\n    await caller.put('key')\n")
+    monkeypatch.chdir(tmp_path)
+    process = start(tmp_path / "out", "--cluster", str(shared.directory), "--workload", workload, *SHORT)
+    (line,) = process.communicate()[1].splitlines()
+    assert process.returncode == ExitCode.CONFIGURATION
+    assert says in line
 
 
 @pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
-async def test_the_suite_times_both_our_command_and_etcdctl(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_suite_times_both_our_command_and_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(suite, "CASES", [case for case in suite.CASES if case.is_command])
     monkeypatch.setattr("bft_bench.scale.SYSTEMS", ())
-    document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), lambda _: None)
+    document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), tmp_path, lambda _: None)
     case = document["cases"][0]
     assert all(case["figures"][system][name] > 0 for system in ("pbft", "etcd") for name in case["rows"])

@@ -1,24 +1,26 @@
 """The systems that can be measured: PBFT, etcd, the gateway, or a custom subclass of `System`."""
 
 import contextlib
-import importlib
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
+from bft.config import load_cluster
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ConfigurationError
+from bft.service import StateMachine
 from bft_bench.helper import Step
-from bft_bench.options import ETCD, PBFT, BenchOptions
+from bft_bench.options import ETCD, GATEWAY, PBFT, UNIFORM, BenchOptions
 from bft_bench.systems.base import StoreSession, System
 from bft_bench.systems.pbft import ExistingCluster
+from bft_bench.user_code import imported
 
 __all__ = ["StoreSession", "System", "class_for", "find", "started"]
 
 _KNOWN: Final = {  # imported on demand, because the last two need the extra `etcd`
     PBFT: "bft_bench.systems.pbft:PbftSystem",
     ETCD: "bft_bench.systems.etcd:EtcdSystem",
-    "gateway": "bft_bench.systems.etcd:GatewaySystem",
+    GATEWAY: "bft_bench.systems.etcd:GatewaySystem",
 }
 
 
@@ -27,19 +29,11 @@ def find(name: str) -> type[System]:
 
     Raises ConfigurationError if the class cannot be imported or is not a subclass of `System`.
     """
-    module, colon, attribute = _KNOWN.get(name, name).partition(":")
-    if not colon:
+    if name not in _KNOWN and ":" not in name:
         raise ConfigurationError(
             f'invalid value "{name}" for --system: expected {", ".join(_KNOWN)}, or module:Class for a custom system'
         )
-    if name not in _KNOWN:
-        here = str(Path.cwd())
-        if here not in sys.path:
-            sys.path.append(here)
-    try:
-        found = getattr(importlib.import_module(module), attribute)
-    except (ImportError, AttributeError) as error:
-        raise ConfigurationError(f'could not load --system "{name}": {error}') from error
+    found = imported("--system", _KNOWN.get(name, name))
     if not (isinstance(found, type) and issubclass(found, System)):
         raise ConfigurationError(f'--system "{name}" is not a subclass of bft_bench.systems.System')
     return found
@@ -48,12 +42,30 @@ def find(name: str) -> type[System]:
 def class_for(options: BenchOptions) -> type[System]:
     """Return the class of the system specified in `options`.
 
-    Raises ConfigurationError if it cannot be found, or does not support the requested slow network or disk.
+    Raises ConfigurationError if it cannot be found, or does not support the requested network, disk or service.
     """
     found = find(options.system)
     if options.is_slowed and not found.can_be_slowed:
         raise ConfigurationError(f"--system {options.system} does not support --network or --disk")
+    _check_service(options)
     return found
+
+
+def _check_service(options: BenchOptions) -> None:
+    service = options.service or KEY_VALUE
+    if options.cluster is not None:
+        service = load_cluster(options.cluster).service
+        if options.service not in (None, service):
+            raise ConfigurationError(f"the cluster runs {service}, not {options.service}; correct or omit --service")
+    elif options.service is not None:
+        found = imported("--service", service)
+        if not (isinstance(found, type) and issubclass(found, StateMachine)):
+            raise ConfigurationError(f'--service "{service}" is not a subclass of bft.service.Service or StateMachine')
+    if service != KEY_VALUE and options.workload == UNIFORM:
+        raise ConfigurationError(
+            f"the default workload needs the key-value store, but the service is {service}; write "
+            "`async def call(caller): await caller.service(YourService).operation(...)` for --workload module:call"
+        )
 
 
 @contextlib.asynccontextmanager

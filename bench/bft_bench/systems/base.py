@@ -1,13 +1,16 @@
 """The interface between the benchmark's commands and the system under test."""
 
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import ClassVar, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from bft_bench.emulation.network import Links
+from bft_bench.faults import Fault
 from bft_bench.options import BenchOptions
+from bft_bench.systems.statuses import Status
 
 BUNDLE: Final = 64  # writes in a signed request, or in a transaction of etcd, while a large store is filled
 WAIT_MAX_S: Final = 600.0  # for anything that a large store does
@@ -17,8 +20,8 @@ POLL_S: Final = 0.1
 class StoreSession(Protocol):
     """A client's connection, shared by many concurrent tasks.
 
-    Both operations must be linearizable, and must raise BftError if they get no response.  In that case a write may
-    have taken effect, or may still take effect later.
+    Both operations must be linearizable, and must raise BftError if they get no response within `options.timeout_s`.
+    In that case a write may have taken effect, or may still take effect later.
     """
 
     async def put(self, key: bytes, value: bytes) -> object: ...
@@ -74,6 +77,25 @@ class System(ABC):
     def pids(self) -> Sequence[int | None]:
         """Return the process IDs of the servers to measure, with None for any server that is not running."""
         return ()
+
+    async def statuses(self, *, needs_root: bool = False) -> list[Status]:
+        """Return the status of each replica of bft, with None for one that does not respond."""
+        return []
+
+    def wall_clock_lead_s(self, status: Status) -> float:
+        """Return how far the wall clock of the replica with this status is ahead of our CLOCK_MONOTONIC."""
+        return time.time() - time.monotonic()
+
+    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
+        """Return the options for result.json that the system knows better than the command line."""
+        return {}
+
+    async def begin(self, fault: Fault) -> None:
+        """Start a fault.  `BenchOptions` refuses the faults that a system does not support."""
+        raise NotImplementedError
+
+    async def end(self, fault: Fault) -> None:
+        raise NotImplementedError
 
 
 class ManagedSystem(System):

@@ -28,13 +28,13 @@ from bft_bench.helper import BFT, ProcessFailed, output_of, spawn
 from bft_bench.options import BenchOptions
 from bft_bench.systems.base import POLL_S, WAIT_MAX_S, ManagedSystem, System
 from bft_bench.systems.pbft import PbftSystem
+from bft_bench.systems.statuses import Status
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from bft_crypto.keys import PrivateKey
 
 _SERVER_CA_FILE: Final = "server-ca.crt"  # the CA that clients trust
 _MEMBERS: Final = 3
 _APART: Final = 100
-_TIMEOUT_S: Final = 30.0  # the SDK's default
 _START_S: Final = 120.0
 _START_POLL_S: Final = 0.05
 _QUOTA_BYTES_MIN: Final = 2 << 30
@@ -155,6 +155,9 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
                     return
                 await asyncio.sleep(POLL_S)
 
+    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
+        return {"replicas": _MEMBERS}
+
     async def leader_changes(self) -> int:
         return int((await self._status(self._leader))["raftTerm"])
 
@@ -177,7 +180,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         ca, key, certificate, ports = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
         async with grpc.aio.secure_channel(f"127.0.0.1:{int(ports.split()[member])}", credentials) as channel:
-            yield GrpcSession(channel)
+            yield GrpcSession(channel, self.options.timeout_s)
 
     @property
     def _leader(self) -> int:
@@ -305,7 +308,7 @@ class GatewaySystem(_EtcdApiSystem):
         """Connect to the gateway."""
         address = await asyncio.to_thread((self.directory / "address").read_text)
         async with grpc.aio.insecure_channel(address) as channel:
-            yield GrpcSession(channel)
+            yield GrpcSession(channel, self.options.timeout_s)
 
 
 class GrpcSession:
@@ -313,7 +316,8 @@ class GrpcSession:
 
     is_before_checkpoint = True  # a member commits its store several times a second
 
-    def __init__(self, channel: grpc.aio.Channel) -> None:
+    def __init__(self, channel: grpc.aio.Channel, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
         self._put = channel.unary_unary("/etcdserverpb.KV/Put")
         self._range = channel.unary_unary("/etcdserverpb.KV/Range")
         self._transaction = channel.unary_unary("/etcdserverpb.KV/Txn")
@@ -343,7 +347,7 @@ class GrpcSession:
         self, method: grpc.aio.UnaryUnaryMultiCallable, request: bytes, *, wait_for_ready: bool = False
     ) -> bytes:
         try:
-            answer: bytes = await method(request, timeout=_TIMEOUT_S, wait_for_ready=wait_for_ready)
+            answer: bytes = await method(request, timeout=self._timeout_s, wait_for_ready=wait_for_ready)
         except grpc.aio.AioRpcError as error:
             raise Timeout(f"etcd: {error.details()}", ambiguous=True) from error
         return answer

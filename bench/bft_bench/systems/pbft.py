@@ -1,25 +1,23 @@
-"""A PBFT cluster as the system under test, observed through the SDK, its processes, its status and its logs."""
+"""A PBFT cluster as the system under test, observed through the SDK, its processes and its statuses."""
 
 import asyncio
 import contextlib
-import http.client
-import json
 import os
 import shutil
 import signal
-import time
-from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from collections import Counter
+from collections.abc import AsyncIterator, Coroutine, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from bft import kv
 from bft.client import Client, ClientSettings, connect
 from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
-from bft.config import Address, load_cluster
-from bft.errors import ApplicationError, BftError, EnvironmentFailure
+from bft.config import ClusterConfig, load_cluster
+from bft.config.settings import parameter_tables
+from bft.errors import ApplicationError, BftError
 from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
 from bft_bench.emulation.disk import prefix_for
@@ -27,45 +25,15 @@ from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, POLL_S, WAIT_MAX_S, ManagedSystem, System
-from bft_bench.typed_store import TypedStore
+from bft_bench.systems.statuses import Status, StatusReader
+from bft_bench.user_code import environment_for
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
 
 _VICTIM: Final = 2  # not the primary, unless the view changes twice
 _BATCHES_SHORT: Final = 10  # the margin before a checkpoint, to leave room for writes that are still in flight
 _STORE_MIB_MIN: Final = 1024
-_OPEN_S: Final = 30.0
-_STATUS_TIMEOUT_S: Final = 5.0
 _GONE_S: Final = 0.01
-_VIEW_EVENTS: Final = {"view change started": False, "view entered": True}
-
-
-ViewEvent: TypeAlias = tuple[float, int, int, bool]  # time, replica, view, whether the view was entered
-
-
-@dataclass(frozen=True, slots=True)
-class ViewChangeSpan:
-    """The span of a view change, from the first replica leaving a view to the last correct one entering the next."""
-
-    view: int  # the new view
-    begin_s: float  # Unix time, like `end_s`
-    end_s: float
-
-
-def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[ViewChangeSpan]:
-    """Return a span for every view that all correct replicas entered after one of them left the previous view."""
-    changes: list[ViewChangeSpan] = []
-    left_s: float | None = None
-    entered: dict[int, set[int]] = {}
-    for at_s, replica, view, is_entered in sorted(events):
-        if not is_entered:
-            left_s = at_s if left_s is None else left_s
-        elif left_s is not None:
-            entered.setdefault(view, set()).add(replica)
-            if entered[view] >= set(correct):
-                changes.append(ViewChangeSpan(view, left_s, at_s))
-                left_s = None
-    return changes
 
 
 class SdkSession:
@@ -73,20 +41,20 @@ class SdkSession:
 
     def __init__(self, client: Client, *, ordered_reads: bool = False) -> None:
         self._get = partial(client.get, ordered=True) if ordered_reads else client.get
-        self._client = client
+        self.client = client
 
     @property
     def fast_reads(self) -> int:
         """The number of reads so far that were answered without being ordered."""
-        return self._client.status().fast_reads
+        return self.client.status().fast_reads
 
     @property
     def is_before_checkpoint(self) -> bool:
-        interval = self._client.cluster.parameters.checkpoint_interval
-        return self._client.status().last_seq % interval >= interval - _BATCHES_SHORT
+        interval = self.client.cluster.parameters.checkpoint_interval
+        return self.client.status().last_seq % interval >= interval - _BATCHES_SHORT
 
     def put(self, key: bytes, value: bytes) -> Coroutine[Any, Any, object]:
-        return self._client.put(key, value)
+        return self.client.put(key, value)
 
     async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None:
         await asyncio.gather(*(self.put(key, value) for key, value in items))
@@ -101,7 +69,7 @@ class SdkSession:
         This orders exactly one operation, which the verdict counts.  `Client.range` would issue additional reads.
         """
         try:
-            await self._client.query(kv.encode_range(key, key + b"\0", 1, revision=1), ordered=True)
+            await self.client.query(kv.encode_range(key, key + b"\0", 1, revision=1), ordered=True)
         except ApplicationError as error:
             if error.code != "compacted":
                 raise
@@ -109,26 +77,11 @@ class SdkSession:
         return False
 
 
-class TypedSession(SdkSession):
-    """A session whose puts and gets are calls of `TypedStore`."""
-
-    def __init__(self, client: Client) -> None:
-        super().__init__(client)
-        self._store = client.service(TypedStore)
-
-    async def put(self, key: bytes, value: bytes) -> None:
-        await self._store.put(key.decode(), value)
-
-    async def get(self, key: bytes) -> bytes | None:
-        return await self._store.get(key.decode())
-
-
 class PbftSystem(ManagedSystem):
     """A cluster created for the run.  Status checks and fault injection are only available for such a cluster."""
 
     can_be_slowed = True
-    start_operations = 0  # executed before any load, to publish the release of a typed service
-    _addresses: Sequence[Address] = ()  # each replica's status endpoint, while the cluster is running
+    _reader: StatusReader  # while the cluster is running
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -140,23 +93,23 @@ class PbftSystem(ManagedSystem):
             behaviours: list[str] = []
             for fault in self.options.faults:
                 if fault.behaviour != CRASH:
-                    # The first signal begins a delayed behaviour, and the second signal ends it.
-                    timed = "" if fault.at_s is None else "@signal"
-                    behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
+                    # The first signal begins the behaviour, and the second signal ends it.
+                    behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}@signal"]
             await self._up(*behaviours)
-            if self.options.is_typed:
-                self.start_operations = await self._operations_once_published()
+            self._reader = await asyncio.to_thread(StatusReader, self.directory)
+            stack.push_async_callback(self._reader.aclose)
             yield
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:
         """Connect a client, configured so that concurrent calls are combined into bundles of the requested size."""
         options = self.options
-        settings = None
+        settings = ClientSettings(timeout_s=options.timeout_s)
         if options.bundle is not None:
-            settings = ClientSettings(
+            settings = replace(
+                settings,
                 bundles_max=options.concurrency_of(client) // options.bundle,
                 bundle_operations_max=options.bundle,
-                bundle_bytes_max=(options.value_size + 100) * options.bundle + 1024,
+                bundle_bytes_max=max(settings.bundle_bytes_max, (options.value_size + 100) * options.bundle + 1024),
             )
         return self._connect(options.identity_of(client), settings, ordered_reads=options.ordered_reads)
 
@@ -176,9 +129,11 @@ class PbftSystem(ManagedSystem):
         """Return the process ID of each replica."""
         return [self.pid(replica) for replica in self.replicas]
 
-    async def statuses(self) -> list[dict[str, Any] | None]:
-        """Fetch the status of each replica, with None for any replica that does not respond."""
-        return await asyncio.gather(*(asyncio.to_thread(_status, address) for address in self._addresses))
+    async def statuses(self, *, needs_root: bool = False) -> list[Status]:
+        return await self._reader.read(needs_root=needs_root)
+
+    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
+        return _actual_options(self._reader.config, statuses)
 
     async def begin(self, fault: Fault) -> None:
         """Start a fault by crashing the replica or activating its behaviour."""
@@ -206,10 +161,6 @@ class PbftSystem(ManagedSystem):
             os.kill(pid, signal.SIGKILL)
         while self.pid(replica) is not None:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(_GONE_S)
-
-    def view_changes(self, correct: Collection[int]) -> list[ViewChangeSpan]:
-        """Read the view changes of the given replicas from their diagnostic logs."""
-        return view_changes((event for replica in correct for event in self._view_events(replica)), correct)
 
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator[SdkSession]:
@@ -262,16 +213,21 @@ class PbftSystem(ManagedSystem):
         arguments: list[object] = ["--replicas", options.replicas, "--base-port", free_base_port(options.replicas)]
         if self.store_bytes is not None:
             arguments += ["--store-mib", max(_STORE_MIB_MIN, 1 + (self.store_bytes >> 20))]
-        if options.is_typed:
-            arguments += ["--service", f"{TypedStore.__module__}:{TypedStore.__name__}"]
-        if options.timeout_ms is not None:
-            for name in ("request_timeout_ms", "view_change_timeout_ms"):
-                arguments += ["--protocol", f"{name}={options.timeout_ms}"]
+        if options.service is not None:
+            arguments += ["--service", options.service]
         if options.full_history_mib is not None:
             arguments += ["--service-option", f"history_bytes={options.full_history_mib << 20}"]
-        await output_of(await spawn(*BFT, "cluster", "init", self.directory, *arguments, BFT_DURABILITY="fsync"))
-        self._addresses = [replica.admin for replica in load_cluster(self.directory).replicas]
+        environment = environment_for(options.service) | {"BFT_DURABILITY": "fsync"}
+        await output_of(await spawn(*BFT, "cluster", "init", self.directory, *arguments, **environment))
+        if options.protocol:
+            self._set_parameters()
         self._add_identities()
+
+    def _set_parameters(self) -> None:
+        """Edit the configuration, because no command writes the internal settings."""
+        text = replace(load_cluster(self.directory), parameters=self.options.parameters).dump()
+        for home in (self.directory, *map(self._replica_directory, self.replicas)):
+            (home / "cluster.toml").write_text(text)
 
     def _add_identities(self) -> None:
         """Use only what release 0.3.0 has as well, because `bench/tools.py compare` runs this with either build."""
@@ -286,37 +242,15 @@ class PbftSystem(ManagedSystem):
     async def _up(self, *arguments: object) -> None:
         """Run `bft cluster up` with the run's durability and disk, and with the journal's throttle disabled."""
         command = (*prefix_for(self.options.disk), *BFT, "cluster", "up", self.directory, *arguments)
-        await output_of(await spawn(*command, BFT_DURABILITY=self.options.durability, BFT_JOURNAL_MINUTES="0"))
-
-    async def _operations_once_published(self) -> int:
-        """Wait until a replica has executed the release's publication, and return its count of operations."""
-        deadline = time.monotonic() + _OPEN_S
-        while time.monotonic() < deadline:
-            for status in await self.statuses():
-                if status is not None and status["release"]["is_published"]:
-                    return int(status["executed_operations"])
-            await asyncio.sleep(POLL_S)
-        raise EnvironmentFailure("`bft cluster up` did not publish the typed service; try again on a quieter machine")
+        environment = {"BFT_DURABILITY": self.options.durability, "BFT_JOURNAL_MINUTES": "0"}
+        await output_of(await spawn(*command, **environment, **environment_for(self.options.service)))
 
     @contextlib.asynccontextmanager
     async def _connect(
         self, identity: str, settings: ClientSettings | None, *, ordered_reads: bool = False
     ) -> AsyncIterator[SdkSession]:
-        async with connect(self.directory, identity=identity, timeout=_OPEN_S, settings=settings) as client:
-            if self.options.is_typed:
-                yield TypedSession(client)
-            else:
-                yield SdkSession(client, ordered_reads=ordered_reads)
-
-    def _view_events(self, replica: int) -> list[ViewEvent]:
-        found = []
-        for line in (self._replica_directory(replica) / launcher.LOG_FILE).read_bytes().splitlines():
-            if b"view" in line:
-                with contextlib.suppress(ValueError, KeyError, TypeError):
-                    entry = json.loads(line)
-                    at_s = datetime.fromisoformat(entry["timestamp"]).timestamp()
-                    found.append((at_s, replica, entry["view"], _VIEW_EVENTS[entry["event"]]))
-        return found
+        async with connect(self.directory, identity=identity, settings=settings) as client:
+            yield SdkSession(client, ordered_reads=ordered_reads)
 
     def _replica_directory(self, replica: int) -> Path:
         return self.directory / f"replica-{replica}"
@@ -327,9 +261,28 @@ class ExistingCluster(System):
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        here = [launcher.find(home) for home in self.directory.glob("replica-*")]
+        here = [launcher.find(home) for home in sorted(self.directory.glob("replica-*"))]
         self._pids = [replica.pid for replica in here if replica is not None]
-        yield
+        self._config = load_cluster(self.directory)
+        self._reader = None
+        async with contextlib.AsyncExitStack() as stack:
+            with contextlib.suppress(BftError):  # the run notes that the replicas have not reported
+                self._reader = await asyncio.to_thread(StatusReader, self.directory)
+                self._config = self._reader.config
+                stack.push_async_callback(self._reader.aclose)
+            yield
+
+    async def statuses(self, *, needs_root: bool = False) -> list[Status]:
+        if self._reader is None:
+            return [None] * len(self._config.replicas)
+        return await self._reader.read(needs_root=needs_root)
+
+    def wall_clock_lead_s(self, status: Status) -> float:
+        """Estimate the lead of a remote clock.  The result is too low by the time that the status took to arrive."""
+        return 0.0 if status is None else float((status["time"] or 0.0) - status["received"])
+
+    def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
+        return _actual_options(self._config, statuses)
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:
         return PbftSystem(self.directory, self.options).session(client)
@@ -342,13 +295,15 @@ class ExistingCluster(System):
         return self._pids
 
 
-def _status(address: Address) -> dict[str, Any] | None:
-    connection = http.client.HTTPConnection(address.host, address.port, timeout=_STATUS_TIMEOUT_S)
-    try:
-        connection.request("GET", "/status?root")
-        document: dict[str, Any] = json.loads(connection.getresponse().read())
-    except (OSError, http.client.HTTPException, ValueError):
-        return None
-    finally:
-        connection.close()
-    return document
+def _actual_options(config: ClusterConfig, statuses: Sequence[Status]) -> dict[str, Any]:
+    """Describe a cluster with the settings in force that most replicas report, and every durability among them."""
+    answers = [status for status in statuses if status is not None]
+    protocol = {key: value for table in parameter_tables(config.parameters).values() for key, value in table.items()}
+    for settings, _ in Counter(tuple(status["settings"].items()) for status in answers).most_common(1):
+        protocol.update(settings)
+    return {
+        "replicas": len(config.replicas),
+        "service": config.service,
+        "durability": ", ".join(sorted({status["durability"] for status in answers})) or "unknown",
+        "protocol": protocol,
+    }

@@ -1,0 +1,116 @@
+"""Reconstruct from the replicas' statuses what happened during a run: view changes, lies and convictions."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from bft_bench.faults import CRASH, Fault
+from bft_bench.systems.statuses import Status
+
+MISDEEDS: Final = ("altered", "delayed", "dropped", "invented")
+ViewEvent: TypeAlias = tuple[float, int, int, bool]  # time, replica, view, whether the view was entered
+
+
+@dataclass(frozen=True, slots=True)
+class ViewChangeSpan:
+    """The span of a view change, from the first replica leaving a view until enough have entered the next."""
+
+    view: int  # the new view
+    begin_s: float
+    end_s: float
+
+
+class Injection(NamedTuple):
+    """When a fault was really switched on and off, in seconds from the start of the measurement."""
+
+    fault: Fault
+    begin_s: float
+    end_s: float | None
+
+
+def view_changes(events: Iterable[ViewEvent], needed: int) -> list[ViewChangeSpan]:
+    """Return a span for every view that `needed` replicas entered after one of them left the previous view."""
+    changes: list[ViewChangeSpan] = []
+    left_s: float | None = None
+    entered: dict[int, set[int]] = {}
+    for at_s, replica, view, is_entered in sorted(events):
+        if changes and view <= changes[-1].view:  # a lagging replica follows
+            continue
+        if left_s is None:
+            left_s = at_s
+        if is_entered:
+            entered.setdefault(view, set()).add(replica)
+            if len(entered[view]) >= needed:
+                changes.append(ViewChangeSpan(view, left_s, at_s))
+                left_s = None
+    return changes
+
+
+class RunEvents:
+    """The events that the statuses at the end of a run describe, in seconds from the start of the measurement."""
+
+    def __init__(self, statuses: Sequence[Status], origins: Sequence[float], faults: Iterable[Fault]) -> None:
+        """`origins` contains the start of the measurement on each replica's wall clock."""
+        faulty = {fault.replica for fault in faults}
+        self._statuses = statuses
+        self._origins = origins
+        self._correct = {number: status for number, status in enumerate(statuses) if status and number not in faulty}
+        events = [
+            (self._at(replica, event["time"]), replica, event["view"], event["is_entered"])
+            for replica, status in self._correct.items()
+            for event in status.get("view_events", ())
+        ]
+        tolerated = (len(statuses) - 1) // 3
+        self._changes = view_changes(events, max(tolerated + 1, min(len(self._correct), len(statuses) - tolerated)))
+
+    def changes_until(self, end_s: float) -> list[ViewChangeSpan]:
+        return [change for change in self._changes if change.end_s > 0 and change.begin_s < end_s]
+
+    def of_fault(self, injection: Injection) -> dict[str, Any]:
+        """Describe what a faulty replica did, and how the others reacted.  `acted` is None if it did not report."""
+        fault = injection.fault
+        reported = (self._statuses[fault.replica] or {}).get("misbehaviour")
+        messages = {subject: self._counted(fault.replica, counts) for subject, counts in (reported or {}).items()}
+        lies = sum(counts[misdeed] for counts in messages.values() for misdeed in MISDEEDS)
+        acted = None if reported is None else lies > 0
+        return {
+            "name": f"replica {fault.replica}: {fault.behaviour}",
+            "begin_s": injection.begin_s,
+            "end_s": injection.end_s,
+            "acted": fault.behaviour == CRASH or acted,
+            "lies": lies,
+            "messages": messages,
+            "convicted_after_s": _delay(injection.begin_s, self._convictions_of(fault.replica)),
+            "replaced_after_s": _delay(injection.begin_s, self._replacements_of(fault.replica)),
+        }
+
+    def _counted(self, replica: int, counts: Mapping[str, Any]) -> dict[str, float]:
+        times = {"first_s": self._at(replica, counts["first_time"]), "last_s": self._at(replica, counts["last_time"])}
+        return {misdeed: counts[misdeed] for misdeed in MISDEEDS} | times
+
+    def _convictions_of(self, accused: int) -> list[float]:
+        """Return when each correct replica obtained a proof against `accused`."""
+        return [
+            self._at(replica, proof["time"])
+            for replica, status in self._correct.items()
+            for proof in status["evidence"]
+            if proof["accused"] == accused
+        ]
+
+    def _replacements_of(self, replica: int) -> list[float]:
+        """Return the end of each view change that left or skipped a view of which `replica` was the primary."""
+        ends = []
+        previous = 0
+        for change in self._changes:
+            next_own_view = previous + (replica - previous) % len(self._statuses)
+            if next_own_view < change.view:
+                ends.append(change.end_s)
+            previous = change.view
+        return ends
+
+    def _at(self, replica: int, wall_s: float) -> float:
+        return round(wall_s - self._origins[replica], 3)
+
+
+def _delay(begin_s: float, moments: Iterable[float]) -> float | None:
+    return min((round(at_s - begin_s, 3) for at_s in moments if at_s >= begin_s), default=None)

@@ -1,0 +1,48 @@
+"""The files in which runs and sweeps are saved."""
+
+import json
+import zlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from bft.errors import ConfigurationError
+from bft_bench.calls import Calls
+from bft_bench.run import SCHEMA, Result
+
+RESULT_FILE: Final = "result.json"
+CALLS_FILE: Final = "calls.csv.gz"
+
+
+def save(result: Result, directory: Path) -> None:
+    """Save a run.  Raises OSError."""
+    directory.mkdir(parents=True, exist_ok=True)
+    result.calls.save(directory / CALLS_FILE)
+    write_json(directory / RESULT_FILE, result.document)
+
+
+def load(directory: Path) -> Result:
+    """Read a saved run.  Raises ConfigurationError or OSError."""
+    document = read_json(directory / RESULT_FILE, SCHEMA)
+    try:
+        return Result(document, Calls.load(directory / CALLS_FILE))
+    except (EOFError, ValueError, zlib.error) as error:
+        raise ConfigurationError(f"could not read {directory / CALLS_FILE}: {error}; repeat the run") from error
+
+
+def write_json(path: Path, document: Mapping[str, Any]) -> None:
+    """Replace a file in one step, so that an interruption leaves the previous version."""
+    temporary = path.with_suffix(".tmp")
+    temporary.write_text(json.dumps(document, indent=2) + "\n")
+    temporary.replace(path)
+
+
+def read_json(path: Path, schema: str) -> dict[str, Any]:
+    """Read a document with this schema.  Raises ConfigurationError or OSError."""
+    try:
+        document = json.loads(path.read_bytes())
+    except ValueError as error:
+        raise ConfigurationError(f"could not read {path}: {error}; repeat the run") from error
+    if not isinstance(document, dict) or document.get("schema") != schema:
+        raise ConfigurationError(f"{path} does not have the format {schema}; repeat the run with this version of bft")
+    return document

@@ -1,0 +1,57 @@
+"""Read the statuses of a cluster's replicas through their client ports, wherever they run."""
+
+import asyncio
+import json
+import time
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from bft.client.admin import BadResponse, connected
+from bft.codec import Inspect, Limits, MessageType, Poll, decode_body
+from bft.errors import InvalidMessage
+from bft.ops.status.observation import administrator_of, open_present
+from bft.ops.status.replica_status import read_status
+
+Status: TypeAlias = dict[str, Any] | None  # None: the server has no status, or does not answer
+
+_ANSWER_S: Final = 10.0
+
+
+class StatusReader:
+    """Keeps an administrator's connection to each replica, so that asking costs no handshake."""
+
+    def __init__(self, directory: Path) -> None:
+        """Raises BftError if the directory has no usable admin certificate.  It may block on the network."""
+        cluster = open_present(directory)
+        self.config: Final = cluster.config
+        self._identity = administrator_of(cluster)
+        self._connections: dict[int, Any] = {}
+        self._stack = AsyncExitStack()
+
+    async def read(self, *, needs_root: bool = False) -> list[Status]:
+        """Return each replica's status, with `received`, the time at which it arrived on CLOCK_MONOTONIC."""
+        question = Inspect(0) if needs_root else Poll(0)
+        return await asyncio.gather(*(self._ask(replica.id, question) for replica in self.config.replicas))
+
+    async def aclose(self) -> None:
+        await self._stack.aclose()
+
+    async def _ask(self, replica: int, question: Inspect | Poll) -> Status:
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                admin = self._connections.get(replica)
+                if admin is None or admin.connection.lost.done():
+                    admin = await self._stack.enter_async_context(connected(self.config, replica, self._identity))
+                    self._connections[replica] = admin
+                kind, body = await self._connections[replica].ask(question)
+            received = time.monotonic()
+            if kind != MessageType.INSPECTION:
+                return None
+            document = json.loads(decode_body(kind, body, Limits.of(self.config.parameters)).unverified.status)
+            status = read_status(document, n=len(self.config.replicas))
+        except (BadResponse, InvalidMessage, OSError, RecursionError, ValueError):
+            return None
+        return {**msgspec.to_builtins(status), "received": received}

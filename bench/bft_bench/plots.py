@@ -195,11 +195,15 @@ def throughput(rows: Sequence[Row]) -> Figure:
         rates, bars = _medians(series, "operations_per_s")
         axes.errorbar([float(row["values"][along]) for row in series], rates, yerr=bars, label=label, **look)
     ticks = sorted({float(row["values"][along]) for row in rows})
-    if ticks[-1] > 20 * ticks[0] > 0:
-        axes.set_xscale("log")
-        axes.xaxis.set_minor_locator(NullLocator())
-    axes.set_xticks(ticks, [_number(tick) for tick in ticks])
-    axes.set_xlabel("offered calls/s" if along == "rate" else along)
+    if along == "rate":
+        axes.set_xlim(left=0)
+        axes.set_xlabel("offered calls/s")
+    else:
+        if ticks[-1] > 20 * ticks[0] > 0:
+            axes.set_xscale("log")
+            axes.xaxis.set_minor_locator(NullLocator())
+        axes.set_xticks(ticks, [_number(tick) for tick in ticks])
+        axes.set_xlabel(along)
     axes.set_ylabel("successful calls/s")
     axes.set_ylim(bottom=0)
     _legend(panel)

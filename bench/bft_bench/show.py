@@ -32,7 +32,8 @@ def markdown_table(titles: Sequence[str], rows: Sequence[Sequence[str]], *, text
     """Format a table that also reads well in a terminal.  The first `texts` columns are aligned to the left."""
     table = [[cell.replace("|", "\\|") for cell in row] for row in (titles, *rows)]
     widths = [max(3, *map(len, column)) for column in zip(*table, strict=True)]
-    table.insert(1, ["-" * width if place < texts else "-" * (width - 1) + ":" for place, width in enumerate(widths)])
+    rule = ["-" * width for width in widths[:texts]] + [":".rjust(width, "-") for width in widths[texts:]]
+    table.insert(1, rule)
     lines = []
     for row in table:
         left = map(str.ljust, row[:texts], widths)

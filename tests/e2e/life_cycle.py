@@ -48,8 +48,8 @@ async def opened() -> Any:
 
 def sleep(seconds: float) -> Any:
     if IS_BLOCKING:
-        return time.sleep(seconds)
-    return asyncio.sleep(seconds)
+        return time.sleep(seconds)  # paces a scene
+    return asyncio.sleep(seconds)  # paces a scene
 
 
 def following(changes: Any) -> Any:
@@ -104,7 +104,7 @@ async def workers_write(fork: Any = os.fork) -> None:
 async def workers_forked_in_c_write() -> None:
     def fork() -> int:
         sys.setswitchinterval(3600)  # so that no other thread is requesting the GIL, which only Python's hooks repair
-        time.sleep(0.1)
+        time.sleep(0.1)  # paces the fork
         return int(ctypes.PyDLL(None).fork())
 
     await workers_write(fork)
@@ -138,7 +138,7 @@ async def child_continues_a_watch() -> None:
 
 async def takes_a_lock() -> None:
     async with entered(connect()) as client, entered(client.lock(NAME, ttl=TTL_S)):
-        await done(sleep(TTL_S))
+        await done(sleep(TTL_S))  # paces the holder until it is interrupted
 
 
 async def exits_without_closing() -> None:
@@ -178,7 +178,7 @@ async def exits_while_a_block_is_running() -> None:
             with suppress(asyncio.CancelledError):
                 while threading.main_thread().is_alive():
                     await done(sleep(0.05))
-            await done(sleep(0.3))
+            await done(sleep(0.3))  # paces the block's last work
             say("still held:", lock.lease.remaining > 0)
 
     client = await opened()

@@ -152,6 +152,34 @@ def test_a_call_from_another_thread_and_loop_executes_or_is_refused(program: Pro
     assert all("event loop" in line for line in lines if line != "ok")
 
 
+INHERITED_LOOP = """
+import asyncio, importlib, os, sys
+import bft
+
+loop = importlib.import_module(sys.argv[1]).new_event_loop()
+client = loop.run_until_complete(bft.connect(sys.argv[2], timeout=120).__aenter__())
+session = client.status().session
+call = loop.create_task(client.cas(sys.argv[1], None, "once"))
+loop.run_until_complete(asyncio.sleep(0))
+if not os.fork():
+    try:
+        loop.run_until_complete(call)
+    except bft.ClientClosed as error:
+        print(error.executed, "fork" in str(error), flush=True)
+    os._exit(0)
+os.wait()
+print(bool(loop.run_until_complete(call)), client.status().session == session)
+loop.run_until_complete(client.close())
+"""
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_a_child_that_runs_the_inherited_loop_leaves_calls_to_the_parent(shared: ProcessCluster, loop: str):
+    command = [*PYTHON, "-c", INHERITED_LOOP, loop, str(shared.directory)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.stdout, done.stderr) == ("maybe True\nTrue True\n", "")
+
+
 # --- a blocking client without `with`
 
 

@@ -60,7 +60,7 @@ WITHOUT_A_CLUSTER = {
     *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # use replica directories
     *("replica override", "replica ready"),  # likewise
     *("release", "member card", "receipt page"),
-    *("sim", "bench growth", "bench scale", "bench suite"),  # make their own clusters
+    *("sim", "bench growth", "bench report", "bench scale", "bench suite"),  # make their own clusters
 }
 
 

@@ -12,6 +12,7 @@ from counter import Counter
 from bft.sim.byzantine import parse
 from bft.sim.simulation import scenario
 from bft.testing import ServiceHarness
+from bft_bench.faults import CRASH, Fault
 
 DOCS = Path(__file__).parents[3] / "docs"
 TUTORIALS = [DOCS / "coding" / "own-services.md", DOCS / "coding" / "changing-a-service.md"]
@@ -88,7 +89,10 @@ def test_every_behaviour_option_in_the_documentation_parses(page):
     for quoted, plain in re.findall(r"--behaviour (?:'([^']*)'|([^\s'`]+))", page.read_text()):
         replica, _, behaviour = (quoted or plain).partition("=")
         assert replica.isdecimal()
-        parse(behaviour)
+        if behaviour.startswith(f"{CRASH}@"):  # only the benchmark has this fault
+            Fault.parse(quoted or plain)
+        else:
+            parse(behaviour)
 
 
 @pytest.mark.usefixtures("liars")

@@ -16,8 +16,8 @@ MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"
 def test_only_a_replica_that_votes_is_active():
     assert exported().get_sample_value("bft_active") == 1
     assert exported(obstacle="clock").get_sample_value("bft_active") == 0
-    assert exported(active=False).get_sample_value("bft_active") == 0
-    assert exported(recovery_state="lost its disk").get_sample_value("bft_active") == 0
+    assert exported(active=False, obstacle="view_change").get_sample_value("bft_active") == 0
+    assert exported(recovery_state="lost its disk", obstacle="amnesia").get_sample_value("bft_active") == 0
 
 
 def test_only_tenants_waiting_beyond_the_request_timeout_have_a_metric_series():

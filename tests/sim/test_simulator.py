@@ -46,6 +46,12 @@ def test_the_guarantees_hold_for_other_cluster_sizes_under_random_faults(n):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", [27, 30], ids=["an empty batch", "a segment that a crash undid"])
+def test_a_lone_replica_that_executes_before_its_sync_raises_no_false_alarm(seed):
+    simulate(SimOptions.draw(seed, 1))
+
+
+@pytest.mark.slow
 def test_several_view_changes_in_one_round_never_move_the_view_backwards():
     """A replica once granted an amnesiac a view change, entered a later view, and then carried out the old change."""
     simulate(SimOptions.draw(96, 7))

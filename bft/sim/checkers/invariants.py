@@ -291,6 +291,9 @@ class Checker(HostObserver):
                 executors.discard(host.id)
                 if not executors and seq > self._answered:
                     self._forget(seq)
+                    # Any other cluster seals a segment only after a peer's vote, which follows that peer's sync.
+                    if self._parameters.n == 1 and seq > host.disk.saved_seq:
+                        self.journal.forget_from(seq)
 
     def _forget(self, seq: Seq) -> None:
         del self._executors[seq], self._executed[seq]

@@ -208,6 +208,14 @@ class JournalChecker:
             )
         self._same_root(replica, claim.size, claim.root)
 
+    def forget_from(self, seq: Seq) -> None:
+        """Forget the segments and roots that cover a batch which a crash has undone before anybody learned of it."""
+        for first in self._journal.firsts:
+            if first + self._interval > seq:
+                self._journal.remove(first)
+        self._segments = Segments(self._journal, self._interval)
+        self._roots = {size: root for size, root in self._roots.items() if size < seq}
+
     def _same_root(self, replica: int, size: int, root: Digest) -> None:
         if self._roots.setdefault(size, root) != root:
             self.fail(f"replica {replica} has a conflicting journal root for the first {size} batches")

@@ -216,6 +216,8 @@ class ProposalRules(Rules):
             return
         if self._is_batch_awaited(seq) or known.stopping_since_ns or self._may_hold_back:
             return
+        if not known.peers and executor.last_executed >= seq:
+            return  # a lone replica has executed the batch in the same step, so its state no longer shows the reason
         work_ns = executor.due_ns_at(batch.time_ns - batch.clock_ns)
         is_work_due = work_ns is not None and max(work_ns, executor.time_ns + 25 * MS) <= batch.clock_ns
         is_journal_due = executor.journal_due_ns is not None and self._clock.may_have_reached(executor.journal_due_ns)

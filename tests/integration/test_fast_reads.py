@@ -141,7 +141,7 @@ async def test_a_read_fails_when_the_client_is_closed(tmp_path):
             await reading
 
 
-async def test_a_read_on_which_no_two_replicas_agree_is_ordered_instead(tmp_path):
+async def test_a_read_on_which_no_two_replicas_agree_reports_the_disagreement(tmp_path):
     make_cluster(tmp_path, durability="memory", **PATIENT)
     async with AsyncExitStack() as stack:
         for replica, state in enumerate((ReplicatedState, MakesUp, LivesInThePast)):
@@ -150,11 +150,8 @@ async def test_a_read_on_which_no_two_replicas_agree_is_ordered_instead(tmp_path
         await until(lambda: sum(replica.connected for replica in client.status().replicas) == 3)
         assert await client.get(b"a") is None
         await client.put(b"a", b"1")
-        read = await client.query(kv.encode_get(b"a"))
-        entry = kv.decode_get(read.value)
-        assert entry is not None
-        assert (entry.value, read.was_ordered) == (b"1", True)
-        assert client.status().fast_read_fallbacks >= 1
+        with pytest.raises(bft.ReplicasDisagree):
+            await client.get(b"a")
 
 
 class FastCaller:

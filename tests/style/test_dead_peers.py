@@ -15,6 +15,7 @@ OPENS_CONNECTIONS = re.compile(
 REASONS = {
     "gateways/listener.py": "a handshake has a deadline, and then `Served` calls `keep_alive`",
     "net/connection.py": "heartbeats in both directions",
+    "net/forks.py": "only creates sockets that are never connected",
     "net/http.py": "one request for each connection, with a deadline",
     "net/http_client.py": "each request has a deadline, and aiohttp drops an idle connection after 15 s",
     "net/network.py": "each socket becomes a `TlsConnection`",

@@ -220,7 +220,18 @@ def run(scene: Any) -> None:
         with suppress(StopIteration):
             scene.send(None)
     else:
-        asyncio.run(scene)
+        asyncio.run(ending_children(scene))
+
+
+async def ending_children(scene: Any) -> None:
+    """End a child once it has left the scene's blocks, because newer versions of asyncio cannot finish its task."""
+    parent = os.getpid()
+    try:
+        await scene
+    except SystemExit:
+        if os.getpid() != parent:
+            os._exit(0)
+        raise
 
 
 left_open: list[object] = []

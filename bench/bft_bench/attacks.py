@@ -1,4 +1,4 @@
-"""`bft bench suite --attacks`: screen all behaviours in the simulator, and confirm the worst on real processes."""
+"""`bft bench suite --attacks`: screen attacks in the simulator, and confirm the worst on real processes."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from bft.sim.screening import CALLERS, Screened, screen
+from bft.sim.strategy_search import search
 from bft_bench import machine, results, summary, sweep
 from bft_bench.emulation.network import Profile
 from bft_bench.faults import NONE, Fault
@@ -22,8 +23,11 @@ _EQUIVOCATORS: Final = ((4, ("0=equivocate",)), (7, ("0=equivocate", "1=equivoca
 
 
 def screen_all(step: Step) -> dict[str, list[Screened]]:
-    """Return the attacks on each network, worst first."""
-    return {network: screen(network, step) for network in _NETWORKS}
+    """Return the catalogue's attacks and the worst strategy of each kind for each network, worst first."""
+    return {
+        network: sorted([*screen(network, step), *search(network, step)], key=lambda row: row.share)
+        for network in _NETWORKS
+    }
 
 
 def points_of(network: str, screened: Sequence[Screened]) -> list[Point]:
@@ -63,11 +67,11 @@ async def confirm(screened: Mapping[str, Sequence[Screened]], directory: Path, s
 
 def markdown(document: Mapping[str, Any]) -> str:
     """Format two tables for each network, worst first."""
-    titles = ["behaviour", "replicas", "% left", "p99 ms", "lies", "convicted, s", "replaced, s"]
+    titles = ["behaviour", "kind", "replicas", "% left", "p99 ms", "lies", "convicted, s", "replaced, s"]
     parts = []
     for network, found in document["networks"].items():
         real = summary.markdown({"points": found["confirmed"], "repeat": 1, "capacities": []})
-        simulated = markdown_table(titles, [_row(each) for each in found["screened"]], texts=1)
+        simulated = markdown_table(titles, [_row(each) for each in found["screened"]], texts=2)
         parts.append(f"**{network.upper()}, real processes, {CALLERS} callers for {_DURATION_S:g} s**\n\n{real}")
         parts.append(f"**{network.upper()}, simulated and extrapolated to one minute**\n\n{simulated}\n")
     return "\n".join(parts)
@@ -80,4 +84,4 @@ def _row(attack: Mapping[str, Any]) -> list[str]:
         rate(attack["p99_ms"]),
         f"{attack['lies']:,}" if attack["lies"] else "never acted",
     ]
-    return [" ".join(attack["faults"]), str(attack["replicas"]), *figures, *times]
+    return [" ".join(attack["faults"]), attack["kind"], str(attack["replicas"]), *figures, *times]

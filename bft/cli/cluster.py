@@ -430,8 +430,9 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     from bft.cli.output import print_json, print_table
     from bft.core.quorum import Quorums
     from bft.ops.status.health import describe, judge_with_markers
-    from bft.ops.status.observation import check_certificate, observe, open_present
+    from bft.ops.status.observation import answers, check_certificate, observe, open_present
     from bft.ops.status.service import migration_notes, service_report
+    from bft.ops.status.slowness import slow_primary_notes
     from bft_crypto.names import OWNER
 
     cluster = open_present(directory, identity)
@@ -449,7 +450,9 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
                 cells.insert(1, entry.member)
         print_table(columns, rows)
         click.echo(f"cluster {cluster.config.cluster} {verdict.summary}")
-        notes = migration_notes(service_report(observations, Quorums.of(len(observations))))
+        quorums = Quorums.of(len(observations))
+        notes = slow_primary_notes(answers(observations), verdict.primary, quorums)
+        notes += migration_notes(service_report(observations, quorums))
         for line in [*map(str, verdict.findings), *notes]:
             click.echo(f"  {current_hints().complete(line)}")
     if not verdict.progress:

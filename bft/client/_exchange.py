@@ -8,6 +8,8 @@ from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
 from bft.client.protocol.collector import ReplyCollector
 from bft.protocol.messages import Authenticated, ReplicaId, Request, RequestKind, Seq
+from bft.rules.prices import SMALL
+from bft.scheduling.cost import declared
 
 if TYPE_CHECKING:
     from bft.client._vouchers import Vouchers
@@ -49,6 +51,11 @@ class Exchange:
     def vouchers(self) -> "Vouchers | None":
         """The vouchers of the request's only call, if the caller wants a receipt."""
         return self.calls[0].vouchers if self.calls else None
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the backups would relay the request immediately, and measure how long the primary takes."""
+        return declared(self.request) <= SMALL
 
     @property
     def is_read_only(self) -> bool:

@@ -308,6 +308,15 @@ class Delays(Struct, frozen=True):
     slow_operation: SlowOperation | None = None
 
 
+class TurnAroundStatus(Struct, frozen=True):
+    """How promptly the primary has recently proposed what a backup relayed.  See `bft.core.liveness.slow_primary`."""
+
+    requests: int = 0  # how many were measured
+    mean_us: int = 0
+    tolerated_us: int = 0
+    lost_percent: int = 0  # of the lost time at which the backup complains
+
+
 class ProcessStatus(Struct, frozen=True, kw_only=True):
     """The status of any replica's process, even one that is waiting to be added or has been removed."""
 
@@ -341,6 +350,7 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     repairing: bool = False
     request_timeout_ms: int = 0
     timeout_min_ms: int = 0
+    turn_around: TurnAroundStatus | None = None  # None on the primary, and without a recent measurement
     peers: Annotated[list[PeerLink], Meta(max_length=REPLICAS_MAX)] = []  # at most one for each replica
     evidence: Annotated[list[Accusation], Meta(max_length=REPLICAS_MAX)] = []  # at most one for each replica
     convictions: Annotated[dict[int, int], Meta(max_length=REPLICAS_MAX)] = {}  # the batch, by replica

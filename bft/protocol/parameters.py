@@ -42,8 +42,8 @@ class Thresholds:
     fetched_bodies: int = 16  # the number of bodies requested in one FETCH-BODIES
     large_batch_bytes: int = 64 << 10  # a larger batch is not repeated while the first copy may still be in transit
     commits_measured: int = 16  # the recent commit times against which a backup compares the primary
-    late_proposals: int = 8  # late proposals, minus two for each prompt one, until a backup finds the primary slow
-    prompt_proposals: int = 256  # prompt proposals until a backup tolerates less delay again
+    lost_time_percent: int = 100  # of the request timeout: the lost time at which a backup finds the primary slow
+    prompt_requests: int = 256  # measured requests until a backup tolerates less delay again
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,22 +1,29 @@
 """Learning from PROBE messages whether each peer votes, how long a round trip takes, and how its clock differs.
 
-Only readiness and the status depend on this.  Probes are sent periodically and are never answered, so a peer cannot
-cause traffic with them.  Instead, each probe echoes the peer's latest stamp, plus the time for which it was held, as
-RTCP does (RFC 3550 §6.4.1).  A faulty peer can only misreport itself and its own link.
+Readiness, the status and a backup's patience with the primary depend on this.  Probes are sent periodically and are
+never answered, so a peer cannot cause traffic with them.  Instead, each probe echoes the peer's latest stamp, plus the
+time for which it was held, as RTCP does (RFC 3550 §6.4.1).  A faulty peer can only misreport itself and its own link.
 
 A probe cannot have been under way for longer than the round trip.  A delay therefore widens the bounds on the peer's
 clock, but never makes a correct clock look wrong.
 """
 
+from collections import deque
+from statistics import median_low
 from typing import Final, NamedTuple
 
 from bft.codec import Probe, introduced_in
+from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId
+from bft.protocol.parameters import MS
 from bft.protocol.voting import ClockLead
 from bft.rounds.accounts import OUTGOING, AccountedConnection
 from bft.rounds.clock import Clock
 from bft.rounds.connections import Connections
 from bft.rounds.outgoing import Outgoing
+
+PROBE_INTERVAL_NS: Final = 500 * MS
+_MEASURED: Final = 5  # round trips to each peer
 
 
 class Heard(NamedTuple):
@@ -36,6 +43,7 @@ class Prober:
         self._outgoing: Final = outgoing
         self._clock: Final = clock
         self._heard: dict[ReplicaId, Heard] = {}
+        self._round_trips_ns: dict[ReplicaId, deque[int]] = {}
 
     def send(self, *, votes: bool) -> None:
         """Probe each peer that supports it, without waiting for a round or for the disk."""
@@ -59,12 +67,18 @@ class Prober:
         round_trip_ns = None
         if 0 < probe.echo_ns <= now_ns:
             round_trip_ns = max(0, now_ns - probe.echo_ns - probe.held_ns)
+            self._round_trips_ns.setdefault(sender, deque(maxlen=_MEASURED)).append(round_trip_ns)
         self._heard[sender] = Heard(probe, connection, now_ns, round_trip_ns)
 
     @property
     def heard(self) -> dict[ReplicaId, Heard]:
         """The probes that arrived on open connections.  A peer that reconnects may run a release without probes."""
         return {peer: heard for peer, heard in self._heard.items() if heard.connection.is_open}
+
+    def round_trip_ns(self, quorums: Quorums) -> int:
+        """Return the usual round trip to the (f + 1)-th farthest peer, which f liars cannot inflate; 0 if unknown."""
+        usual_ns = [median_low(recent_ns) for recent_ns in self._round_trips_ns.values()]
+        return quorums.vouched(usual_ns) if len(usual_ns) >= quorums.weak else 0
 
     def clock_leads(self) -> list[ClockLead]:
         """Return how far the peers' wall clocks are ahead.  A step of the local clock shows immediately."""

@@ -66,7 +66,7 @@ class Rounds:
         self._clock = ports.clock
         self._local: list[Event] = []  # the replica's own events, for the next round
         self._is_lost = False  # blocks of the saved state are missing
-        self._now = Instant(0, 0)  # when the round began, or when its latest frame was handled
+        self._now = Instant(0, 0)  # when the round began, handled its latest frame, or began to settle
         self._throttled: frozenset[Tenant] = frozenset()  # as last reported to the core
         self._sweep_ns = 0  # monotonic
         self._upkeep_ns = 0  # monotonic: when `_keep_up` is due; 0 after anything that may have given it work
@@ -185,8 +185,8 @@ class Rounds:
 
     def _settle(self) -> None:
         core = self._core
-        now = self._now
-        began_ns = self._clock.monotonic_ns()
+        now = self._now = self._read_clock()  # the last frame may have caused a long execution
+        began_ns = now.monotonic_ns
         throttled = self.shares.throttled(began_ns)
         if (throttled or self._throttled) and throttled.keys() != self._throttled:
             self._throttled = frozenset(throttled)
@@ -201,7 +201,8 @@ class Rounds:
             self._gather(None, effects)
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
-            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns))
+            round_trip_ns = self.outgoing.sync_ns + self.prober.round_trip_ns(core.quorums)
+            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns), round_trip_ns)
             self._gather(tick, core.step(tick, self._read_clock()))
             self.outgoing.on_tick()
             self._upkeep_ns = 0

@@ -25,8 +25,9 @@ __all__ = [
 ]
 
 NAMES = tuple(BY_NAME)
-# Seeds draw the parts of `equivocate` separately.  Another name here would change what every recorded seed does.
-_DRAWN = tuple(name for name in NAMES if name != "equivocate")
+# Seeds draw the parts of `equivocate` separately, and `strategy` has a search of its own.  Another name here would
+# change what every recorded seed does.
+_DRAWN = tuple(name for name in NAMES if name not in ("equivocate", "strategy"))
 
 # Seeds choose from this list: each behaviour alone, plus combinations in which one behaviour enables another.
 SWARM = (

@@ -212,8 +212,8 @@ def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict
         fetched_bodies=chance.choice((1, 16)),
         large_batch_bytes=chance.choice((100, 64 << 10)),
         commits_measured=2,
-        late_proposals=chance.choice((1, 2)),
-        prompt_proposals=2,
+        lost_time_percent=chance.choice((5, 30)),
+        prompt_requests=2,
     )
     return {
         "status_interval_ns": interval_ns,

@@ -31,21 +31,20 @@ CALLERS: Final = 3  # each has its own key, and waits for a reply before its nex
 LINK_DELAYS_NS: Final[dict[Network, int]] = {"lan": MS // 4, "wan": 20 * MS}  # the mean, one way
 ATTACK_NS: Final = 60 * SECOND
 
-_WARM_UP_NS: Final = SECOND  # the replicas start, and the callers open their sessions
+_WARM_UP_NS: Final = 3 * SECOND  # the replicas start and measure their round trips, and the callers open their sessions
+_TAKEOVER_NS: Final = 15 * SECOND  # for a liar that begins as a backup to become the primary
 _STEP_NS: Final = 2 * MS  # the resolution of the reported times, or 1% of the time if that is more
 _SETTLING_CALLS: Final = 2  # per caller, between a view change and the steady stretch
 _STEADY_CALLS: Final = 48  # the usual length of the steady stretch
 _PATIENT_CALLS: Final = 240  # its length after a stall, or if nobody has lied yet
-_SUSPECT_CALLS: Final = 450  # its length under a faulty primary that is slow, and so may yet be replaced
+_SUSPECT_CALLS: Final = 150  # its length under a faulty primary that is slow, and so may yet be replaced
 _STALL: Final = 3  # times the caller's median latency
 _SLOW: Final = 2  # times the usual latency
 
-# The settings to try instead of the defaults, strongest first if a defence has a limit.  Backups tolerate a delay of
-# 25% of the timeout (500 ms), which includes a round trip, and a clock that is behind by 30 s.
+# The settings to try instead of the defaults, strongest first if a defence has a limit.  Backups tolerate a clock that
+# is behind by 30 s.  For the longest delay that they tolerate, see `bft.sim.strategy_search`.
 _STRENGTHS: Final = {
-    "slow_primary": ("percent=30", "percent=24", "percent=22"),
-    "delay": ("ms=600", "ms=480", "ms=440"),
-    "favour": ("percent=22",),  # a favoured caller makes this costly to simulate
+    "slow_primary": ("percent=20",),
     "clock_ahead": ("s=3600", "s=1"),
     "clock_behind": ("s=3600", "s=29"),
     "drop_to": ("targets=2", "targets=1"),
@@ -72,6 +71,7 @@ class Screened:
     replaced_s: float | None  # until all correct replicas followed a correct primary in a later view
     share: float  # of the throughput without a fault
     p99_ms: float
+    kind: str = ""  # of a strategy that the search has found
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +113,8 @@ def attacks() -> Iterator[list[Attack]]:
     """Yield the attacks of different strengths for each behaviour and role."""
     yield [Attack(7, ((0, "equivocate"), (1, "equivocate")))]
     for entry in CATALOGUE:
+        if entry.name == "strategy":  # it has a search of its own
+            continue
         texts = [f"{entry.name}({settings})" for settings in _STRENGTHS.get(entry.name, ())] or [entry.name]
         yield [_in_role(entry.role, text) for text in texts]
         if entry.name in _ALSO_AS_BACKUP:
@@ -135,17 +137,33 @@ def _in_role(role: MeasuredRole, text: str) -> Attack:
 
 def measure(attack: Attack, network: Network) -> Screened:
     """Simulate one attack, and compare it with a cluster of the same size without a fault."""
-    usual_calls = _usual_calls(attack.replicas, network)
     with gc_disabled():
         trial = _Trial(attack, network)
-        minute = trial.estimate(slow_ns=_SLOW * CALLERS * ATTACK_NS / usual_calls)
+        minute = trial.estimate(slow_ns=_SLOW * usual_latency_ms(attack.replicas, network) * MS)
+    return _row(attack, network, trial, minute)
+
+
+def measure_unless_replaced(attack: Attack, network: Network, *, calls: int) -> Screened | None:
+    """Simulate `calls` calls under a lying primary, or return None if it will not last for a minute."""
+    with gc_disabled():
+        trial = _Trial(attack, network)
+        minute = trial.estimate_while_leading(calls)
+    return None if minute is None else _row(attack, network, trial, minute)
+
+
+def usual_latency_ms(replicas: int, network: Network) -> float:
+    """Return the mean latency without a fault."""
+    return CALLERS * ATTACK_NS / _usual_calls(replicas, network) / MS
+
+
+def _row(attack: Attack, network: Network, trial: _Trial, minute: _Minute) -> Screened:
     return Screened(
         faults=attack.faults,
         replicas=attack.replicas,
         lies=minute.lies,
         convicted_s=trial.convicted_s,
         replaced_s=trial.replaced_s,
-        share=minute.calls / usual_calls,
+        share=minute.calls / _usual_calls(attack.replicas, network),
         p99_ms=minute.p99_ns / MS,
     )
 
@@ -168,6 +186,7 @@ class _Mark(NamedTuple):
     elapsed_ns: int
     calls: list[int]  # by caller
     lies: int
+    lost: float  # see `_Trial._lost`
 
 
 class _Trial(Simulation):
@@ -208,8 +227,7 @@ class _Trial(Simulation):
         changed = self._mark()
         steady: _Mark | None = None
         while self._elapsed_ns < ATTACK_NS:
-            self.scheduler.run_until(self.scheduler.now_ns + max(_STEP_NS, self._elapsed_ns // 100))
-            self._note_defences()
+            self._step()
             if self._views != views:
                 views = self._views
                 changed = self._mark()
@@ -224,6 +242,46 @@ class _Trial(Simulation):
                 steady = self._mark()
         latencies = self._observed()
         return _Minute(len(latencies), self._lies, _p99_ns(latencies))
+
+    def estimate_while_leading(self, calls: int) -> _Minute | None:
+        """Wait until a liar leads, and run for `calls` calls.  Return None if it is replaced, or is going to be."""
+        self._start_attack()
+        while not self._is_led_by_liar and self._elapsed_ns < _TAKEOVER_NS:
+            self._step()
+        self._run_while_leading(self._mark(), calls // 5)  # the callers adapt to the attack
+        steady = self._mark()
+        self._run_while_leading(steady, calls)
+        if not self._is_led_by_liar or self._will_be_replaced(steady):
+            return None
+        self.replaced_s = None
+        return self._extrapolate(steady)
+
+    def _run_while_leading(self, since: _Mark, calls: int) -> None:
+        while self._is_led_by_liar:
+            by_caller = self._latencies_since(since)
+            if all(by_caller) and (sum(map(len, by_caller)) >= calls or self._elapsed_ns >= ATTACK_NS):
+                return
+            self._step()
+
+    def _step(self) -> None:
+        self.scheduler.run_until(self.scheduler.now_ns + max(_STEP_NS, self._elapsed_ns // 100))
+        self._note_defences()
+
+    @property
+    def _is_led_by_liar(self) -> bool:
+        return all(core.active and core.primary in self._liars for core in self._cores)
+
+    @property
+    def _lost(self) -> float:
+        """How close f + 1 correct backups are to a complaint about lost time, from 0 to 1."""
+        measured = [host.core.turn_around(host.monotonic_ns()) for host in self.correct if host.core is not None]
+        lost = sorted([each.lost_ns / each.lost_max_ns if each else 0 for each in measured])
+        return lost[-self._cores[0].quorums.weak]
+
+    def _will_be_replaced(self, steady: _Mark) -> bool:
+        """Return whether the lost time, growing as it has since `steady`, ends the view within the minute."""
+        growth = (self._lost - steady.lost) / (self._elapsed_ns - steady.elapsed_ns)
+        return self._lost + growth * (ATTACK_NS - self._elapsed_ns) >= 1
 
     def _start_attack(self) -> None:
         self.watch(0)
@@ -251,7 +309,7 @@ class _Trial(Simulation):
         return sum(counter.total for counter in self._counters)
 
     def _mark(self) -> _Mark:
-        return _Mark(self._elapsed_ns, [client.accepted for client in self.clients], self._lies)
+        return _Mark(self._elapsed_ns, [client.accepted for client in self.clients], self._lies, self._lost)
 
     def _latencies_since(self, mark: _Mark) -> list[list[int]]:
         return [client.latencies_ns[calls:] for client, calls in zip(self.clients, mark.calls, strict=True)]
@@ -270,7 +328,7 @@ class _Trial(Simulation):
         if calls < _STEADY_CALLS or not all(by_caller):
             return False
         if not self._has_correct_primary and max(map(fmean, by_caller)) > slow_ns:
-            return calls >= _SUSPECT_CALLS
+            return calls >= _SUSPECT_CALLS and not self._will_be_replaced(steady)
         if self._has_stalled or not (self._lies or self._cores[0].view):
             return calls >= _PATIENT_CALLS
         return True

@@ -95,6 +95,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "View changes are frequent in {{ $labels.job }}. Replicas may be slow, disconnected or faulty."
+      - alert: BftSlowPrimary
+        expr: >
+          count by (job) (group by (job, instance) (
+            avg_over_time(bft_primary_turn_around_seconds[2m]) > 0.6 * avg_over_time(bft_primary_tolerated_seconds[2m])
+          ))
+          >= on (job) job:bft_reports_needed{instance=""}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The primary of {{ $labels.job }} delays requests by nearly as much as the backups tolerate. Restart it so that another replica leads, and check its machine."
       - alert: BftStoreNearlyFull
         expr: >
           count by (job) (group by (job, instance) (bft_store_bytes / bft_store_bytes_max > 0.9))

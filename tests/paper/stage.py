@@ -75,7 +75,7 @@ class Stage:
         self.parameters = Parameters(
             n=n, checkpoint_interval=checkpoint_interval, window=2 * checkpoint_interval, **overrides
         )
-        registry = Registry(n)
+        self.registry = registry = Registry(n)
         self.signers = [SymbolicSigner(registry, replica) for replica in range(n)]
         self._client = ClientSigner(registry, CLIENT)
         self.now = Instant(0, 10**18)

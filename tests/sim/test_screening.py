@@ -1,10 +1,13 @@
 """The screening ranks attacks by what they cost in a minute of virtual time."""
 
+from random import Random
+
 import pytest
 
 from bft.sim import screening
 from bft.sim.byzantine import NAMES, parse
-from bft.sim.screening import Attack, attacks, measure, screen
+from bft.sim.screening import Attack, attacks, measure, measure_unless_replaced, screen
+from bft.sim.strategy_search import KINDS, worst_of
 
 pytestmark = pytest.mark.sim
 
@@ -12,7 +15,13 @@ pytestmark = pytest.mark.sim
 def test_every_behaviour_is_screened_with_valid_settings():
     texts = [text for strengths in attacks() for attack in strengths for _, text in attack.liars]
     assert all(parse(text) for text in texts)
-    assert {text.partition("(")[0] for text in texts} == set(NAMES)
+    assert {text.partition("(")[0] for text in texts} == set(NAMES) - {"strategy"}
+
+
+@pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
+def test_every_kind_of_strategy_is_drawn_with_valid_settings(kind):
+    attack = kind.attack(kind.draw(Random(1), latency_ms=6), delay_ms=5)
+    assert all(parse(text) for _, text in attack.liars + attack.accomplices)
 
 
 def test_the_equivocator_is_convicted_and_then_replaced():
@@ -24,13 +33,25 @@ def test_the_equivocator_is_convicted_and_then_replaced():
 
 
 @pytest.mark.slow
-def test_a_delay_just_below_the_limit_outranks_a_longer_delay_and_a_single_view_change(monkeypatch):
-    slow = [Attack(4, ((0, f"slow_primary(percent={percent})"),)) for percent in (30, 24)]
+def test_a_tolerated_delay_outranks_a_longer_delay_and_a_single_view_change(monkeypatch):
+    slow = [Attack(4, ((0, f"strategy(ms={ms})"),)) for ms in (400, 6)]
     monkeypatch.setattr(screening, "attacks", lambda: [[Attack(4, ((0, "silent"),))], slow])
     lasting, brief = screen("lan", lambda _: None)
-    assert (lasting.faults, lasting.replaced_s) == (("0=slow_primary(percent=24)",), None)
-    assert lasting.share < 0.02  # the threat model and behaviours.md quote this
+    assert (lasting.faults, lasting.replaced_s) == (("0=strategy(ms=6)",), None)
     assert brief.share > 0.8
+
+
+@pytest.mark.slow
+def test_the_longest_steady_delay_that_goes_unpunished_leaves_a_third_of_the_throughput():
+    worst = worst_of(KINDS[0], "wan", Random(1))
+    assert 1 / 3 < worst.share < 0.6
+
+
+@pytest.mark.slow
+def test_a_primary_whose_replacement_is_forecast_is_replaced():
+    attack = Attack(4, ((0, "strategy(ms=200)"),))
+    assert measure_unless_replaced(attack, "wan", calls=30) is None
+    assert measure(attack, "wan").replaced_s is not None
 
 
 @pytest.mark.slow

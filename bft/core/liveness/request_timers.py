@@ -24,7 +24,7 @@ from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, pace_ns
 from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _BYTES_A_TIMEOUT = 1 << 20  # the slowest link is assumed to carry at least this much per timeout
-_FEW_TENANTS = 4  # each tenant's pace increases as fewer tenants are waiting, down to this many tenants
+_FEW_TENANTS = 4  # while relays pile up, a tenant gets at most this part of the budget
 _SENDS = 4  # how often a request is sent while its timer runs, in case a copy is lost
 
 
@@ -38,8 +38,6 @@ class RequestTimer(Struct, gc=False):
     due_ns: int
     check_ns: int  # when to send the request next
     was_paused: bool = False  # a pause of the replica has moved ``due_ns``
-    was_proposed: bool = False  # in this view
-    was_blamed: bool = False  # `SlowPrimaryDetector` has held the request against the primary
 
 
 class RequestTimers:
@@ -84,9 +82,7 @@ class RequestTimers:
                 next_ns.append(now_ns)  # a large request may have waited for this timer
             elif timer.check_ns <= now_ns:
                 timer.check_ns = now_ns + timer.length_ns // _SENDS
-                if request_id in in_flight:
-                    timer.was_proposed = True
-                else:
+                if request_id not in in_flight:
                     self._context.send(self._context.quorums.primary(self._current.view), timer.request)
         return min([*next_ns, *[timer.check_ns for timer in self.running.values()]], default=None)
 
@@ -135,9 +131,20 @@ class RequestTimers:
         self.running[pending.id] = timer
         self._pool.dequeue(pending)
         self._budget.charge(estimate, sent_ns)
-        tenants = max(_FEW_TENANTS, len(self._pool.bytes_of.keys() | self._paced_until_ns.keys()))
-        self._paced_until_ns[pending.tenant] = now_ns + pace_ns(estimate.cost, self._timeout_ns) * tenants // TENANTS
+        pause_ns = pace_ns(estimate.cost, self._timeout_ns) * self._shares() // TENANTS
+        self._paced_until_ns[pending.tenant] = now_ns + pause_ns
         return self._paced_until_ns[pending.tenant]
+
+    def _shares(self) -> int:
+        """Return into how many shares the budget is divided, of which each waiting tenant gets one.
+
+        A lone tenant may use all of it while the primary keeps up, because a faulty primary may propose nothing but
+        relays.  Otherwise the cluster may be overloaded, and more timers would only end the view.
+        """
+        tenants = len(self._pool.bytes_of.keys() | self._paced_until_ns.keys())
+        if tenants >= _FEW_TENANTS or sum([timer.estimate.cost for timer in self.running.values()]) <= SMALL // 2:
+            return tenants
+        return _FEW_TENANTS
 
     def stop(self, request_ids: Iterable[RequestId]) -> None:
         for request_id in request_ids:

@@ -1,168 +1,280 @@
-"""Detects a primary that delays requests, but not long enough to cause a timeout.
+"""Judges the primary by the time that it costs, so that a delay far below the timeout ends its view too.
 
-A backup measures two things.  The *turn-around* of a request is the time from when the backup relays it to the primary
-until a proposal arrives.  The *commit time* of a batch is the time from its PRE-PREPARE to its execution.  That covers
-two all-to-all exchanges of votes, each with a disk sync, and nothing that depends on the primary.  If turn-arounds
-repeatedly exceed both four times the recent commit time and a quarter of the request timeout, the primary is delaying
-requests.  Only small requests are measured.  A correct primary puts these into its next batch, so a request that a
-batch leaves out is considered to be still waiting.
+A backup measures two things.  The *turn-around* of a small request is the time from its relay to its proposal.  The
+*commit time* of a batch is the time from its proposal to the end of its execution.  A relay may reach a correct
+primary just after it has proposed a batch, for which it then waits.  That takes three message delays and a commit time,
+which is what a backup tolerates.  It adds up by how much the turn-arounds exceed or fall short of that (CUSUM, Page
+1954), and complains when this *lost time* reaches one request timeout (see `complaints`).
 
-A turn-around can be measured only when a client sends its request to all replicas simultaneously, which every client
-does for a sample of its requests (see ``bft.client.protocol.primary_probe``).
+Clients send a sample of their requests to all replicas, so that there is something to measure (see
+``bft.client.protocol.primary_probe``).  "A slow primary" in docs/consensus.md has the argument and the limits.
 
-A backup that finds the primary slow only sends a complaint (see `complaints`).
-
-None of the following is held against a correct primary:
-
-- A slow network or slow disks, because commits take longer too.
-- The backup's own slowness, because a proposal is timed when it is read from the connection, however long it then
-  waits here.
-- Load, because a relay bypasses the primary's queues, and nothing is judged while more relays are waiting than fit in a
-  batch.
-- A saturated link, because timing restarts after a message that took a long time to receive.
-- Message loss, which makes some turn-arounds long.  One short turn-around outweighs two long ones, and each request is
-  counted only once.
-- A client that sends late or to only some replicas, because this does not make any turn-around longer.
-- f faulty backups that vote immediately, because a commit needs a quorum and so still waits for correct replicas.
-- A cluster in which no primary is fast enough.  Every view change for slowness doubles the tolerance, and it is halved
-  again only after many short turn-arounds.
-
-None of the following saves a slow primary:
-
-- Sending batches late to this backup.  The other backups have voted by then, so the commit looks faster, not slower.
-- Sending batches out of order.  A batch that waits for an earlier one is not timed, and the slowest quarter of the
-  commit times is ignored.
-- Flooding the backup with other messages before the proposal.  A commit is timed from when the backup handles the
-  proposal.
-- Serving some clients immediately.  A batch that leaves out an overdue request is not counted as prompt.
-
-The detector misses a primary that sends its bytes as slowly as a saturated link would, or that delays individual
-requests among many prompt ones.  It can only end a view earlier than a timeout would; the bound on delay relies on the
-timers alone.
-
-Deviation (§4.4): in the paper, only the timeout makes a backup suspect the primary.  Prime (Amir et al. 2011) measures
-the network with pings, whereas this detector uses the votes that are sent anyway.
+Deviation (§4.4): in the paper, only the timeout makes a backup suspect the primary.  The turn-around comes from Prime
+(Amir et al. 2011), which compares it with pings alone and so cannot tell a busy cluster from a slow primary.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from statistics import median_low
+from typing import Final, NamedTuple
 
-from bft.core.context import ReplicaContext
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.events import Received
 from bft.core.liveness.pending_requests import PendingRequests
-from bft.protocol.messages import Batch, Seq
+from bft.core.liveness.request_timers import RequestTimer
+from bft.core.message_log import MessageLog
+from bft.core.ports import BatchOutcomes
+from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.parameters import SECOND
+from bft.scheduling.cost import Tenant
 
-_TIMES_A_COMMIT = 4
-_TIMEOUT_FRACTION = 4  # a turn-around below this fraction of the request timeout is never considered long
-_RELAXED_MAX = 6
+_COMMIT_ROUND_TRIPS: Final = 3  # the network explains this much of a commit time, even if a proposal had to be fetched
+_SLOWER: Final = 3  # the rest is work, for which the primary may need this many times as long
+_RELAXED_MAX: Final = 6
+REPORTED: Final = 32  # the status shows the mean of this many turn-arounds
+_REPORTED_FOR_NS: Final = 60 * SECOND
+_FORGIVEN_PART: Final = 100  # lost time shrinks by this part of the time that passes
+_BYTE_NS: Final = 80  # on a link of 100 Mbit/s
+_SLOWEST_BYTE_NS: Final = 2000  # on the slowest link that the request timers allow for by default
+
+# These are relative to the request timeout.
+_TOLERATED_MIN_PART: Final = 250
+_ONE_DELAY_MAX_PART: Final = 2  # a single pause of the primary must not end its view
+_VERDICT_TIMEOUTS: Final = 5  # how long a verdict stands, so that the other backups can reach theirs
+
+
+class TurnAround(NamedTuple):
+    """What a backup has recently measured of its primary, in nanoseconds."""
+
+    requests: int  # at most `REPORTED`, and only those of the last minute
+    mean_ns: int
+    tolerated_ns: int
+    lost_ns: int  # the highest sum, of all tenants together or of a single one
+    lost_max_ns: int  # the sum at which the backup complains
+
+
+class LostTime:
+    """The sum of some turn-arounds minus their tolerances.  It is never negative, and it shrinks as time passes."""
+
+    def __init__(self) -> None:
+        self._lost_ns = 0
+        self._updated_ns = 0
+        self._counted_until_ns = 0  # the end of the latest delay
+
+    def at(self, now_ns: int) -> int:
+        return max(0, self._lost_ns - (now_ns - self._updated_ns) // _FORGIVEN_PART)
+
+    def add(self, excess_ns: int, *, proposed_ns: int, timeout_ns: int) -> int:
+        """Add a turn-around that ended at ``proposed_ns``, and return the sum.
+
+        A delay counts once, however many requests waited during it.
+        """
+        if excess_ns > 0:
+            excess_ns = min(excess_ns, proposed_ns - self._counted_until_ns, timeout_ns // _ONE_DELAY_MAX_PART)
+            self._counted_until_ns = proposed_ns
+        self._lost_ns = max(0, min(self.at(proposed_ns) + excess_ns, timeout_ns))
+        self._updated_ns = proposed_ns
+        return self._lost_ns
+
+
+class _Arrival(NamedTuple):
+    queued_ns: int = 0  # how long a proposal waited inside this replica
+    receiving_ns: int = 0  # the time between its first and last byte
+
+
+class _ExecutedBatch(NamedTuple):
+    proposed_ns: int  # when it and all earlier batches had arrived, and were fit for a vote
+    voted_ns: int  # when this backup had voted for all of them
+    transfer_ns: int
+    timers: list[RequestTimer]  # of its small requests
+
+
+class _CommitTime(NamedTuple):
+    ended_ns: int
+    took_ns: int
+    transfer_ns: int  # the part of that for crossing a link
+
+
+class _Measurement(NamedTuple):
+    proposed_ns: int
+    took_ns: int
+    tolerated_ns: int
 
 
 class SlowPrimaryDetector:
     """A backup's measurements of the primary's speed.  All times are in nanoseconds on the monotonic clock."""
 
-    def __init__(self, context: ReplicaContext, pending: PendingRequests) -> None:
+    def __init__(
+        self, context: ReplicaContext, current: CurrentView, pending: PendingRequests, log: MessageLog
+    ) -> None:
         self._context = context
+        self._current = current
         self._pending = pending
+        self._log = log
         self._thresholds = context.parameters.thresholds
-        self._commits: deque[int] = deque(maxlen=self._thresholds.commits_measured)  # the recent commit times
-        self._accepted_ns: dict[Seq, int | None] = {}  # for batches in flight; None if an earlier batch was missing
-        self._executed: Seq = 0
-        self._long = 0
-        self._short = 0
-        self._relaxed = 0
-        self._from_ns = 0  # turn-arounds are measured from this time at the earliest
-        self._arrived_ns = 0  # when the current message was read from the connection
-
-    @property
-    def _least_ns(self) -> int:
-        parameters = self._context.parameters
-        return max(parameters.request_timeout_ns, parameters.timeout_min_ns) // _TIMEOUT_FRACTION
-
-    @property
-    def tolerated_ns(self) -> int | None:
-        """The longest turn-around that is not held against the primary, or None until enough commits are measured."""
-        if len(self._commits) < self._thresholds.commits_measured // 2:
-            return None
-        upper_quartile = sorted(self._commits)[3 * len(self._commits) // 4]
-        return max(self._least_ns, _TIMES_A_COMMIT * upper_quartile) << self._relaxed
+        self.round_trip_ns = 0  # see `Tick.round_trip_ns`
+        self._arrivals: dict[Seq, _Arrival] = {}  # of the accepted batches that are not executed yet
+        self._latest = _ExecutedBatch(0, 0, 0, [])
+        self._unjudged: list[_ExecutedBatch] = []  # executed in this round
+        self._commits: deque[_CommitTime] = deque(maxlen=self._thresholds.commits_measured)
+        self._from_ns = 0  # a request that was relayed before this time is not judged
+        self._recent: deque[_Measurement] = deque(maxlen=REPORTED)
+        self._lost_by_primary = [LostTime() for _ in range(context.quorums.n)]  # a liar gains nothing by leading again
+        self._lost_by_tenant: dict[Tenant | None, LostTime] = {}  # least recently used first
+        self._slow_until_ns = 0
+        self._found_slow: set[ReplicaId] = set()  # the primaries, since one was last prompt
+        self._relaxed = 0  # how often the tolerance is doubled
+        self._spare_ns: list[int] = []  # by how much each recent turn-around was below half of its tolerance
 
     @property
     def is_slow(self) -> bool:
-        """Whether the primary has been slow so often that the backup should complain."""
-        return self._long >= self._thresholds.late_proposals
+        """Whether the primary has cost so much time that the backup should complain."""
+        return self._context.now_ns < self._slow_until_ns
+
+    @property
+    def transfer_ns(self) -> int:
+        """How long the largest recent batch may have needed to cross a link."""
+        return max([commit.transfer_ns for commit in self._commits], default=0)
+
+    def turn_around(self, now_ns: int) -> TurnAround | None:
+        """Return the recent measurements of this view, or None if there are none."""
+        recent = [each for each in self._recent if each.proposed_ns > now_ns - _REPORTED_FOR_NS]
+        if not recent:
+            return None
+        return TurnAround(
+            requests=len(recent),
+            mean_ns=sum([each.took_ns for each in recent]) // len(recent),
+            tolerated_ns=sum([each.tolerated_ns for each in recent]) // len(recent),
+            lost_ns=max([lost.at(now_ns) for lost in (self._lost, *self._lost_by_tenant.values())]),
+            lost_max_ns=self._lost_max_ns,
+        )
+
+    @property
+    def _primary(self) -> ReplicaId:
+        return self._context.quorums.primary(self._current.view)
+
+    @property
+    def _lost(self) -> LostTime:
+        return self._lost_by_primary[self._primary]
+
+    @property
+    def _timeout_ns(self) -> int:
+        parameters = self._context.parameters
+        return max(parameters.request_timeout_ns, parameters.timeout_min_ns)
+
+    @property
+    def _lost_max_ns(self) -> int:
+        return self._timeout_ns * self._thresholds.lost_time_percent // 100
+
+    # --- measuring
 
     def restart(self) -> None:
-        """Restart the measurements so that the primary is not blamed for any delay up to now."""
+        """Do not judge the requests that are waiting now, because their delay is not the primary's."""
         self._from_ns = self._context.now_ns
 
-    def on_message(self, received: Received) -> None:
-        """Note the arrival time of a message from the primary.  Call this before handling the message."""
-        self._arrived_ns = self._context.now_ns if received.arrived_ns is None else received.arrived_ns
-        if 4 * received.receiving_ns > self._least_ns:
-            self.restart()
+    def on_proposal(self, seq: Seq, received: Received) -> None:
+        """Note how long a proposal took to get from the connection to the core, if it has just been accepted."""
+        now_ns = self._context.now_ns
+        slot = self._log.get(seq)
+        if slot is not None and slot.accepted_ns == now_ns and received.arrived_ns is not None:
+            self._arrivals[seq] = _Arrival(max(0, now_ns - received.arrived_ns), received.receiving_ns)
 
-    def on_proposal(self, seq: Seq, batch: Batch) -> None:
-        """Measure the turn-around of an accepted proposal, and start timing its commit."""
-        if seq <= self._executed:
-            return  # catch-up has already executed the batch, so there is nothing to measure
-        in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
-        if self._pending.timers.running:
-            self._judge(batch, in_turn=in_turn)
-        # A batch that waits for an earlier batch is not timed, because the primary controls that wait.
-        self._accepted_ns[seq] = self._context.now_ns if in_turn else None
-
-    def _judge(self, batch: Batch, *, in_turn: bool) -> None:
-        """Count the primary as late if a request that was relayed long ago is proposed only now, or still left out.
-
-        ``in_turn`` means that no earlier proposal is missing here, so a request that ``batch`` leaves out has not been
-        proposed at all.
-        """
-        here = {request.message.id for request in batch.requests}
+    def on_executed(self, seq: Seq, executed: BatchOutcomes) -> None:
+        """Note an executed batch for `judge`.  Call this while the timers of its requests are still running."""
+        arrival = self._arrivals.pop(seq, _Arrival())
+        slot = self._log.get(seq)
+        if slot is None or slot.batch is None or not slot.accepted_ns or self._context.id not in slot.prepares:
+            return  # this replica is the primary, or it has only followed the others
         running = self._pending.timers.running
-        timers = {key: timer for key, timer in running.items() if timer.estimate.is_small and not timer.was_proposed}
-        proposed = [timer for key, timer in timers.items() if key in here]
-        for timer in proposed:
-            timer.was_proposed = True
-        tolerated_ns = self.tolerated_ns
-        if tolerated_ns is None or self._arrived_ns - self._from_ns <= tolerated_ns:
-            return
-        if len(timers) > self._context.parameters.batch_requests_max:
-            return  # no primary could have put them all into this batch
-        judged = timers.values() if in_turn else proposed
-        late = [timer for timer in judged if timer.started_ns <= self._arrived_ns - tolerated_ns]
-        if not all(timer.was_blamed for timer in late):
-            for timer in late:
-                timer.was_blamed = True
-            self._count(late=True)
-        elif in_turn and proposed and not late:
-            self._count(late=False)
-
-    def on_executed(self, seq: Seq) -> None:
-        """Record the commit time of a batch that was executed, either in the current view or during catch-up."""
-        accepted_ns = self._accepted_ns.get(seq)
-        if accepted_ns is not None:
-            self._commits.append(self._context.now_ns - accepted_ns)
-        self._executed = seq
-        self.forget_until(seq)
+        if len(running) > self._context.parameters.batch_requests_max:
+            self.restart()  # no primary could put them all into one batch
+        timers = [running.get(request.message.id) for request in executed.requests] if running else []
+        size = slot.batch.size
+        # The primary decides how long a batch waits for an earlier one, so that wait is no part of the commit time.
+        self._latest = _ExecutedBatch(
+            proposed_ns=max(self._latest.proposed_ns, slot.accepted_ns - arrival.queued_ns),
+            voted_ns=max(self._latest.voted_ns, slot.accepted_ns),
+            transfer_ns=max(size * _BYTE_NS, min(arrival.receiving_ns, size * _SLOWEST_BYTE_NS)),
+            timers=[timer for timer in timers if timer is not None and timer.estimate.is_small],
+        )
+        self._unjudged.append(self._latest)
 
     def forget_until(self, seq: Seq) -> None:
-        """Stop timing the batches up to ``seq``, because they are executed or a stable checkpoint has passed them."""
-        self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
+        """Forget the batches up to a stable checkpoint, which a state transfer may have skipped."""
+        self._arrivals = {later: arrival for later, arrival in self._arrivals.items() if later > seq}
 
-    def leave_view(self, *, as_slow: bool) -> None:
-        """Reset the counts, and tolerate more delay if this replica found the last primary slow."""
-        self._accepted_ns.clear()
-        self._long = self._short = 0
-        if as_slow:
+    # --- judging
+
+    def judge(self) -> None:
+        """Judge the requests of the executed batches.  Only the end of a round shows how long their execution took."""
+        if not self._unjudged:
+            return
+        now_ns = self._context.now_ns
+        for batch in self._unjudged:
+            self._commits.append(_CommitTime(now_ns, now_ns - batch.voted_ns + batch.transfer_ns, batch.transfer_ns))
+            for timer in batch.timers:
+                if timer.started_ns >= self._from_ns:
+                    self._judge_request(timer, batch.proposed_ns)
+        self._unjudged.clear()
+
+    def _judge_request(self, timer: RequestTimer, proposed_ns: int) -> None:
+        took_ns = max(0, proposed_ns - timer.started_ns)
+        tolerated_ns = self._tolerated_ns(timer.started_ns)
+        self._recent.append(_Measurement(proposed_ns, took_ns, tolerated_ns))
+        # Each tenant has a sum of its own, so that prompt service for an accomplice cannot make up for its delays.
+        for lost in (self._lost, self._lost_of(timer.estimate.tenant)):
+            lost_ns = lost.add(took_ns - tolerated_ns, proposed_ns=proposed_ns, timeout_ns=self._timeout_ns)
+            if lost_ns >= self._lost_max_ns:
+                self._slow_until_ns = self._context.now_ns + _VERDICT_TIMEOUTS * self._timeout_ns
+        self._tighten_if_prompt(tolerated_ns // 2 - took_ns)
+
+    def _tolerated_ns(self, relayed_ns: int) -> int:
+        """Return the turn-around that a correct primary may need for a request that was relayed at that time.
+
+        A client can put an expensive batch just ahead of its request, and the primary may execute more slowly than this
+        backup.  So the longest batch counts that could still have kept the primary busy, if it exceeds the usual one.
+        """
+        usual_ns = median_low([commit.took_ns for commit in self._commits])
+        ahead_ns = [commit.took_ns for commit in self._commits if commit.ended_ns + commit.took_ns >= relayed_ns]
+        commit_ns = max([usual_ns, *ahead_ns])
+        least_ns = self._timeout_ns // _TOLERATED_MIN_PART
+        network_ns = min(commit_ns, least_ns + _COMMIT_ROUND_TRIPS * self.round_trip_ns)
+        needed_ns = 3 * self.round_trip_ns // 2 + network_ns + _SLOWER * (commit_ns - network_ns)
+        return max(needed_ns, least_ns) << self._relaxed
+
+    def _lost_of(self, tenant: Tenant | None) -> LostTime:
+        """Return a tenant's sum, and drop the oldest ones that have shrunk to nothing."""
+        sums = self._lost_by_tenant
+        lost = sums.pop(tenant, None) or LostTime()
+        while sums and not sums[oldest := next(iter(sums))].at(self._context.now_ns):
+            del sums[oldest]
+        sums[tenant] = lost
+        return lost
+
+    # --- a cluster in which no primary is fast enough
+
+    def leave_view(self) -> None:
+        """End the measurements of this view.  Call this before the view number changes.
+
+        The tolerance doubles once f + 1 primaries have been found slow, because one of them is correct.  If fewer were
+        enough, a faulty primary could get itself replaced in order to let the next one delay twice as long.
+        """
+        if self.is_slow:
+            self._found_slow.add(self._primary)
+        if len(self._found_slow) >= self._context.quorums.weak:
             self._relaxed = min(self._relaxed + 1, _RELAXED_MAX)
+            self._found_slow.clear()
+        self._slow_until_ns = 0
+        for record in (self._lost_by_tenant, self._arrivals, self._unjudged, self._recent, self._spare_ns):
+            record.clear()
 
-    def _count(self, *, late: bool) -> None:
-        if late:
-            self._long += 1
-        else:
-            self._long = max(0, self._long - 2)
-            self._short += 1
-        if self._short >= self._thresholds.prompt_proposals:
-            self._short = 0
+    def _tighten_if_prompt(self, spare_ns: int) -> None:
+        """Undo one doubling after a series of requests for which half of the tolerance would have been enough."""
+        self._spare_ns.append(spare_ns)
+        if len(self._spare_ns) < self._thresholds.prompt_requests:
+            return
+        if sum(self._spare_ns) > 0:
             self._relaxed = max(0, self._relaxed - 1)
+            self._found_slow.clear()
+        self._spare_ns.clear()

@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from bft.config.status import JournalExtent, JournalRisks, ProcessStatus, ReplicaStatus
+from bft.config.status import JournalExtent, JournalRisks, ProcessStatus, ReplicaStatus, TurnAroundStatus
 from bft.protocol.rejections import Rejection
 
 _GAUGES: Final = {
@@ -217,3 +217,15 @@ class StatusCollector(Collector):
         for peer in status.peers:
             round_trips.add_metric([str(peer.id)], peer.round_trip_ms / 1e3)
         yield round_trips
+        measured = status.turn_around or TurnAroundStatus()
+        yield GaugeMetricFamily(
+            "bft_primary_turn_around_seconds", "Recent time from a relay to its proposal", value=measured.mean_us / 1e6
+        )
+        yield GaugeMetricFamily(
+            "bft_primary_tolerated_seconds", "Turn-around that this backup tolerates", value=measured.tolerated_us / 1e6
+        )
+        yield GaugeMetricFamily(
+            "bft_primary_lost_time_ratio",
+            "Time lost to the primary; 1 means a complaint",
+            value=measured.lost_percent / 100,
+        )

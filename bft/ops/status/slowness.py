@@ -10,6 +10,7 @@ from itertools import combinations
 from typing import Final
 
 from bft.config.status import ReplicaStatus
+from bft.core.liveness.slow_primary import REPORTED
 from bft.core.quorum import Quorums
 from bft.ops.status.finding import Finding, Kind, quoted
 
@@ -17,12 +18,30 @@ _SLOW_SYNC_MS: Final = 100  # a spinning disk takes about 10 ms; BftSlowDisk in 
 _SLOW_ROUND_TRIP_MS: Final = 200
 _STARVED_PERCENT: Final = 60
 _LOOP_LAG_MS: Final = 250
+_SLOW_PRIMARY_SHARE: Final = 0.6  # of the tolerated turn-around; BftSlowPrimary in alerts.yml has the same limit
 _OR_WAIT_LONGER: Final = "or raise the timeouts with `bft settings set` to avoid view changes"
 
 
 def causes_of_slowness(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> list[Finding]:
     """Return a finding for each measured cause."""
     return [*_disks(statuses), *_cpus(statuses), *_links(statuses), *_service(statuses, quorums)]
+
+
+def slow_primary_notes(statuses: Sequence[ReplicaStatus], primary: int | None, quorums: Quorums) -> list[str]:
+    """Return a note if f + 1 backups find that the primary uses up most of the delay that they tolerate."""
+    reports = [status.turn_around for status in statuses if status.turn_around and status.primary == primary]
+    slow = [
+        each for each in reports if each.requests >= REPORTED and each.mean_us > _SLOW_PRIMARY_SHARE * each.tolerated_us
+    ]
+    if len(slow) < quorums.weak:
+        return []
+    mean_ms = quorums.vouched([each.mean_us for each in reports]) // 1000
+    tolerated_ms = quorums.vouched([each.tolerated_us for each in reports]) // 1000
+    note = (
+        f"the primary, replica {primary}, takes {mean_ms} ms to propose a request, and the backups tolerate "
+        f"{tolerated_ms} ms; if that lasts, restart it so that another replica leads"
+    )
+    return [note]
 
 
 def _disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:

@@ -10,6 +10,7 @@ from enum import StrEnum
 from bft.sim.behaviours import backup, batches, clients, collusion, network, primary, transfer, view_change
 from bft.sim.behaviours.base import MS, SECOND, Behaviour
 from bft.sim.behaviours.combinators import Together
+from bft.sim.behaviours.strategy import Strategy
 
 
 class MeasuredRole(StrEnum):
@@ -136,6 +137,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         lambda client=0, percent=60: primary.Favour(client, percent),
         *(_P, "serves one client immediately, and delays the others by `percent`% of the request timeout", 1),
     ),
+    CatalogueEntry("strategy", Strategy, _P, "wastes time in the ways that its settings select", 0),
     CatalogueEntry("unsigned_requests", batches.unsigned_requests, _P, "proposes requests that no client signed", 1),
     CatalogueEntry(
         "malformed_requests", batches.malformed_requests, _P, "proposes bytes that are not valid requests", 1

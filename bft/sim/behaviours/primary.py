@@ -106,7 +106,7 @@ class _Clients(Behaviour):
 
     def is_from_target(self, event: Event) -> bool | None:
         """Return whether the event is a request from the chosen client, or None if it is not a request."""
-        request = _request_of(event)
+        request = request_of(event)
         if request is None:
             return None
         client = request.client
@@ -119,7 +119,7 @@ class Censor(_Clients):
     """Ignores all requests from one client, except for the registration that lets it open a session."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
-        request = _request_of(event)
+        request = request_of(event)
         if request is None or request.kind is RequestKind.REGISTER:
             return (event,)
         return () if self.is_from_target(event) else (event,)
@@ -147,7 +147,8 @@ class Favour(_Clients):
         return (*due, event)
 
 
-def _request_of(event: Event) -> Request | None:
+def request_of(event: Event) -> Request | None:
+    """Return the request that a client has sent or a backup has relayed, or None for any other event."""
     match event:
         case ClientRequest(request):
             return request.message

@@ -22,6 +22,7 @@ from bft.invariants import InvariantViolated, invariant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
 from bft.rounds.epoch_end import Succession
 from bft.rounds.ports import Ports
+from bft.rounds.prober import PROBE_INTERVAL_NS
 from bft.rounds.remote import Remote
 from bft.rounds.rounds import Rounds
 from bft.scheduling.disk_guard import DiskUse
@@ -312,6 +313,14 @@ class Host:
         self._guarded(self.rounds.start, start)
         if self.up:
             self._carrier.on_started(self)
+            if self._options.timely:
+                self._probe()
+
+    def _probe(self) -> None:
+        """Measure the round trips, as the node does.  The other kinds of runs stand for peers that send no probes."""
+        if not self.paused:
+            self.rounds.prober.send(votes=True)
+        self._later(PROBE_INTERVAL_NS, self._probe)
 
     def _note_releases(self) -> None:
         """Save the approved releases as `ReleaseKeeper` does, so that a successor may replay the earlier batches."""

@@ -1,70 +1,65 @@
 """Which requests a client broadcasts to all replicas on the first attempt."""
 
+from random import Random
+
 import pytest
 
 from bft.client.protocol.primary_probe import PrimaryProbe
 from tests.unit.client.world import ScriptedClient
 
 
-@pytest.fixture
-def probe() -> PrimaryProbe:
-    """The probe of a client whose requests have taken 5 ms so far."""
-    probe = PrimaryProbe(lambda: 0.5)
-    for to_all in (True, False) * 20:
-        probe.observe(0.005, to_all=to_all, retried=False)
-    return probe
+class Caller:
+    """Waits for each reply, and measures which part of its requests the probe sends to all."""
+
+    def __init__(self) -> None:
+        self.probe = PrimaryProbe(Random(1).random)
+        self.now = 0.0
+
+    def call(self, count: int, *, seen_s: float, unseen_s: float | None = None, outstanding: int = 1) -> float:
+        chosen = 0
+        for _ in range(count):
+            to_all = self.probe.chooses(self.now, outstanding=outstanding)
+            took = seen_s if to_all else unseen_s or seen_s
+            self.now += took / outstanding
+            self.probe.observe(took, self.now, to_all=to_all, outstanding=outstanding)
+            chosen += to_all
+        return chosen / count
 
 
-def test_few_requests_are_broadcast_while_latency_is_normal(probe: PrimaryProbe) -> None:
-    assert probe.fraction == 1 / 16
-    assert not probe.chooses()
+@pytest.mark.parametrize(("latency_s", "fraction"), [(0.003, 1 / 16), (0.025, 1 / 8), (0.7, 1 / 4)])
+def test_the_sample_grows_with_the_latency(latency_s, fraction) -> None:
+    assert Caller().call(4000, seen_s=latency_s) == pytest.approx(fraction, rel=0.15)
 
 
-def test_a_quarter_of_requests_are_broadcast_when_latency_rises(probe: PrimaryProbe) -> None:
-    """A slow cluster may be overloaded."""
-    for _ in range(20):
-        probe.observe(0.7, to_all=False, retried=False)
-        probe.observe(0.7, to_all=True, retried=False)
-    assert probe.fraction == 1 / 4
+def test_a_busy_client_samples_about_one_of_its_outstanding_requests() -> None:
+    assert Caller().call(8000, seen_s=0.7, outstanding=50) == pytest.approx(1 / 50, rel=0.2)
 
 
-@pytest.mark.parametrize(("chance", "chosen"), [(1 / 101, True), (1 / 99, False)])
-@pytest.mark.parametrize("latest_s", [0.005, 0.7])
-def test_about_one_of_many_outstanding_requests_is_broadcast(chance: float, latest_s: float, *, chosen: bool) -> None:
-    probe = PrimaryProbe(lambda: chance)
-    probe.observe(0.005, to_all=False, retried=False)
-    probe.observe(latest_s, to_all=False, retried=False)
-    assert probe.chooses(outstanding=100) is chosen
+@pytest.mark.parametrize("unseen_s", [0.006, 0.008, 0.02, 0.25, 0.5])
+def test_a_primary_that_is_prompt_only_for_the_sample_wastes_little_time(unseen_s) -> None:
+    caller = Caller()
+    caller.call(8000, seen_s=0.005, unseen_s=unseen_s)
+    assert caller.now < 1.3 * 8000 * 0.005
 
 
-def test_nearly_all_requests_are_broadcast_if_only_broadcast_requests_are_fast(probe: PrimaryProbe) -> None:
-    for _ in range(20):
-        probe.observe(0.7, to_all=False, retried=False)
-        probe.observe(0.005, to_all=True, retried=False)
-    assert probe.fraction == 15 / 16
+def test_the_sample_shrinks_again_when_the_primary_stops_delaying() -> None:
+    caller = Caller()
+    assert caller.call(1000, seen_s=0.005, unseen_s=0.5) > 0.9
+    caller.call(2000, seen_s=0.005)
+    assert caller.call(1000, seen_s=0.005) < 0.1
 
 
-def test_a_few_requests_are_broadcast_after_a_retransmission(probe: PrimaryProbe) -> None:
-    probe.observe(0.005, to_all=False, retried=True)
-    assert [probe.chooses() for _ in range(6)] == [True] * 4 + [False] * 2
+def test_the_client_adapts_to_a_permanently_slower_network() -> None:
+    caller = Caller()
+    caller.call(100, seen_s=0.003)
+    caller.call(100, seen_s=0.7)
+    assert caller.call(1000, seen_s=0.7) < 0.3
 
 
-def test_a_busy_client_does_not_broadcast_more_after_a_retransmission(probe: PrimaryProbe) -> None:
-    """Otherwise an overloaded cluster gets four more broadcasts for each late request, and stays overloaded."""
-    probe.observe(0.005, to_all=False, retried=True)
-    assert not any(probe.chooses(outstanding=16) for _ in range(6))
-
-
-def test_a_few_milliseconds_of_extra_latency_do_not_increase_broadcasts(probe: PrimaryProbe) -> None:
-    probe.observe(0.04, to_all=False, retried=False)
-    assert probe.fraction == 1 / 16
-
-
-def test_the_client_adapts_to_a_permanently_slower_network(probe: PrimaryProbe) -> None:
-    for _ in range(200):
-        probe.observe(0.7, to_all=True, retried=False)
-        probe.observe(0.7, to_all=False, retried=False)
-    assert probe.fraction == 1 / 16
+def test_a_large_request_is_not_sampled_because_no_backup_would_measure_it() -> None:
+    world = ScriptedClient.registered(chance=lambda: 0.0)
+    world.submit(bytes(100_000))
+    assert world.receivers() == [0]
 
 
 def test_a_request_chosen_as_a_probe_is_broadcast_on_its_first_attempt() -> None:

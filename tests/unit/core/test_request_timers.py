@@ -142,6 +142,15 @@ def test_requests_from_one_tenant_are_relayed_in_order_at_a_limited_rate(backup:
     assert 10 < len(numbers) < 50
 
 
+def test_a_lone_tenant_gets_the_whole_budget_while_the_primary_keeps_up(backup: Stage) -> None:
+    """This is all the throughput that remains under a primary that proposes nothing but relays."""
+    for number in range(1, 6):
+        request = request_of(0, number)
+        assert relays(ask(backup, request), request) == 1
+        backup.order(backup.replica.last_executed + 1, request)
+        backup.wait(7 * MS)
+
+
 def test_a_relay_that_may_have_been_lost_is_repeated_a_few_times(backup: Stage) -> None:
     """Otherwise a relay lost in the network or in a restart would make the backup suspect a correct primary."""
     happened = ask(backup, request_of(0, 1)) + backup.wait(TIMEOUT_NS - 100 * MS)

@@ -1,242 +1,361 @@
-"""How a backup detects a primary that delays requests, but not for long enough to cause a timeout."""
+"""How a backup judges the primary by the time that it costs."""
 
 import pytest
 
-from bft.core.context import CurrentView
-from bft.core.events import Received
-from bft.core.liveness.pending_requests import PendingRequests
-from bft.core.liveness.slow_primary import SlowPrimaryDetector
-from bft.core.recovery.state_transfer import StateReplacement
-from bft.protocol.messages import Authenticated, Batch, FetchBatches, Request
-from bft.protocol.parameters import MS, SECOND
-from tests.paper.stage import Stage
-from tests.unit.core.parts import new_context, set_time
-from tests.unit.core.requests import operation
+from bft.core.events import ClientRequest, Instant, Received, Tick
+from bft.core.liveness.slow_primary import LostTime, TurnAround
+from bft.protocol.messages import Authenticated, Batch, Complaint, Request, RequestKind
+from bft.protocol.parameters import MS, SECOND, Thresholds
+from bft.sim.signatures.symbolic import symbolic_certificate, symbolic_name
+from tests.paper.stage import Stage, sent
+
+ALICE = b"alice".ljust(32, b".")
+BOB = b"bob".ljust(32, b".")
+LEAST_MS = 8
 
 
 class Backup:
-    """Drives a detector: the primary proposes each request `gap_ms` after its relay, and then the batch commits."""
+    """Replica 3 of four with a timeout of 2 s.  The test plays the primary, the other backups and two tenants."""
 
-    def __init__(self, batch_requests_max: int = 256) -> None:
-        self._context = context = new_context(1, request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
-        stage = Stage(n=4, me=1)
-        stage.commit_batch(1)  # opens the session
-        self.pending = PendingRequests(context, CurrentView(0), stage.executor, StateReplacement(context.parameters))
-        self.detector = SlowPrimaryDetector(context, self.pending)
-        self._seq = 0
-        self._number = 0
-        self.wait(100_000)  # the replica has run for a while
+    def __init__(self, *, round_trip_ms: int = 1, **parameters) -> None:
+        self.stage = Stage(
+            n=4,
+            me=3,
+            request_timeout_ns=2 * SECOND,
+            thresholds=Thresholds(prompt_requests=16),
+            **{"checkpoint_interval": 512} | parameters,
+        )
+        self._round_trip_ns = round_trip_ms * MS
+        self._batches: dict[int, Batch] = {}
+        self._sessions: dict[bytes, int] = {}
+        self._numbers = dict.fromkeys((ALICE, BOB), 0)
+        self.stage.step(Tick(round_trip_ns=self._round_trip_ns))
+        for client in (ALICE, BOB):
+            registration = Request(
+                client, 0, self.stage.now.wall_ns, 0, RequestKind.REGISTER, (symbolic_certificate(client),)
+            )
+            signed = self.stage.registry.mint(registration)
+            self.commit(self.propose(signed))
+            self._sessions[client] = int.from_bytes(self.stage.executor.last_reply(signed).results[0])
 
     @property
-    def now_ns(self) -> int:
-        return self._context.now_ns
+    def has_complained(self) -> bool:
+        return bool(sent(self.stage.effects, Complaint))
+
+    @property
+    def measured(self) -> TurnAround | None:
+        return self.stage.replica.turn_around(self.stage.now.monotonic_ns)
+
+    def skip(self, milliseconds: float) -> None:
+        """Let time pass in which the replica does not run."""
+        now = self.stage.now
+        self.stage.now = Instant(now.monotonic_ns + int(milliseconds * MS), now.wall_ns + int(milliseconds * MS))
 
     def wait(self, milliseconds: int) -> None:
-        set_time(self._context, self.now_ns + milliseconds * MS)
+        for done in range(0, milliseconds, 200):
+            self.skip(min(200, milliseconds - done))
+            self.stage.step(Tick(round_trip_ns=self._round_trip_ns))
 
-    def relay(self, *, shown: bool = True, size: int = 1) -> Authenticated[Request]:
-        """Add a request from a new tenant. If `shown` is false, it stays queued as in a flood and is not relayed."""
-        self._number += 1
-        request = operation(self._number, bytes(size))
-        self.pending.pool.add(request, f"tenant {self._number}", self.now_ns)
-        if shown:
-            self.pending.timers.advance(SECOND, refusal=lambda _: None, proposed=tuple)
-            assert request.message.id in self.pending.timers.running
+    def request(self, client: bytes = ALICE, *, size: int = 1) -> Authenticated[Request]:
+        number = self._numbers[client] = self._numbers[client] + 1
+        acked = max(0, number - 100)
+        return self.stage.registry.mint(
+            Request(client, self._sessions[client], number, acked, RequestKind.APPLICATION, (bytes(size),))
+        )
+
+    def relay(self, client: bytes = ALICE, *, size: int = 1) -> Authenticated[Request]:
+        """Give the backup a request, at a pace at which it relays a small one immediately."""
+        self.wait(13)
+        request = self.request(client, size=size)
+        self.stage.step(ClientRequest(request, symbolic_name(client)))
         return request
 
-    def propose(self, *requests: Authenticated[Request], seq: int | None = None) -> int:
-        if seq is None:
-            self._seq += 1
-            seq = self._seq
-        self.detector.on_message(Received(0, FetchBatches(0)))  # only the time of arrival matters
-        self.detector.on_proposal(seq, Batch(0, requests))
+    def propose(self, *requests, seq: int = 0, queued_ms: int = 0, receiving_ms: int = 0) -> int:
+        stage = self.stage
+        seq = seq or max(self._batches, default=0) + 1
+        batch = self._batches[seq] = Batch(stage.now.wall_ns, requests, (), stage.executor.time_ns or stage.now.wall_ns)
+        proposal = stage.proposal(view=stage.replica.view, seq=seq, batch=batch)
+        arrived_ns = stage.now.monotonic_ns - queued_ms * MS
+        stage.step(Received(stage.replica.primary, proposal, arrived_ns, receiving_ms * MS))
         return seq
 
-    def execute(self, seq: int, *requests: Authenticated[Request]) -> None:
-        for request in requests:
-            self.pending.pool.remove(request.message.id)
-            self.pending.timers.stop([request.message.id])
-        self.detector.on_executed(seq)
+    def commit(self, seq: int, *, execution_ms: int = 0) -> None:
+        stage = self.stage
+        for peer in range(3):
+            vote = stage.commit(peer, view=stage.replica.view, seq=seq, digest=self._batches[seq].digest)
+            stage.effects += stage.replica.absorb(Received(peer, vote), stage.now)
+        self.skip(execution_ms)
+        stage.effects += stage.replica.settle(stage.now)
+        assert stage.replica.last_executed == seq
 
-    def round(self, *, gap_ms: int, commit_ms: int, shown: bool = True, size: int = 1) -> None:
-        request = self.relay(shown=shown, size=size)
-        self.wait(gap_ms)
-        seq = self.propose(request)
-        self.wait(commit_ms)
-        self.execute(seq, request)
-
-    def rounds(self, count: int, *, gap_ms: int, commit_ms: int) -> None:
+    def calls(self, count: int, *, took_ms: int, commit_ms: int = 2, client=ALICE, size: int = 1, **arrival) -> None:
         for _ in range(count):
-            self.round(gap_ms=gap_ms, commit_ms=commit_ms)
+            request = self.relay(client, size=size)
+            self.wait(took_ms)
+            seq = self.propose(request, **arrival)
+            self.wait(commit_ms)
+            self.commit(seq)
+
+    def change_view(self, *, by: int = 1) -> None:
+        stage = self.stage
+        view = stage.replica.view + by
+        prepared = tuple(
+            stage.prepared(view=view - 1, seq=seq, digest=batch.digest) for seq, batch in self._batches.items()
+        )
+        changes = [stage.view_change(peer, view=view, prepared=prepared) for peer in range(3)]
+        stage.receive(view % 4, stage.new_view(view, changes))
+        assert stage.replica.view == view
+        stage.effects.clear()
 
 
 @pytest.fixture
 def backup() -> Backup:
-    backup = Backup()
-    backup.rounds(16, gap_ms=2, commit_ms=4)
-    return backup
+    return Backup()
 
 
-def test_a_primary_that_delays_just_under_the_timeout_is_detected_as_slow(backup: Backup) -> None:
-    backup.rounds(8, gap_ms=900, commit_ms=4)
-    assert backup.detector.is_slow
+# --- lost time
 
 
-def test_a_primary_that_was_late_a_few_times_is_not_slow(backup: Backup) -> None:
-    backup.rounds(7, gap_ms=900, commit_ms=4)
-    assert not backup.detector.is_slow
+@pytest.mark.parametrize(("took_ms", "tolerated"), [(900, 2), (400, 5), (50, 48)])
+def test_a_backup_complains_once_the_delays_add_up_to_a_timeout(backup, took_ms, tolerated):
+    backup.calls(tolerated, took_ms=took_ms)
+    assert not backup.has_complained
+    backup.calls(1, took_ms=took_ms)
+    assert backup.has_complained
 
 
-@pytest.mark.parametrize(("waiting", "is_slow"), [(2, True), (3, False)])
-def test_a_primary_is_not_blamed_while_pending_relays_exceed_one_batch(waiting: int, is_slow: bool) -> None:
-    backup = Backup(batch_requests_max=2)
-    backup.rounds(16, gap_ms=2, commit_ms=4)
-    for _ in range(8):
-        requests = [backup.relay() for _ in range(waiting)]
-        backup.wait(900)
-        backup.execute(backup.propose(*requests[:2]), *requests)
-    assert backup.detector.is_slow == is_slow
+def test_the_backup_reports_the_turn_around_its_tolerance_and_the_lost_time(backup):
+    assert backup.measured is None
+    backup.calls(1, took_ms=108, commit_ms=0)
+    assert backup.measured == TurnAround(1, 108 * MS, LEAST_MS * MS, 100 * MS, 2 * SECOND)
 
 
-def test_a_slow_network_is_not_blamed_on_the_primary() -> None:
-    backup = Backup()
-    backup.rounds(64, gap_ms=600, commit_ms=620)
-    assert not backup.detector.is_slow
+def test_measurements_are_reported_only_for_a_minute(backup):
+    backup.calls(1, took_ms=108)
+    backup.skip(60_000)
+    assert backup.measured is None
 
 
-def test_one_late_proposal_in_three_is_tolerated(backup: Backup) -> None:
-    for _ in range(100):
-        backup.rounds(1, gap_ms=900, commit_ms=4)
-        backup.rounds(2, gap_ms=2, commit_ms=4)
-    assert not backup.detector.is_slow
+def test_prompt_requests_make_up_for_a_late_one(backup):
+    backup.calls(1, took_ms=108)
+    backup.calls(15, took_ms=1)
+    assert backup.measured.lost_ns == 0
 
 
-def test_a_delay_below_a_quarter_of_the_timeout_is_tolerated(backup: Backup) -> None:
-    backup.rounds(100, gap_ms=240, commit_ms=1)
-    assert not backup.detector.is_slow
+def test_prompt_requests_cannot_be_saved_up(backup):
+    backup.calls(50, took_ms=0)
+    backup.calls(6, took_ms=400)
+    assert backup.has_complained
 
 
-def test_the_primary_is_not_blamed_for_requests_that_were_never_relayed(backup: Backup) -> None:
-    """During a flood most requests stay queued at the backup. Counting them would let a client depose the primary."""
-    for _ in range(100):
-        backup.round(gap_ms=900, commit_ms=4, shown=False)
-    assert not backup.detector.is_slow
+def test_a_few_prompt_requests_do_not_hide_long_delays(backup):
+    for _ in range(6):
+        backup.calls(1, took_ms=400)
+        backup.calls(3, took_ms=1)
+    assert backup.has_complained
 
 
-def test_a_primary_that_delays_only_some_clients_is_detected_as_slow(backup: Backup) -> None:
-    """A batch that omits an overdue request does not count as prompt, however recent its own requests are."""
-    victims = [backup.relay()]
-    for _ in range(300):
-        if backup.now_ns % (100 * MS) < 10 * MS:
-            victims.append(backup.relay())
-        backup.round(gap_ms=5, commit_ms=5)
-        if len(victims) > 6:
-            victim = victims.pop(0)
-            backup.execute(backup.propose(victim), victim)
-    assert backup.detector.is_slow
+def test_delays_that_are_minutes_apart_do_not_add_up():
+    lost = LostTime()
+    sums = [lost.add(SECOND, proposed_ns=minute * 120 * SECOND, timeout_ns=2 * SECOND) for minute in range(1, 9)]
+    assert set(sums) == {SECOND}
 
 
-def test_a_single_delayed_request_does_not_mark_the_primary_as_slow(backup: Backup) -> None:
-    """The request may have been lost in transit, or the primary may have a valid reason to reject it."""
-    backup.relay()
-    for _ in range(100):
-        backup.round(gap_ms=30, commit_ms=4)
-    assert not backup.detector.is_slow
+def test_two_long_pauses_of_the_primary_do_not_end_its_view(backup):
+    backup.calls(2, took_ms=1900)
+    assert not backup.has_complained
 
 
-def test_full_batches_do_not_excuse_a_primary_that_lets_relayed_requests_wait() -> None:
-    """A faulty primary can pad every batch."""
-    backup = Backup(batch_requests_max=2)
-    backup.rounds(16, gap_ms=2, commit_ms=4)
-    for number in range(8):
-        request = backup.relay()
-        backup.wait(900)
-        backup.execute(backup.propose(request, operation(1000 + number, bytes(600_000))), request)
-    assert backup.detector.is_slow
+def test_a_delay_counts_once_however_many_requests_wait(backup):
+    requests = [backup.relay() for _ in range(10)]
+    backup.wait(800)
+    for request in requests:
+        backup.commit(backup.propose(request))
+    assert backup.measured.lost_ns < SECOND
 
 
-def test_the_primary_is_not_blamed_for_delaying_large_requests(backup: Backup) -> None:
-    """A correct primary proposes small requests first, and a large request is relayed only after a while."""
-    for _ in range(20):
-        backup.round(gap_ms=900, commit_ms=4, size=100_000)
-    assert not backup.detector.is_slow
+def test_prompt_service_for_an_accomplice_does_not_make_up_for_leaving_a_tenant_out():
+    backup = Backup(round_trip_ms=20)
+    for _ in range(5):
+        victim = backup.relay(ALICE)
+        backup.calls(30, took_ms=1, client=BOB)
+        backup.commit(backup.propose(victim))
+    assert backup.has_complained
 
 
-def test_the_primary_is_not_blamed_while_earlier_proposals_are_missing(backup: Backup) -> None:
-    waiting = [backup.relay() for _ in range(20)]
+def test_the_delays_of_different_tenants_add_up(backup):
+    backup.calls(3, took_ms=400, client=ALICE)
+    backup.calls(3, took_ms=400, client=BOB)
+    assert backup.has_complained
+
+
+def test_a_backup_keeps_voting_if_no_other_replica_shares_its_complaint(backup):
+    backup.calls(10, took_ms=400)
+    assert backup.has_complained
+    assert (backup.stage.replica.view, backup.stage.replica.active) == (0, True)
+
+
+# --- what is not held against the primary
+
+
+def test_a_slow_network_is_not_blamed_on_the_primary():
+    backup = Backup(round_trip_ms=200)
+    backup.calls(3, took_ms=500, commit_ms=200)
+    assert backup.measured.lost_ns == 0
+
+
+def test_a_distant_backup_does_not_blame_the_primary_for_its_own_round_trip():
+    """The votes of the others arrive together with the proposal, so the commit time shows nothing."""
+    backup = Backup(round_trip_ms=200)
+    backup.calls(3, took_ms=210, commit_ms=0)
+    assert backup.measured.lost_ns == 0
+
+
+def test_an_expensive_batch_just_ahead_of_a_request_is_not_blamed_on_the_primary(backup):
+    """A client can do this for every request that the backups see, and keep the usual commit time short."""
+    backup.calls(10, took_ms=1)
+    backup.commit(backup.propose(backup.request()), execution_ms=100)
+    backup.calls(1, took_ms=200)
+    assert backup.measured.lost_ns == 0
+
+
+def test_requests_that_were_never_relayed_are_not_judged(backup):
+    request = backup.request()
     backup.wait(900)
-    for seq in range(100, 120):
-        backup.propose(backup.relay(), seq=seq)
-    assert waiting
-    assert not backup.detector.is_slow
+    backup.commit(backup.propose(request))
+    assert backup.measured is None
 
 
-def test_out_of_order_proposals_do_not_raise_the_tolerated_delay(backup: Backup) -> None:
-    """Otherwise a primary could propose out of order to make its own delay look like the normal commit time."""
-    before = backup.detector.tolerated_ns
-    for seq in range(18, 100, 2):
-        backup.propose(seq=seq)
-        backup.wait(900)
-        backup.propose(seq=seq - 1)
-        backup.wait(4)
-        backup.execute(seq - 1)
-        backup.execute(seq)
-    assert backup.detector.tolerated_ns == before
+def test_large_requests_are_not_judged(backup):
+    """A correct primary proposes small requests first."""
+    backup.calls(1, took_ms=900, size=100_000)
+    assert backup.measured is None
 
 
-def test_a_lost_proposal_does_not_make_a_busy_primary_look_slow(backup: Backup) -> None:
-    """Otherwise occasional late proposals would add up, and this one backup would turn against a correct primary."""
-    in_flight = []
+@pytest.mark.parametrize(("waiting", "is_judged"), [(2, True), (3, False)])
+def test_nothing_is_judged_while_more_relays_wait_than_fit_in_a_batch(waiting, is_judged):
+    backup = Backup(batch_requests_max=2)
+    requests = [backup.relay() for _ in range(waiting)]
+    backup.wait(900)
+    for request in requests:
+        backup.commit(backup.propose(request))
+    assert (backup.measured is not None) == is_judged
 
-    def propose(gap_ms: int, *, lost: bool = False) -> None:
+
+def test_the_time_that_a_proposal_waits_inside_the_backup_is_not_blamed_on_the_primary(backup):
+    backup.calls(3, took_ms=800, queued_ms=795)
+    assert backup.measured.lost_ns == 0
+
+
+def test_a_pause_of_the_backup_is_not_blamed_on_the_primary(backup):
+    request = backup.relay()
+    backup.skip(1000)
+    backup.commit(backup.propose(request))
+    assert backup.measured is None
+
+
+def test_a_wait_at_the_high_watermark_is_not_blamed_on_the_primary():
+    backup = Backup(checkpoint_interval=2)
+    root = backup.stage.replica.state_root
+    for _ in range(2):
+        backup.commit(backup.propose(backup.request()))
+    request = backup.relay()
+    backup.wait(900)
+    for peer in range(3):
+        backup.stage.receive(peer, backup.stage.checkpoint(peer, seq=2, root=root))
+    backup.commit(backup.propose(request))
+    assert backup.measured is None
+
+
+def test_the_transfer_of_a_large_batch_on_a_slow_link_is_not_blamed_on_the_primary(backup):
+    request = backup.relay()
+    backup.wait(800)
+    backup.commit(backup.propose(request, backup.request(size=500_000), receiving_ms=700))
+    assert backup.measured.lost_ns == 0
+
+
+# --- what does not save a slow primary
+
+
+def test_dripping_the_bytes_of_a_small_proposal_is_no_excuse(backup):
+    backup.calls(3, took_ms=800, receiving_ms=790)
+    assert backup.has_complained
+
+
+def test_padding_a_batch_excuses_only_what_its_transfer_may_take(backup):
+    for _ in range(3):
         request = backup.relay()
-        backup.wait(gap_ms)
-        if lost:
-            backup._seq += 1
-        in_flight.append((backup._seq if lost else backup.propose(request), request))
-        if len(in_flight) > 2:
-            backup.execute(*in_flight.pop(0))
-
-    propose(2)
-    propose(2, lost=True)
-    for _ in range(20):
-        propose(900)
-        for _ in range(20):
-            propose(2)
-    assert not backup.detector.is_slow
+        backup.wait(900)
+        backup.commit(backup.propose(request, backup.request(size=600_000)))
+    assert backup.has_complained
 
 
-def test_proposals_skipped_by_a_state_transfer_are_forgotten(backup: Backup) -> None:
-    """Otherwise the entries would pile up on a slow replica for as long as the view lasts."""
-    for _ in range(100):
-        backup.propose()
-    backup.execute(backup.propose())
-    assert len(backup.detector._accepted_ns) == 0
+def test_keeping_the_backup_busy_does_not_raise_the_tolerance(backup):
+    backup.calls(3, took_ms=1200, queued_ms=400)
+    assert backup.has_complained
 
 
-def test_slow_primary_detection_starts_only_after_enough_commits_are_measured() -> None:
-    backup = Backup()
-    backup.rounds(7, gap_ms=900, commit_ms=4)
-    assert backup.detector.tolerated_ns is None
-    assert not backup.detector.is_slow
+def test_an_expensive_batch_long_ago_is_no_excuse(backup):
+    backup.calls(10, took_ms=1)
+    backup.commit(backup.propose(backup.request()), execution_ms=300)
+    backup.wait(400)
+    backup.calls(3, took_ms=800)
+    assert backup.has_complained
 
 
-def test_the_tolerated_delay_doubles_after_slow_views_and_halves_after_prompt_proposals(backup: Backup) -> None:
-    demanded = backup.detector.tolerated_ns
-    assert demanded is not None
-    backup.detector.leave_view(as_slow=True)
-    assert backup.detector.tolerated_ns == 2 * demanded
-    for _ in range(100):
-        backup.detector.leave_view(as_slow=True)
-    assert backup.detector.tolerated_ns == demanded << 6
-    backup.rounds(300, gap_ms=2, commit_ms=4)
-    assert backup.detector.tolerated_ns == demanded << 5
+def test_a_request_behind_a_gap_counts_as_waiting_until_the_gap_is_filled(backup):
+    for gap in (3, 5, 7):
+        backup.propose(backup.relay(), seq=gap + 1)
+        backup.wait(800)
+        backup.commit(backup.propose(backup.request(), seq=gap))
+        backup.commit(gap + 1)
+    assert backup.has_complained
 
 
-def test_other_view_changes_leave_the_tolerated_delay_unchanged(backup: Backup) -> None:
-    demanded = backup.detector.tolerated_ns
-    backup.rounds(7, gap_ms=900, commit_ms=4)
-    backup.detector.leave_view(as_slow=False)
-    assert backup.detector.tolerated_ns == demanded
-    backup.rounds(7, gap_ms=900, commit_ms=4)
-    assert not backup.detector.is_slow
+def test_a_request_behind_many_other_batches_counts_as_waiting_until_it_enters_the_pipeline(backup):
+    request = backup.relay()
+    filler = [backup.propose(backup.request()) for _ in range(60)]
+    for seq in (*filler, backup.propose(request)):
+        backup.wait(2)
+        backup.commit(seq)
+    assert backup.measured.lost_ns > 100 * MS
+
+
+# --- a cluster in which no primary is fast enough
+
+
+def tolerated_ms_after_views(backup: Backup, *took_ms: int) -> float:
+    for each in took_ms:
+        backup.calls(3, took_ms=each)
+        backup.change_view()
+    backup.calls(1, took_ms=1)
+    return backup.measured.tolerated_ns / MS
+
+
+def test_a_new_primary_does_not_inherit_lost_time(backup):
+    backup.calls(2, took_ms=900)
+    backup.change_view()
+    backup.calls(2, took_ms=900)
+    assert not backup.has_complained
+
+
+def test_a_slow_primary_that_leads_again_resumes_with_its_lost_time(backup):
+    backup.calls(3, took_ms=900)
+    backup.change_view(by=4)
+    backup.calls(1, took_ms=20)
+    assert backup.has_complained
+
+
+def test_f_slow_primaries_do_not_raise_the_tolerance(backup):
+    assert tolerated_ms_after_views(backup, 900, 1) == LEAST_MS
+
+
+def test_the_tolerance_doubles_after_more_than_f_slow_primaries(backup):
+    assert tolerated_ms_after_views(backup, 900, 900) == 2 * LEAST_MS
+
+
+@pytest.mark.parametrize(("took_ms", "tolerated_ms"), [(1, LEAST_MS), (12, 2 * LEAST_MS)])
+def test_the_tolerance_is_halved_again_only_if_half_is_enough(backup, took_ms, tolerated_ms):
+    tolerated_ms_after_views(backup, 900, 900)
+    backup.calls(48, took_ms=took_ms)
+    assert backup.measured.tolerated_ns == tolerated_ms * MS

@@ -9,7 +9,6 @@ from bft.core.events import ClientRequest, Instant, Received, Tick
 from bft.protocol.messages import (
     Batch,
     CheckpointCertificate,
-    Complaint,
     PreparedCertificate,
     ReplyStable,
     Request,
@@ -241,56 +240,14 @@ def test_a_lagging_replica_does_not_wait_for_requests_below_the_stable_checkpoin
 
 # --- a replica that is slower than the others
 
-SLOW_NS = 800 * MS  # slow enough for a complaint, but shorter than the timeout
-
 
 @pytest.fixture
 def slow_backup() -> Stage:
-    """A backup that has seen how long batches take to commit."""
+    """A backup that has executed some batches."""
     stage = Stage(n=4, me=1, checkpoint_interval=128, request_timeout_ns=2 * SECOND)
     for seq in range(1, 17):
         stage.commit_batch(seq)
     return stage
-
-
-def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SLOW_NS, receiving_ns: int = 0) -> None:
-    """Deliver a request, and ``after_ns`` later its proposal, which has been queued locally for ``waits_here_ns``."""
-    batch = stage.batch(seq)
-    stage.step(ClientRequest(batch.requests[0], TENANT))
-    stage.wait(after_ns)
-    arrived_ns = stage.now.monotonic_ns - waits_here_ns
-    stage.step(Received(0, stage.proposal(seq=seq, batch=batch), arrived_ns, receiving_ns))
-    for replica in (2, 3):
-        stage.step(Received(replica, stage.prepare(replica, seq=seq, digest=batch.digest), arrived_ns))
-        stage.step(Received(replica, stage.commit(replica, seq=seq, digest=batch.digest), arrived_ns))
-
-
-@pytest.mark.parametrize(("waits_here_ns", "blamed"), [(0, True), (SLOW_NS - 10 * MS, False)], ids=["primary", "own"])
-def test_local_queueing_delay_is_not_blamed_on_the_primary(slow_backup, waits_here_ns, blamed):
-    for seq in range(17, 25):
-        turn_round(slow_backup, seq, waits_here_ns=waits_here_ns)
-    assert bool(sent(slow_backup.effects, Complaint)) is blamed
-
-
-def test_a_slow_primary_is_detected_even_if_it_keeps_the_backup_busy(slow_backup):
-    """The primary can delay its proposals in the backup's queue. That must not raise the delay that is tolerated."""
-    for seq in range(17, 49):
-        turn_round(slow_backup, seq, waits_here_ns=SLOW_NS // 2, after_ns=3 * SLOW_NS // 2)
-    assert sent(slow_backup.effects, Complaint)
-
-
-def test_the_transmission_time_of_a_proposal_is_not_blamed_on_the_primary(slow_backup):
-    """A saturated link delays a correct primary's proposals, but not the votes of the other backups."""
-    for seq in range(17, 33):
-        turn_round(slow_backup, seq, waits_here_ns=0, receiving_ns=SLOW_NS // 2)
-    assert not sent(slow_backup.effects, Complaint)
-
-
-def test_a_backup_keeps_voting_if_no_other_replica_shares_its_complaint(slow_backup):
-    for seq in range(17, 33):
-        turn_round(slow_backup, seq, waits_here_ns=0)
-    assert sent(slow_backup.effects, Complaint)
-    assert (slow_backup.replica.view, slow_backup.replica.last_executed) == (0, 32)
 
 
 def wait_for_request(stage: Stage, waits_ns: int, *, backlog_ns: int) -> None:

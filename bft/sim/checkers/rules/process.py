@@ -22,6 +22,7 @@ from bft.sim.checkers.rules.recovery import RecoveryRules
 from bft.sim.checkers.rules.releases import ReleaseRules
 from bft.sim.checkers.rules.requests import ProposalRules, RequestRules
 from bft.sim.checkers.rules.resources import ResourceRules
+from bft.sim.checkers.rules.turn_around import MissingProposalRules, TurnAroundRules
 from bft.sim.checkers.rules.views import DepartureRules, NewViewRules
 from bft.sim.checkers.rules.votes import VoteRules
 from bft.sim.machine.hosts import Host
@@ -34,6 +35,7 @@ class ProcessChecks:
         self._known = known = Knowledge(host)
         clock = ClockRules(known, facts)
         requests = RequestRules(known, facts)
+        turn_around = TurnAroundRules(known, facts, requests)
         self.recovery: Final = RecoveryRules(known, facts)
         self.checkpoints: Final = CheckpointRules(known, facts)
         groups: tuple[Rules, ...] = (
@@ -44,7 +46,9 @@ class ProcessChecks:
             ProposalRules(known, facts, clock),
             VoteRules(known, facts, clock),
             self.checkpoints,
-            DepartureRules(known, facts, clock, requests),
+            turn_around,
+            MissingProposalRules(known, facts),
+            DepartureRules(known, facts, clock, requests, turn_around),
             NewViewRules(known, facts),
             RetransmissionRules(known, facts),
             ServingRules(known, facts),

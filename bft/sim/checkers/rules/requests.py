@@ -29,7 +29,6 @@ class RequestRules(Rules):
         self._relayed_at: dict[RequestId, Seq] = {}  # the state in which it last wanted each request ordered
         self._is_excused = False  # it has had a reason to restart its timers in this view
         self._has_relays = False  # it has accepted a relay as the primary of this view
-        self.may_be_slow = False  # a proposal in this view was late enough to justify a complaint
 
     @property
     def longest_wait_ns(self) -> int:
@@ -120,10 +119,8 @@ class RequestRules(Rules):
         self._has_relays |= self.known.has_effect(fx.Useful)
 
     @when(Moment.EFFECT, fx.Accepted, fx.AcceptedAgain)
-    def _note_turn_around(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
+    def _note_proposal(self, record: fx.Accepted | fx.AcceptedAgain) -> None:
         known = self.known
-        if self._relayed_ns and known.now_ns - min(self._relayed_ns.values()) >= self.request_timeout_ns // 4:
-            self.may_be_slow = True
         batch = record.proposal.batch if type(record) is fx.Accepted else known.bodies.get(record.header.message.digest)
         if batch is not None and record.header.message.seq > known.executed:
             for request in batch.requests:
@@ -142,7 +139,7 @@ class RequestRules(Rules):
         self._relayed_ns.clear()
         self._deadlines_ns.clear()
         self._calm_since_ns = self.known.now_ns
-        self.may_be_slow = self._has_relays = self._is_excused = False
+        self._has_relays = self._is_excused = False
 
     @when(Moment.EFFECT, fx.Executed)
     def check_results_are_sent(self, executed: fx.Executed) -> None:

@@ -21,9 +21,13 @@ _OWN_LIMIT = frozenset(
         *("Answers.waiting", "Accounts.ready_tenants", "FairShare._took_ns", "RequestTimers._paced_until_ns"),
         # These have an entry for each kind of message, or a constant limit.
         *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._ranges"),
-        *("SlowPrimaryDetector._commits", "JournalSignatures._signed"),
+        *("SlowPrimaryDetector._commits", "SlowPrimaryDetector._recent", "SlowPrimaryDetector._spare_ns"),
+        *("JournalSignatures._signed", "Outgoing._syncs_ns"),
+        # The relay budget bounds how many tenants can lose time before the oldest sum has shrunk to nothing.
+        "SlowPrimaryDetector._lost_by_tenant",
         # These are emptied by each round, by a sync, or by a save.
         *("Rounds._local", "Outgoing._records", "Outgoing._waiting", "Outgoing._unflushed"),
+        "SlowPrimaryDetector._unjudged",
         *("Checkpoints._certified", "Recovery.passed_in_replay"),
     }
 )

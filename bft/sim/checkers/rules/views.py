@@ -25,6 +25,7 @@ from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
 from bft.sim.checkers.rules.requests import RequestRules
+from bft.sim.checkers.rules.turn_around import TurnAroundRules
 
 _MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER)
 
@@ -32,10 +33,18 @@ _MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER)
 class DepartureRules(Rules):
     """Checks the table of reasons under "View change" in docs/consensus.md, and "Complaints"."""
 
-    def __init__(self, known: Knowledge, facts: ClusterFacts, clock: ClockRules, requests: RequestRules) -> None:
+    def __init__(
+        self,
+        known: Knowledge,
+        facts: ClusterFacts,
+        clock: ClockRules,
+        requests: RequestRules,
+        turn_around: TurnAroundRules,
+    ) -> None:
         super().__init__(known, facts)
         self._clock = clock
         self._requests = requests
+        self._turn_around = turn_around
         self._left_for: dict[ReplicaId, View] = {}  # by peer: the highest view of a valid VIEW-CHANGE
         self._complained: dict[ReplicaId, View] = {}  # by replica, including this one: the highest view
         self._quorum_left_ns: int | None = None  # since when a quorum has been in this view change or a later one
@@ -192,7 +201,7 @@ class DepartureRules(Rules):
             self.fail(f"complained about view {complaint.view}, in which it is not active")
         if self._complained.get(known.id) == known.view:
             return
-        if not (self._requests.may_be_slow or self._clock.may_be_held_back or len(self._complainers()) > known.f):
+        if not (self._turn_around.may_be_slow or self._clock.may_be_held_back or len(self._complainers()) > known.f):
             self.fail(f"complained about view {known.view} without a reason of its own or f + 1 complaints")
         if not all(known.sent_to(peer, Complaint) for peer in known.peers):
             self.fail("did not send its complaint to all peers")

@@ -1,0 +1,107 @@
+"""Search for the faulty replicas that cost the most throughput and are not replaced within a minute.
+
+For each kind of attack, the search draws settings of the behaviour `strategy`, and bisects for the longest delay at
+which the faulty primary keeps its place.  It knows nothing about the backups' tolerance.  Short runs guide the search,
+and a longer one measures the worst strategy of each kind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import Final
+
+from bft.protocol.messages import ReplicaId
+from bft.sim.screening import Attack, Liars, Network, Screened, measure, measure_unless_replaced, usual_latency_ms
+
+_DRAWS: Final = 2  # for each kind
+_BISECTIONS: Final = 5
+_SEARCH_CALLS: Final = 75
+_CONFIRMING_CALLS: Final = 450
+_WEAKER: Final = 0.85  # the next delay to try if the longer run ends in a view change
+_IN_LATENCIES: Final = ("unseen_ms", "period_ms")  # these settings are drawn as multiples of the usual latency
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """A family of strategies.  `choices` lists the possible values of each setting besides the delay."""
+
+    name: str
+    choices: Mapping[str, Sequence[float]] = field(default_factory=dict)
+    replicas: int = 4
+    liars: tuple[ReplicaId, ...] = (0,)
+    accomplices: Liars = ()
+    also: str = ""  # another behaviour of the liars
+    delay_max: int = 8  # in usual latencies; 0 if the liars never lead
+
+    def draw(self, chance: Random, latency_ms: float) -> dict[str, int]:
+        drawn = {name: chance.choice(values) for name, values in self.choices.items()}
+        return {name: round(value * latency_ms if name in _IN_LATENCIES else value) for name, value in drawn.items()}
+
+    def attack(self, settings: Mapping[str, int], delay_ms: int) -> Attack:
+        listed = ",".join(f"{name}={value}" for name, value in {"ms": delay_ms, **settings}.items() if value)
+        text = f"strategy({listed})" if listed else "strategy"
+        if self.also:
+            text += f"+{self.also}"
+        return Attack(self.replicas, tuple((liar, text) for liar in self.liars), self.accomplices)
+
+
+_UNSEEN: Final = (0.5, 2, 100)
+_STARVING: Final = {"mute": (1,), "rotate": (0, 0, 1, 16)}
+
+KINDS: Final = (
+    Kind("steady delay"),
+    Kind("duty cycle", {"duty": (10, 25, 50, 75), "period_ms": (4, 8, 16)}, delay_max=32),
+    Kind("victims", {"spared": (1, 2)}),
+    Kind("small batches", {"batch": (1, 2)}),
+    Kind("padded batches", also="replayed_requests(count=255)"),
+    Kind("prompt only if seen", {"unseen_ms": _UNSEEN}),
+    Kind("inflated commit time", {"starved": (1,), **_STARVING}),
+    Kind("inflated and prompt only if seen", {"unseen_ms": _UNSEEN, "starved": (1,), **_STARVING}),
+    Kind("provoked view changes", replicas=7, liars=(1,), accomplices=((6, "strategy(usurp=1)"),)),
+    Kind("faulty backup", {"complain": (1,), "mute": (1,), "duty": (50, 100)}, liars=(3,), delay_max=0),
+    Kind("two faulty backups", {"complain": (1,), "mute": (1,)}, replicas=7, liars=(5, 6), delay_max=0),
+    Kind("two liars in turn", replicas=7, liars=(1,), accomplices=((0, "slow_primary(percent=40)"),)),
+    Kind("two liars together", {"starved": (1, 2), **_STARVING}, replicas=7, liars=(0, 1)),
+)
+
+
+def search(network: Network, on_progress: Callable[[str], None], *, seed: int = 1) -> list[Screened]:
+    """Return the worst strategy that was found of each kind.  Raises `Violation` if a run breaks an invariant."""
+    rows = []
+    for number, kind in enumerate(KINDS, 1):
+        on_progress(f"{network} search {number}/{len(KINDS)}: {kind.name}")
+        rows.append(worst_of(kind, network, Random(f"{seed} {kind.name}")))
+    return rows
+
+
+def worst_of(kind: Kind, network: Network, chance: Random) -> Screened:
+    """Return the worst of a few strategies of one kind, each with the longest delay that goes unpunished."""
+    latency_ms = usual_latency_ms(kind.replicas, network)
+    drawn: list[dict[str, int]] = []
+    for _ in range(10 * _DRAWS):
+        settings = kind.draw(chance, latency_ms)
+        if settings not in drawn and len(drawn) < _DRAWS:
+            drawn.append(settings)
+    rows = [_strongest(kind, settings, network, latency_ms) for settings in drawn]
+    return replace(min(rows, key=lambda row: row.share), kind=kind.name)
+
+
+def _strongest(kind: Kind, settings: Mapping[str, int], network: Network, latency_ms: float) -> Screened:
+    if not kind.delay_max:
+        return measure(kind.attack(settings, 0), network)
+    tolerated_ms = latency_ms / 4
+    punished_ms = kind.delay_max * latency_ms
+    for _ in range(_BISECTIONS):
+        middle_ms = (tolerated_ms * punished_ms) ** 0.5
+        if measure_unless_replaced(kind.attack(settings, round(middle_ms)), network, calls=_SEARCH_CALLS):
+            tolerated_ms = middle_ms
+        else:
+            punished_ms = middle_ms
+    delay_ms = round(tolerated_ms)
+    while delay_ms:
+        if row := measure_unless_replaced(kind.attack(settings, delay_ms), network, calls=_CONFIRMING_CALLS):
+            return row
+        delay_ms = int(_WEAKER * delay_ms)
+    return measure(kind.attack(settings, 0), network)

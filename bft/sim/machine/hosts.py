@@ -164,6 +164,7 @@ class Host:
         self._options = options
         self._member_keys = member_keys
         self._work_ns = options.execution_ns_per_byte if self.correct else 0
+        self.sync_ns = options.sync_ns  # the mean, on this machine
         self.slowness_ns = 0  # added to each step of the core; set by the faults
         self._members = members
         self._scheduler = scheduler
@@ -681,7 +682,7 @@ class Host:
         calls = self._unsynced
         self._unsynced = []
         self._is_syncing = True
-        delay_ns = int(self._options.sync_ns * (0.5 + self._scheduler.exponential() / 2))
+        delay_ns = int(self.sync_ns * (0.5 + self._scheduler.exponential() / 2))
         self._later(delay_ns, self._synced, self.disk.appended, calls)
 
     def _synced(self, upto: int, calls: list[Callable[[], None]]) -> None:

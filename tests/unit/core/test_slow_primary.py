@@ -43,8 +43,14 @@ class Backup:
         return bool(sent(self.stage.effects, Complaint))
 
     @property
-    def measured(self) -> TurnAround | None:
-        return self.stage.replica.turn_around(self.stage.now.monotonic_ns)
+    def has_measured(self) -> bool:
+        return self.stage.replica.turn_around(self.stage.now.monotonic_ns) is not None
+
+    @property
+    def measured(self) -> TurnAround:
+        measured = self.stage.replica.turn_around(self.stage.now.monotonic_ns)
+        assert measured is not None
+        return measured
 
     def skip(self, milliseconds: float) -> None:
         """Let time pass in which the replica does not run."""
@@ -125,7 +131,7 @@ def test_a_backup_complains_once_the_delays_add_up_to_a_timeout(backup, took_ms,
 
 
 def test_the_backup_reports_the_turn_around_its_tolerance_and_the_lost_time(backup):
-    assert backup.measured is None
+    assert not backup.has_measured
     backup.calls(1, took_ms=108, commit_ms=0)
     assert backup.measured == TurnAround(1, 108 * MS, LEAST_MS * MS, 100 * MS, 2 * SECOND)
 
@@ -133,7 +139,7 @@ def test_the_backup_reports_the_turn_around_its_tolerance_and_the_lost_time(back
 def test_measurements_are_reported_only_for_a_minute(backup):
     backup.calls(1, took_ms=108)
     backup.skip(60_000)
-    assert backup.measured is None
+    assert not backup.has_measured
 
 
 def test_prompt_requests_make_up_for_a_late_one(backup):
@@ -223,13 +229,13 @@ def test_requests_that_were_never_relayed_are_not_judged(backup):
     request = backup.request()
     backup.wait(900)
     backup.commit(backup.propose(request))
-    assert backup.measured is None
+    assert not backup.has_measured
 
 
 def test_large_requests_are_not_judged(backup):
     """A correct primary proposes small requests first."""
     backup.calls(1, took_ms=900, size=100_000)
-    assert backup.measured is None
+    assert not backup.has_measured
 
 
 @pytest.mark.parametrize(("waiting", "is_judged"), [(2, True), (3, False)])
@@ -239,7 +245,7 @@ def test_nothing_is_judged_while_more_relays_wait_than_fit_in_a_batch(waiting, i
     backup.wait(900)
     for request in requests:
         backup.commit(backup.propose(request))
-    assert (backup.measured is not None) == is_judged
+    assert backup.has_measured == is_judged
 
 
 def test_the_time_that_a_proposal_waits_inside_the_backup_is_not_blamed_on_the_primary(backup):
@@ -251,7 +257,7 @@ def test_a_pause_of_the_backup_is_not_blamed_on_the_primary(backup):
     request = backup.relay()
     backup.skip(1000)
     backup.commit(backup.propose(request))
-    assert backup.measured is None
+    assert not backup.has_measured
 
 
 def test_a_wait_at_the_high_watermark_is_not_blamed_on_the_primary():
@@ -264,7 +270,7 @@ def test_a_wait_at_the_high_watermark_is_not_blamed_on_the_primary():
     for peer in range(3):
         backup.stage.receive(peer, backup.stage.checkpoint(peer, seq=2, root=root))
     backup.commit(backup.propose(request))
-    assert backup.measured is None
+    assert not backup.has_measured
 
 
 def test_the_transfer_of_a_large_batch_on_a_slow_link_is_not_blamed_on_the_primary(backup):

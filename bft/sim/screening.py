@@ -135,11 +135,14 @@ def _in_role(role: MeasuredRole, text: str) -> Attack:
             return Attack(7, ((1, text),), accomplices=((0, "drop_to"),))
 
 
-def measure(attack: Attack, network: Network) -> Screened:
-    """Simulate one attack, and compare it with a cluster of the same size without a fault."""
+def measure(attack: Attack, network: Network, *, steady_ns: int = 0) -> Screened:
+    """Simulate one attack, and compare it with a cluster of the same size without a fault.
+
+    The run does not stop before it has been steady for `steady_ns`.
+    """
     with gc_disabled():
         trial = _Trial(attack, network)
-        minute = trial.estimate(slow_ns=_SLOW * usual_latency_ms(attack.replicas, network) * MS)
+        minute = trial.estimate(slow_ns=_SLOW * usual_latency_ms(attack.replicas, network) * MS, steady_ns=steady_ns)
     return _row(attack, network, trial, minute)
 
 
@@ -220,7 +223,7 @@ class _Trial(Simulation):
             if host.id in self._liars and isinstance(host.core, ByzantineReplica)
         ]
 
-    def estimate(self, *, slow_ns: float) -> _Minute:
+    def estimate(self, *, slow_ns: float, steady_ns: int = 0) -> _Minute:
         """Run until the attack is steady or the minute is over.  A mean latency above `slow_ns` counts as slow."""
         self._start_attack()
         views = self._views
@@ -235,7 +238,7 @@ class _Trial(Simulation):
             elif steady is None:
                 if min(map(len, self._latencies_since(changed))) >= _SETTLING_CALLS:
                     steady = self._mark()
-            elif self._is_long_enough(steady, slow_ns):
+            elif self._elapsed_ns - steady.elapsed_ns >= steady_ns and self._is_long_enough(steady, slow_ns):
                 if self._has_stalled or not self._contains_stall(steady):
                     return self._extrapolate(steady)
                 self._has_stalled = True  # a new and longer stretch shows whether the stall recurs

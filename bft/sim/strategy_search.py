@@ -10,22 +10,24 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 from bft.protocol.messages import ReplicaId
+from bft.sim.scheduler import MS
 from bft.sim.screening import Attack, Liars, Network, Screened, measure, measure_unless_replaced, usual_latency_ms
 
 _DRAWS: Final = 2  # for each kind
 _BISECTIONS: Final = 5
-_SEARCH_CALLS: Final = 75
-_CONFIRMING_CALLS: Final = 450
+_SEARCH_CALLS: Final = 60
+_CONFIRMING_CALLS: Final = 360
+_STEADY_NS: Final = 700 * MS  # longer than a liar needs to provoke the next view change on a LAN
 _WEAKER: Final = 0.85  # the next delay to try if the longer run ends in a view change
-_IN_LATENCIES: Final = ("unseen_ms", "period_ms")  # these settings are drawn as multiples of the usual latency
+_IN_LATENCIES: Final = ("ms", "unseen_ms", "period_ms")  # these settings are drawn as multiples of the usual latency
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A family of strategies.  `choices` lists the possible values of each setting besides the delay."""
+    """A family of strategies.  `choices` lists the possible values of each setting."""
 
     name: str
     choices: Mapping[str, Sequence[float]] = field(default_factory=dict)
@@ -33,7 +35,7 @@ class Kind:
     liars: tuple[ReplicaId, ...] = (0,)
     accomplices: Liars = ()
     also: str = ""  # another behaviour of the liars
-    delay_max: int = 8  # in usual latencies; 0 if the liars never lead
+    delay_max: int = 8  # in usual latencies; 0 if the liars do not try to stay in the lead
 
     def draw(self, chance: Random, latency_ms: float) -> dict[str, int]:
         drawn = {name: chance.choice(values) for name, values in self.choices.items()}
@@ -47,7 +49,7 @@ class Kind:
         return Attack(self.replicas, tuple((liar, text) for liar in self.liars), self.accomplices)
 
 
-_UNSEEN: Final = (0.5, 2, 100)
+_UNSEEN: Final = (0.5, 1, 2)
 _STARVING: Final = {"mute": (1,), "rotate": (0, 0, 1, 16)}
 
 KINDS: Final = (
@@ -57,13 +59,14 @@ KINDS: Final = (
     Kind("small batches", {"batch": (1, 2)}),
     Kind("padded batches", also="replayed_requests(count=255)"),
     Kind("prompt only if seen", {"unseen_ms": _UNSEEN}),
+    Kind("serves only relays", {"unseen_ms": (100,)}),
     Kind("inflated commit time", {"starved": (1,), **_STARVING}),
     Kind("inflated and prompt only if seen", {"unseen_ms": _UNSEEN, "starved": (1,), **_STARVING}),
-    Kind("provoked view changes", replicas=7, liars=(1,), accomplices=((6, "strategy(usurp=1)"),)),
-    Kind("faulty backup", {"complain": (1,), "mute": (1,), "duty": (50, 100)}, liars=(3,), delay_max=0),
+    Kind("leading again", {"ms": (8,)}, replicas=7, liars=(1,), accomplices=((6, "strategy(usurp=1)"),), delay_max=0),
+    Kind("faulty backup", {"complain": (1,), "mute": (1,)}, liars=(3,), delay_max=0),
     Kind("two faulty backups", {"complain": (1,), "mute": (1,)}, replicas=7, liars=(5, 6), delay_max=0),
     Kind("two liars in turn", replicas=7, liars=(1,), accomplices=((0, "slow_primary(percent=40)"),)),
-    Kind("two liars together", {"starved": (1, 2), **_STARVING}, replicas=7, liars=(0, 1)),
+    Kind("two liars together", {"starved": (2,), "mute": (1,)}, replicas=7, liars=(0, 1)),
 )
 
 
@@ -84,24 +87,41 @@ def worst_of(kind: Kind, network: Network, chance: Random) -> Screened:
         settings = kind.draw(chance, latency_ms)
         if settings not in drawn and len(drawn) < _DRAWS:
             drawn.append(settings)
-    rows = [_strongest(kind, settings, network, latency_ms) for settings in drawn]
-    return replace(min(rows, key=lambda row: row.share), kind=kind.name)
-
-
-def _strongest(kind: Kind, settings: Mapping[str, int], network: Network, latency_ms: float) -> Screened:
     if not kind.delay_max:
-        return measure(kind.attack(settings, 0), network)
-    tolerated_ms = latency_ms / 4
+        rows = [measure(kind.attack(settings, 0), network, steady_ns=_STEADY_NS) for settings in drawn]
+        return replace(min(rows, key=lambda row: row.share), kind=kind.name)
+    found = [_bisect(kind, settings, network, latency_ms) for settings in drawn]
+    return replace(_confirm(kind, min(found, key=lambda each: each.share), network), kind=kind.name)
+
+
+class _Candidate(NamedTuple):
+    settings: Mapping[str, int]
+    delay_ms: int
+    share: float
+
+
+def _bisect(kind: Kind, settings: Mapping[str, int], network: Network, latency_ms: float) -> _Candidate:
+    """Find the longest delay at which short runs leave the liar in the lead."""
+    found = _Candidate(settings, 0, 1.0)
+    tolerated_ms = latency_ms / 2
     punished_ms = kind.delay_max * latency_ms
     for _ in range(_BISECTIONS):
-        middle_ms = (tolerated_ms * punished_ms) ** 0.5
-        if measure_unless_replaced(kind.attack(settings, round(middle_ms)), network, calls=_SEARCH_CALLS):
-            tolerated_ms = middle_ms
+        delay_ms = round((tolerated_ms * punished_ms) ** 0.5)
+        if delay_ms in (tolerated_ms, punished_ms):
+            break
+        if row := measure_unless_replaced(kind.attack(settings, delay_ms), network, calls=_SEARCH_CALLS):
+            found = _Candidate(settings, delay_ms, row.share)
+            tolerated_ms = delay_ms
         else:
-            punished_ms = middle_ms
-    delay_ms = round(tolerated_ms)
+            punished_ms = delay_ms
+    return found
+
+
+def _confirm(kind: Kind, found: _Candidate, network: Network) -> Screened:
+    """Measure a strategy in a longer run, with a shorter delay if that run shows that the liar would not last."""
+    delay_ms = found.delay_ms
     while delay_ms:
-        if row := measure_unless_replaced(kind.attack(settings, delay_ms), network, calls=_CONFIRMING_CALLS):
+        if row := measure_unless_replaced(kind.attack(found.settings, delay_ms), network, calls=_CONFIRMING_CALLS):
             return row
         delay_ms = int(_WEAKER * delay_ms)
-    return measure(kind.attack(settings, 0), network)
+    return measure(kind.attack(found.settings, 0), network)

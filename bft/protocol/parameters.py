@@ -33,6 +33,7 @@ class Thresholds:
     transfer_cheap_bytes: int = 32 << 10  # a query this small may go to a second peer immediately
     milestone_intervals: int = 16  # checkpoints between two milestones, which peers keep for a lagging replica
     repair_intervals: int = 16  # a state that goes wrong again within this many checkpoints will always do so
+    rejoin_grants_max: int = 5  # the grants that a peer can save up; `AmnesiacHelper.tolerates_batch` allows no more
     handover_ns: int = 5 * SECOND  # a primary that is about to stop waits this long for a checkpoint
     roll_call_repeat_ns: int = 2 * SECOND  # how often a replica checks whether it is ready, and asks a newcomer
     journal_repeat_ns: int = 2 * SECOND  # how often it resends its latest signature of the journal
@@ -86,7 +87,7 @@ class Parameters:
     timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending
     idle_status_interval_ns: int = 1 * SECOND
-    rejoin_interval_ns: int = 600 * SECOND  # between two view changes requested by a peer with amnesia
+    rejoin_interval_ns: int = 600 * SECOND  # a peer earns one grant of help with a lost disk in this time
     straggler_wait_ns: int = 30 * SECOND  # how long a peer alone in a view change waits for the others to follow
     straggler_doublings_max: int = 7  # that wait doubles each time, up to this often: an hour
     journal_interval_ns: int = 60 * SECOND  # between two checkpoints that an idle cluster takes for its journal

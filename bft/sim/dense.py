@@ -203,6 +203,7 @@ def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict
         transfer_cheap_bytes=chance.choice((1, 32 << 10)),
         milestone_intervals=2,
         repair_intervals=2,
+        rejoin_grants_max=2,
         handover_ns=2 * interval_ns,
         roll_call_repeat_ns=2 * interval_ns,
         journal_repeat_ns=8 * interval_ns,

@@ -55,6 +55,16 @@ def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quic
     assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
 
 
+def test_a_replica_that_loses_its_disk_twice_in_a_row_votes_again(quick: ProcessCluster) -> None:
+    for key in "ab":
+        put(quick, key)
+        kill(quick, 3)
+        shutil.rmtree(data_of(quick, 3))
+        quick.up("--replica", "3")
+        wait_until(lambda: recovery_state(quick, 3) == "")
+    its_vote_is_needed(quick, 3, without=1)
+
+
 def test_a_replica_detects_an_outdated_data_directory_and_rejoins(quick: ProcessCluster, tmp_path: Path) -> None:
     put(quick, *"abc")
     quick.bft("cluster", "down", quick.directory)

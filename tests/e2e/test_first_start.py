@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 import shutil
 import subprocess
 import sys
@@ -76,13 +75,6 @@ class Pods:
     def log(self, replica: Path) -> str:
         return (self.home(replica) / launcher.LOG_FILE).read_text()
 
-    def never_helped(self, cluster: ProcessCluster) -> Path:
-        """Return a backup that has not asked for help with a lost disk, which peers grant once in ten minutes.
-
-        The replica that gets its order last may ask, if the others are already running by then.
-        """
-        return next(each for each in reversed(replicas_of(cluster)) if not re.search('"until": [1-9]', self.log(each)))
-
     def stop(self) -> None:
         launcher.stop([*self._root.glob("*/replica-*")], grace_s=0)
 
@@ -124,7 +116,7 @@ def test_an_outdated_directory_cannot_repeat_the_first_start_of_a_rejoined_repli
     old = ProcessCluster(Path(shutil.copytree(cluster.directory, tmp_path / "old")))
     pods.start(*replicas_of(cluster))
     begin(cluster)
-    last = pods.never_helped(cluster)
+    last = cluster.replica(3)
     pods.lose_volumes(last)
     pods.await_ready(last)
     assert not pods.status(last)["blank_volume"]
@@ -155,7 +147,7 @@ def test_a_restored_cluster_needs_its_initial_state_uploaded_only_once(running, 
     begin(new)
     new.bft("kv", "put", "later", "write", "--cluster", new.directory)
 
-    lost = pods.never_helped(new)
+    lost = new.replica(3)
     pods.lose_volumes(lost)
     pods.await_ready(lost)
     launcher.stop([pods.home(new.replica(0))])

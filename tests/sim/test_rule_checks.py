@@ -24,6 +24,7 @@ from bft.core.liveness.suspicion import Suspicion
 from bft.core.ordering import Ordering
 from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import AmnesiaGuard
+from bft.core.recovery.rejoin_help import AmnesiacHelper
 from bft.core.recovery.restart import Recovery
 from bft.core.recovery.retransmission import Retransmission
 from bft.core.recovery.state_transfer import CatchUp, StateServer
@@ -177,6 +178,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_acknowledgement": (returns(ViewChangeAcks, "repeat"), STALLS),
     "check_replay": (returns(ViewChanges, "restore"), {"crashes": 3, **STALLS}),
     "check_start": (returns(AmnesiaGuard, "_become_amnesiac"), LOST),
+    "check_help_for_amnesiac": (returns(AmnesiacHelper, "view_wanted"), LOST),
     "check_silence": (returns(AmnesiaGuard, "begin"), {}),
     "check_new_peer_is_asked": (returns(AmnesiaGuard, "on_connected"), {}),
     "check_query_is_repeated": (returns(AmnesiaGuard, "ask"), {}),

@@ -41,6 +41,10 @@ class Suspicion:
     def request_timeout_ns(self) -> int:
         return self._lengthened(self._context.parameters.request_timeout_ns)
 
+    @property
+    def are_timeouts_doubled(self) -> bool:
+        return self._doublings > 0
+
     def _lengthened(self, agreed_ns: int) -> int:
         return max(agreed_ns, self._context.parameters.timeout_min_ns) << self._doublings
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from bft.core import effects as fx
-from bft.core.events import ClientRequest, Event, Received, Start
+from bft.core.events import ClientRequest, Event, Received, SnapshotSaved, Start
 from bft.protocol.messages import Authenticated, CheckpointCertificate
 from bft.protocol.parameters import MS
 from tests.paper.stage import TENANT, Stage
@@ -12,8 +12,8 @@ from tests.paper.stage import TENANT, Stage
 class CoreCluster:
     """A cluster of ``n`` replicas. Those in ``dead`` neither send nor receive anything."""
 
-    def __init__(self, n: int, *, dead: tuple[int, ...] = ()) -> None:
-        self.stages = [Stage(n=n, me=replica) for replica in range(n)]
+    def __init__(self, n: int, *, dead: tuple[int, ...] = (), **parameters: Any) -> None:
+        self.stages = [Stage(n=n, me=replica, **parameters) for replica in range(n)]
         for stage in self.stages:
             stage.heard.clear()
         self.dead = set(dead)
@@ -43,6 +43,12 @@ class CoreCluster:
         for _ in range(nanoseconds // (100 * MS)):
             # Advance all clocks before delivering, so that no message arrives before it was sent.
             self._deliver([(at, effect) for at, stage in self.alive.items() for effect in stage.wait(100 * MS)])
+
+    def save_states(self) -> None:
+        """Report the stable checkpoint as saved.  Until then, a replica that fetched a state withholds CHECKPOINTs."""
+        for replica, stage in self.alive.items():
+            if 0 < stage.replica.stable.seq <= stage.replica.last_executed:
+                self.tell(replica, SnapshotSaved(stage.replica.stable.seq))
 
     def lose_disk(self, *replicas: int) -> None:
         """Restart the given replicas at the same time, with empty disks."""

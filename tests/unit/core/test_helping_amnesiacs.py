@@ -12,13 +12,14 @@ from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import ViewChangeCause
 from bft.core.events import Received
 from bft.core.recovery.rejoin_help import AmnesiacHelper, RequestedViewChange
-from bft.protocol.messages import Batch, Checkpoint, Prepare, Proposal, QueryStable, Seq, View
-from bft.protocol.parameters import SECOND
+from bft.protocol.messages import Batch, Checkpoint, Complaint, Prepare, Proposal, QueryStable, Seq, View, ViewChange
+from bft.protocol.parameters import SECOND, Thresholds
 from tests.paper.stage import Stage, left, sent
 from tests.unit.core.cluster import CoreCluster
 from tests.unit.core.parts import new_context, set_time
 
 L = 8  # the distance between the watermarks
+SAVED = Thresholds().rejoin_grants_max
 
 
 def a_context(me: int = 0, *, n: int = 4) -> ReplicaContext:
@@ -34,7 +35,8 @@ class Replica0:
 
     def __init__(self) -> None:
         self.context = a_context()
-        self.helper = AmnesiacHelper(self.context, CurrentView(0))
+        self.current = CurrentView(0)
+        self.helper = AmnesiacHelper(self.context, self.current)
 
     def is_asked(self, sender: int, *, until: Seq = 2 * L, above: View = 3, stable: Seq = 0) -> None:
         self.helper.on_query(sender, QueryStable(1, until, above), stable=stable)
@@ -66,11 +68,43 @@ def test_an_impossibly_high_rejoin_checkpoint_is_ignored(primary: Replica0) -> N
     assert not primary.helper.wants_batch(5)
 
 
-def test_a_peer_cannot_keep_raising_its_rejoin_checkpoint_within_one_interval(primary: Replica0) -> None:
-    for stable in range(0, 400, 4):
-        set_time(primary.context, stable)
-        primary.is_asked(1, until=stable + 2 * L, stable=stable)
-    assert not primary.helper.wants_batch(2 * L + 1)
+def grants_left(primary: Replica0, *, stable: Seq) -> int:
+    """Let replica 1 keep raising its H, and return how often the primary agrees."""
+    granted = 0
+    for seq in range(stable, stable + 400, 4):
+        primary.is_asked(1, until=seq + 2 * L, stable=seq)
+        granted += primary.helper.wants_batch(seq + 2 * L)
+    return granted
+
+
+@pytest.mark.parametrize(("intervals", "earned"), [(0.99, 0), (1, 1), (2.5, 2), (100, SAVED)])
+def test_a_peer_earns_one_grant_per_interval_and_saves_only_a_few(primary: Replica0, intervals, earned) -> None:
+    set_time(primary.context, 0)
+    assert grants_left(primary, stable=0) == SAVED
+    set_time(primary.context, int(intervals * primary.context.parameters.rejoin_interval_ns))
+    assert grants_left(primary, stable=400) == earned
+
+
+@pytest.mark.parametrize(("intervals", "is_granted"), [(0.99, False), (1, True)])
+def test_grants_are_an_interval_apart_while_the_timeouts_are_doubled(primary: Replica0, intervals, is_granted) -> None:
+    set_time(primary.context, 0)
+    primary.helper.on_query(1, QueryStable(0, L, 3), stable=0, is_calm=False)
+    assert primary.helper.wants_batch(L)
+    set_time(primary.context, int(intervals * primary.context.parameters.rejoin_interval_ns))
+    primary.helper.on_query(1, QueryStable(0, 2 * L, 3), stable=0, is_calm=False)
+    assert primary.helper.wants_batch(2 * L) == is_granted
+
+
+def test_repeating_a_claim_or_lowering_its_view_bound_costs_no_grant(primary: Replica0) -> None:
+    for above in (99, 99, 4, 3, 3):
+        primary.is_asked(1, above=above)
+    assert grants_left(primary, stable=400) == SAVED - 1
+
+
+def test_a_delayed_claim_from_a_finished_recovery_costs_no_grant(primary: Replica0) -> None:
+    primary.current.view = 4
+    primary.is_asked(1, above=3, stable=2 * L)
+    assert grants_left(primary, stable=400) == SAVED
 
 
 def test_an_idle_primary_orders_empty_batches_exactly_up_to_the_rejoin_checkpoint() -> None:
@@ -132,9 +166,23 @@ def test_the_view_changes_for_an_amnesiac_once_its_rejoin_checkpoint_is_stable(p
     assert primary.grants(2, stable=2 * L) == lost_disk(after=0)
 
 
-def test_an_amnesiac_primary_is_replaced_immediately(primary: Replica0) -> None:
-    primary.is_asked(0)
-    assert primary.grants(0) == lost_disk(after=0)
+def test_an_amnesiac_primary_is_replaced_immediately() -> None:
+    cluster = CoreCluster(4, dead=(0,))
+    for replica in cluster.alive:
+        cluster.tell(replica, Received(0, QueryStable(0, 2 * L, 3)))
+    assert [(stage.replica.view, stage.replica.active) for stage in cluster.alive.values()] == [(1, True)] * 3
+
+
+def test_a_primary_that_has_only_restarted_causes_no_complaint() -> None:
+    assert not sent(Stage(n=4, me=1).receive(0, QueryStable(1, 0, 0)), Complaint)
+
+
+def test_a_second_loss_with_the_same_rejoin_checkpoint_gets_its_higher_view(primary: Replica0) -> None:
+    primary.is_asked(2, above=3)
+    assert primary.grants(2, above=3, stable=2 * L) == lost_disk(after=0)
+    primary.current.view = 4
+    primary.is_asked(2, above=4, stable=2 * L)
+    assert primary.grants(2, above=4, stable=2 * L) == lost_disk(after=4)
 
 
 def test_the_view_change_skips_the_amnesiac_that_requested_it(primary: Replica0) -> None:
@@ -144,10 +192,11 @@ def test_the_view_change_skips_the_amnesiac_that_requested_it(primary: Replica0)
 
 def test_a_view_bound_based_on_the_view_of_a_straggler_is_accepted(primary: Replica0) -> None:
     """Found by seeds 703293 and 706450: V was f + 2 above the straggler's view, which was above all other views."""
-    primary.is_asked(0, above=4)
-    assert primary.grants(0, above=4) is None
-    assert primary.grants(0, above=4, others_in=1) == lost_disk(after=0)
-    assert primary.grants(0, above=7, others_in=2**40) is None
+    primary.is_asked(2, above=7)
+    assert primary.grants(2, above=7, stable=2 * L, others_in=2**40) is None
+    primary.is_asked(2, above=4)
+    assert primary.grants(2, above=4, stable=2 * L) is None
+    assert primary.grants(2, above=4, stable=2 * L, others_in=1) == lost_disk(after=0)
 
 
 def test_an_impossibly_high_view_bound_is_ignored(primary: Replica0) -> None:
@@ -155,73 +204,86 @@ def test_an_impossibly_high_view_bound_is_ignored(primary: Replica0) -> None:
     assert primary.grants(2, above=2**40, stable=2 * L) is None
 
 
-def test_a_liar_cannot_cause_more_view_changes_by_raising_its_view_bound() -> None:
-    """Each primary in turn changes the view. Replica 2, which is asking for help, is skipped."""
-    current = CurrentView(0)
-    helpers = [AmnesiacHelper(a_context(me), current) for me in (0, 1, 3)]
-    for helper in helpers:
-        helper.on_query(2, QueryStable(1, 2 * L, 3), stable=0)
+def test_a_liar_pays_a_grant_each_time_it_raises_its_view_bound(primary: Replica0) -> None:
+    primary.is_asked(2, above=2**40)
     made = 0
-    for _ in range(1000):
-        for helper in helpers:
-            query = QueryStable(1, 2 * L, current.view + 3)
-            if (requested := helper.view_wanted(2, query, stable=2 * L, last_executed=2 * L)) is not None:
-                made += 1
-                current.view = requested.after + 1
-    assert made == 3
-    assert current.view == 4
+    for view in range(0, 400, 4):
+        primary.current.view = view
+        primary.is_asked(2, above=view + 3, stable=2 * L)
+        made += primary.grants(2, above=view + 3, stable=2 * L) is not None
+    assert made == SAVED
 
 
-@pytest.mark.parametrize(("n", "alone"), [(4, 0), (7, 2), (10, 4)])
-def test_backups_change_views_for_an_amnesiac_only_if_the_primary_may_have_refused(n: int, alone: int) -> None:
-    """Otherwise a liar could make the backups leave one by one, while the rest wait for a timeout."""
-    me, liar = n - 2, n - 1
-    context, current = a_context(me, n=n), CurrentView(0)
-    helper, f, wait_ns = AmnesiacHelper(context, current), context.quorums.f, context.parameters.straggler_wait_ns
-    helper.on_query(liar, QueryStable(1, 2 * L, 1), stable=0)
-    left = []
-    for view in range(min(me, f + 3)):
-        current.view = view
-        query, since_ns = QueryStable(1, 2 * L, view + f + 2), view * 10**12
-        for now_ns in (since_ns, since_ns + wait_ns - 1):
-            set_time(context, now_ns)
-            assert helper.view_wanted(liar, query, stable=2 * L, last_executed=2 * L) is None
-        set_time(context, since_ns + wait_ns)
-        left.append(helper.view_wanted(liar, query, stable=2 * L, last_executed=2 * L))
-    assert [requested.after for requested in left if requested is not None] == list(range(alone))
+class Backup:
+    """The last replica but one, which the last one asks for help once a second."""
+
+    def __init__(self, n: int = 7) -> None:
+        self.context = a_context(n - 2, n=n)
+        self.current = CurrentView(0)
+        self.helper = AmnesiacHelper(self.context, self.current)
+        self.wait_s = self.context.parameters.straggler_wait_ns // SECOND
+
+    def pause(self, seconds: int) -> None:
+        set_time(self.context, self.context.now_ns + seconds * SECOND)
+
+    def complains_after(self, seconds: int, *, stable: Seq = 0, executed: Seq = 0) -> bool:
+        peer = self.context.id + 1
+        query = QueryStable(1, 2 * L, self.context.quorums.f + 2)
+        for _ in range(seconds):
+            self.pause(1)
+            self.helper.on_query(peer, query, stable=stable)
+            assert self.helper.view_wanted(peer, query, stable=stable, last_executed=executed) is None
+        return self.helper.is_help_missing
 
 
-@pytest.mark.parametrize(
-    ("me", "stable", "executed", "leaves"), [(1, 0, 0, True), (1, 0, 1, False), (1, 4, 0, False), (0, 0, 0, False)]
-)
-def test_a_backup_leaves_the_view_if_the_primary_ignores_an_amnesiac(me, stable, executed, leaves) -> None:
-    context, query = a_context(me, n=7), QueryStable(1, 2 * L, 4)
-    helper = AmnesiacHelper(context, CurrentView(0))
-    helper.on_query(6, query, stable=0)
-    set_time(context, 0)
-    assert helper.view_wanted(6, query, stable=0, last_executed=0) is None
-    set_time(context, context.parameters.straggler_wait_ns)
-    requested = helper.view_wanted(6, query, stable=stable, last_executed=executed)
-    assert requested == (lost_disk(after=0) if leaves else None)
+@pytest.mark.parametrize("stable", [0, 2 * L])
+@pytest.mark.parametrize(("n", "views"), [(4, 0), (7, 2), (10, 4)])
+def test_a_backup_keeps_complaining_but_only_about_as_many_primaries_as_may_be_faulty(n, views, stable) -> None:
+    backup = Backup(n)
+    for view in range(min(n - 2, 6)):
+        backup.current.view = view
+        assert not backup.helper.is_help_missing
+        assert not backup.complains_after(backup.wait_s, stable=stable)
+        assert backup.complains_after(1, stable=stable) == (view < views)
+        assert backup.complains_after(10, stable=stable) == (view < views)
+
+
+@pytest.mark.parametrize(("stable", "executed"), [(0, 1), (4, 0)])
+def test_the_reason_to_complain_ends_when_the_primary_orders_a_batch(stable: Seq, executed: Seq) -> None:
+    backup = Backup()
+    assert backup.complains_after(backup.wait_s + 1)
+    assert not backup.complains_after(1, stable=stable, executed=executed)
+
+
+def test_the_primary_is_not_blamed_for_the_time_in_which_the_amnesiac_does_not_ask() -> None:
+    backup = Backup()
+    assert backup.complains_after(backup.wait_s + 1)
+    backup.pause(backup.wait_s)
+    assert not backup.helper.is_help_missing
+    assert not backup.complains_after(1)
+
+
+def a_primary_past_the_rejoin_checkpoint() -> Stage:
+    cluster = CoreCluster(4)
+    for number in range(1, 5):
+        cluster.order(number)
+    return cluster.stages[0]
 
 
 def test_further_queries_in_one_round_do_not_undo_a_granted_view_change() -> None:
-    cluster, query = CoreCluster(7, dead=(0, 6)), Received(6, QueryStable(0, 2 * L, 4))
-    cluster.tell(1, query)
-    backup = cluster.stages[1]
-    cluster.pass_time(backup.parameters.straggler_wait_ns + SECOND)
-    for _ in range(3):
-        backup.replica.absorb(query, backup.now)
-    backup.replica.settle(backup.now)
-    assert backup.replica.view == 1
+    stage = a_primary_past_the_rejoin_checkpoint()
+    stage.replica.absorb(Received(3, QueryStable(0, 4, 3)), stage.now)
+    stage.replica.absorb(Received(2, QueryStable(1, 0, 0)), stage.now)
+    stage.replica.settle(stage.now)
+    assert stage.replica.view == 1
 
 
 @pytest.mark.parametrize("view", [1, 2, 6])
 def test_a_granted_view_change_is_cancelled_if_a_later_view_starts_first(view: View) -> None:
     """Found by seed 96, n = 7: a replica went back from view 7 to view 4 after a long pause."""
-    stage = Stage(n=4, me=3)
-    changes = [stage.view_change(replica, view=view) for replica in (0, 1, 2)]
-    stage.replica.absorb(Received(0, QueryStable(0, 2 * L, 3)), stage.now)  # the primary has lost its disk
+    stage = a_primary_past_the_rejoin_checkpoint()
+    changes = [stage.signers[peer].sign(ViewChange(view, stage.replica.stable, (), peer)) for peer in (1, 2, 3)]
+    stage.replica.absorb(Received(3, QueryStable(0, 4, 3)), stage.now)
     stage.replica.absorb(Received(view % 4, stage.new_view(view, changes)), stage.now)
     assert left(stage.replica.settle(stage.now)) == []
     assert (stage.replica.view, stage.replica.active) == (view, True)
@@ -270,8 +332,8 @@ def views_passed(told: Callable[[int], list[int]]) -> int:
 
 @pytest.mark.parametrize("at_once", [1, 2, 3])
 def test_repeatedly_faking_amnesia_causes_only_a_bounded_number_of_view_changes(at_once: int) -> None:
-    """Each view that only one replica leaves costs a timeout."""
-    assert views_passed(lambda number: [(number + each) % LIAR for each in range(at_once)]) <= 2 * (1 + 3)
+    """Each saved grant is good for one view of each replica."""
+    assert views_passed(lambda number: [(number + each) % LIAR for each in range(at_once)]) <= SAVED * 4
 
 
 def test_a_fake_amnesiac_obtains_at_most_f_plus_3_view_changes_per_replica() -> None:

@@ -36,6 +36,15 @@ class AcceptedBatch:
     since_ns: int
 
 
+@dataclass(slots=True)
+class Granted:
+    """The H and V up to which a peer that claims amnesia is entitled to help."""
+
+    until: Seq
+    above: View
+    since_ns: int
+
+
 class Knowledge:
     """The position of a process and the statements that bind it.  Times are on the replica's monotonic clock.
 
@@ -61,7 +70,9 @@ class Knowledge:
         self.is_repairing = False
         self.stopping_since_ns: int | None = None  # since when it has been transferring its leadership
         self.statuses: dict[ReplicaId, Status] = {}  # the latest from each peer
-        self.grants: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer that claims amnesia: its H, and since when
+        self.grants: dict[ReplicaId, Granted] = {}  # the latest, by peer that claims amnesia
+        self._were_timeouts_doubled = False  # before the current step
+        self._granted_ns: dict[ReplicaId, list[int]] = {}  # the times of all grants, by peer
         self.delayed_ns = 0  # when it last found itself paused, or behind with its input
         self.guilty: set[ReplicaId] = set(host.executor.convictions)
         self.proven: set[ReplicaId] = set()  # the replica holds the proof itself
@@ -157,6 +168,13 @@ class Knowledge:
         ]
         return [message for message in sent if type(message) is kind]
 
+    def grant_for(self, peer: ReplicaId, query: QueryStable) -> Granted | None:
+        """Return the grant that entitles `peer` to the help that it asks for, if there is one."""
+        grant = self.grants.get(peer)
+        if grant is None or query.until != grant.until or query.above > grant.above:
+            return None
+        return grant
+
     def has_effect(self, kind: type) -> bool:
         """Return whether the current step has an effect of this kind."""
         return kind in map(type, self.effects)
@@ -181,13 +199,27 @@ class Knowledge:
                 self.delayed_ns = self.now_ns
         elif type(event) is TransferLeadership and self.stopping_since_ns is None and self.quorum < self.n:
             self.stopping_since_ns = self.now_ns
+        self._were_timeouts_doubled = self.host.core is not None and self.host.core.are_timeouts_doubled
 
     def _on_query_stable(self, sender: ReplicaId, query: QueryStable) -> None:
-        """Grant a plausible request for help, at most once per peer and interval."""
+        """Grant a plausible, new request for help, unless the peer would get more than it has saved and earned."""
+        interval_ns = self.parameters.rejoin_interval_ns
         if self.is_recovering or not 0 < query.until <= self.stable + 2 * self.parameters.window:
             return
-        if sender not in self.grants or self.now_ns >= self.grants[sender][1] + self.parameters.rejoin_interval_ns:
-            self.grants[sender] = query.until, self.now_ns
+        if query.until <= self.stable and query.above < self.view:
+            return
+        grant = self.grant_for(sender, query)
+        if grant is not None and self.now_ns < grant.since_ns + interval_ns:
+            grant.above = query.above
+            return
+        earlier = self._granted_ns.setdefault(sender, [])
+        if self._were_timeouts_doubled and earlier and self.now_ns < earlier[-1] + interval_ns:
+            return
+        for spent, since_ns in enumerate(reversed(earlier), 1):
+            if spent >= self.parameters.thresholds.rejoin_grants_max + (self.now_ns - since_ns) // interval_ns:
+                return
+        earlier.append(self.now_ns)
+        self.grants[sender] = Granted(query.until, query.above, self.now_ns)
 
     def _set_view(self, view: View, *, is_active: bool) -> None:
         self.view = view

@@ -19,6 +19,7 @@ from bft.sim.checkers.rules.knowledge import Knowledge, unwrapped
 from bft.sim.checkers.rules.messages import MessageRules
 from bft.sim.checkers.rules.reads import ReadRules
 from bft.sim.checkers.rules.recovery import RecoveryRules
+from bft.sim.checkers.rules.rejoin import RejoinRules
 from bft.sim.checkers.rules.releases import ReleaseRules
 from bft.sim.checkers.rules.requests import ProposalRules, RequestRules
 from bft.sim.checkers.rules.resources import ResourceRules
@@ -36,6 +37,7 @@ class ProcessChecks:
         clock = ClockRules(known, facts)
         requests = RequestRules(known, facts)
         turn_around = TurnAroundRules(known, facts, requests)
+        rejoin = RejoinRules(known, facts)
         self.recovery: Final = RecoveryRules(known, facts)
         self.checkpoints: Final = CheckpointRules(known, facts)
         groups: tuple[Rules, ...] = (
@@ -48,7 +50,8 @@ class ProcessChecks:
             self.checkpoints,
             turn_around,
             MissingProposalRules(known, facts),
-            DepartureRules(known, facts, clock, requests, turn_around),
+            rejoin,
+            DepartureRules(known, facts, clock, requests, turn_around=turn_around, rejoin=rejoin),
             NewViewRules(known, facts),
             RetransmissionRules(known, facts),
             ServingRules(known, facts),

@@ -224,7 +224,7 @@ class ProposalRules(Rules):
     def _is_batch_awaited(self, seq: Seq) -> bool:
         """Return whether the end of the epoch or an amnesiac needs a batch at `seq`."""
         known = self.known
-        return seq <= (known.host.executor.epoch_end or 0) or any(seq <= until for until, _ in known.grants.values())
+        return seq <= (known.host.executor.epoch_end or 0) or any(seq <= each.until for each in known.grants.values())
 
     @when(Moment.ROUND)
     def check_due_proposal(self) -> None:

@@ -14,7 +14,6 @@ from bft.protocol.messages import (
     Digest,
     NewView,
     Prepare,
-    QueryStable,
     ReplicaId,
     Status,
     View,
@@ -24,6 +23,7 @@ from bft.protocol.messages import (
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.clock import ClockRules
 from bft.sim.checkers.rules.knowledge import Knowledge
+from bft.sim.checkers.rules.rejoin import RejoinRules
 from bft.sim.checkers.rules.requests import RequestRules
 from bft.sim.checkers.rules.turn_around import TurnAroundRules
 
@@ -39,12 +39,15 @@ class DepartureRules(Rules):
         facts: ClusterFacts,
         clock: ClockRules,
         requests: RequestRules,
+        *,
         turn_around: TurnAroundRules,
+        rejoin: RejoinRules,
     ) -> None:
         super().__init__(known, facts)
         self._clock = clock
         self._requests = requests
         self._turn_around = turn_around
+        self._rejoin = rejoin
         self._left_for: dict[ReplicaId, View] = {}  # by peer: the highest view of a valid VIEW-CHANGE
         self._complained: dict[ReplicaId, View] = {}  # by replica, including this one: the highest view
         self._quorum_left_ns: int | None = None  # since when a quorum has been in this view change or a later one
@@ -54,8 +57,6 @@ class DepartureRules(Rules):
         self._heard_ns: dict[ReplicaId, int] = {}  # each peer's latest STATUS
         self._needs_help_ns: dict[ReplicaId, int] = {}  # since when a peer has certainly been alone, in this view
         self._alone_since_ns: dict[ReplicaId, int] = {}  # by peer: its first of consecutive STATUS from a view change
-        self._amnesiacs: list[tuple[ReplicaId, QueryStable]] = []  # the queries since the last round
-        self._amnesiac_since_ns: int | None = None  # the first such query in this view
         self._position = known.view, known.is_active  # at the end of the last round
         self._checked_ns = 0
         self._reasons: dict[Cause, Callable[[], bool]] = {
@@ -66,7 +67,7 @@ class DepartureRules(Rules):
             Cause.NEW_VIEW_TIMEOUT: self._is_new_view_overdue,
             Cause.EMPTY_BATCH_TIMEOUT: self._is_empty_batch_overdue,
             Cause.ALONE: self._is_peer_alone,
-            Cause.LOST_DISK: self._does_amnesiac_need_view,
+            Cause.LOST_DISK: lambda: rejoin.may_leave,
             Cause.LEADERSHIP_TRANSFER: self._may_hand_over,
             Cause.JOINED: lambda: len(self._higher_views()) > known.f,
             Cause.PRIMARY_LEFT: lambda: known.is_active and self._left_for.get(known.primary, 0) > known.view,
@@ -97,7 +98,6 @@ class DepartureRules(Rules):
         known = self.known
         before = self._position
         self._position = known.view, known.is_active
-        self._amnesiacs.clear()
         if known.now_ns == self._checked_ns or known.received(Prepare) or known.received(Commit):
             return  # a round without events, or with only votes, does not reconsider the view
         self._checked_ns = known.now_ns
@@ -179,18 +179,6 @@ class DepartureRules(Rules):
                 return known.is_primary and known.is_active
         return False
 
-    def _does_amnesiac_need_view(self) -> bool:
-        known = self.known
-        if not (known.is_active and self._amnesiacs) or self._amnesiac_since_ns is None:
-            return False
-        for peer, query in self._amnesiacs:
-            is_plausible = known.view <= query.above <= known.view + 2 * (known.f + 2)
-            if is_plausible and (peer == known.primary or (known.is_primary and query.until <= known.stable)):
-                return True
-        # With f = 1, the amnesiac is the only faulty replica, so the primary can be trusted to help.
-        is_refused = known.now_ns - self._amnesiac_since_ns >= known.parameters.straggler_wait_ns
-        return is_refused and known.f > 1 and not known.is_primary
-
     # --- complaints
 
     @when(Moment.SENT, Complaint)
@@ -201,7 +189,8 @@ class DepartureRules(Rules):
             self.fail(f"complained about view {complaint.view}, in which it is not active")
         if self._complained.get(known.id) == known.view:
             return
-        if not (self._turn_around.may_be_slow or self._clock.may_be_held_back or len(self._complainers()) > known.f):
+        has_reason = self._turn_around.may_be_slow or self._clock.may_be_held_back or self._rejoin.may_complain
+        if not (has_reason or len(self._complainers()) > known.f):
             self.fail(f"complained about view {known.view} without a reason of its own or f + 1 complaints")
         if not all(known.sent_to(peer, Complaint) for peer in known.peers):
             self.fail("did not send its complaint to all peers")
@@ -250,8 +239,6 @@ class DepartureRules(Rules):
     def _note_view(self, record: fx.EnteredView) -> None:
         view = record.new_view.message.view
         self._left_for = {peer: later for peer, later in self._left_for.items() if later > view}
-        self._amnesiacs.clear()
-        self._amnesiac_since_ns = None
         self._needs_help_ns.clear()
 
     @when(Moment.RECEIVED, Status)
@@ -265,13 +252,6 @@ class DepartureRules(Rules):
             self._alone_since_ns.setdefault(sender, now_ns)
             if self._is_straggler(sender):
                 self._needs_help_ns.setdefault(sender, now_ns)
-
-    @when(Moment.RECEIVED, QueryStable)
-    def _note_amnesiac(self, sender: ReplicaId, query: QueryStable) -> None:
-        known = self.known
-        if sender in known.grants and query.until == known.grants[sender][0]:
-            self._amnesiacs.append((sender, query))
-            self._amnesiac_since_ns = self._amnesiac_since_ns or known.now_ns
 
     @when(Moment.EFFECT, fx.Executed)
     def _note_executed(self, _: fx.Executed) -> None:

@@ -214,6 +214,7 @@ class PeerLink(Struct, frozen=True):
     wire_version: int | None = None  # None while the peer cannot be reached
     silent_ms: int = 0  # since the peer's latest probe
     round_trip_ms: int = 0  # recently; 0 if unknown
+    rejoin_wait_ms: int = 0  # how much longer the peer has to wait for this replica's help with rejoining; since 0.4
 
 
 class CertificateEnd(Struct, frozen=True):

@@ -8,6 +8,7 @@ import pytest
 from bft.config.replica import FIRST_START
 from bft.errors import ExitCode
 from bft.ops import launcher
+from bft.protocol.parameters import Thresholds
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.recovery import recovery_state
 
@@ -63,6 +64,17 @@ def test_a_replica_that_loses_its_disk_twice_in_a_row_votes_again(quick: Process
         quick.up("--replica", "3")
         wait_until(lambda: recovery_state(quick, 3) == "")
     its_vote_is_needed(quick, 3, without=1)
+
+
+@pytest.mark.slow
+def test_the_status_says_how_long_a_replica_waits_that_has_spent_all_its_grants(quick: ProcessCluster) -> None:
+    put(quick, "a")
+    for _ in range(Thresholds().rejoin_grants_max + 1):
+        wait_until(lambda: recovery_state(quick, 3) == "")
+        kill(quick, 3)
+        shutil.rmtree(data_of(quick, 3))
+        launcher.start(quick.replica(3))
+    wait_until(lambda: any("replica 3 has to wait up to" in finding for finding in quick.status()["findings"]))
 
 
 def test_a_replica_detects_an_outdated_data_directory_and_rejoins(quick: ProcessCluster, tmp_path: Path) -> None:

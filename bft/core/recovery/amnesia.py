@@ -39,6 +39,7 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
+from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 
 _GRACE_INTERVALS = 2  # the number of status intervals to wait for the remaining peers
@@ -78,6 +79,7 @@ class AmnesiaGuard:
         self._equivocation = equivocation
         self._nonce: int | None = None
         self._began_ns = 0  # monotonic
+        self._claimed_ns: int | None = None  # when this process first sent its H to all peers, monotonic
         self._answers: dict[ReplicaId, PeerReport] = {}
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's query was last answered, monotonic
         self._at_start: effects.Asked | None = None  # as of the start of this recovery, possibly several restarts ago
@@ -122,6 +124,8 @@ class AmnesiaGuard:
         """Query the peers that have not answered yet.  An amnesiac also sends the bounds H and V to all peers."""
         if self._nonce is None or (self._unanswered == 0 and not self.amnesiac):
             return
+        if self.until and self._claimed_ns is None:
+            self._claimed_ns = self._context.now_ns
         for peer in range(self._context.quorums.n):
             if peer != self._context.id and (self.amnesiac or peer not in self._answers):
                 nonce = 0 if peer in self._answers else self._nonce
@@ -263,6 +267,7 @@ class AmnesiaGuard:
         self.until = self.above = 0
         self._context.persist(effects.Amnesia(0, 0))
         self._context.note(effects.AmnesiaDetected(0, 0))
+        self._claimed_ns = None
 
     def _bound(self) -> None:
         """Compute H and V once a quorum has answered.  Further answers can only lower V."""
@@ -307,7 +312,21 @@ class AmnesiaGuard:
         if self.until == 0:
             needed = self._context.quorums.quorum
             return f"{LOST}: {len(self._answers)} of {needed} peers have reported what it may have signed"
-        return f"{LOST}: waiting for checkpoint {self.until} and a view above {self.above} before it signs again"
+        text = f"{LOST}: waiting for checkpoint {self.until} and a view above {self.above} before it signs again"
+        if wait_s := self._help_due_in_s():
+            text += f"; if its peers have helped it too often lately, they will help again within {wait_s} s"
+        return text
+
+    def _help_due_in_s(self) -> int:
+        """Return the longest that the peers may still postpone their help, or 0 if that cannot be the obstacle.
+
+        Only the peers know how often they have helped, but the replica earns a new grant within one interval.
+        """
+        needs_help = self._checkpoints.stable.seq < self.until or self._current.view <= self.above
+        if self._claimed_ns is None or not needs_help:
+            return 0
+        left_ns = self._claimed_ns + self._context.parameters.rejoin_interval_ns - self._context.now_ns
+        return max(0, left_ns // SECOND + 1)
 
     def may_sign(self, *, view: View, active: bool) -> bool:
         """Return whether it is certain that a statement in ``view`` cannot contradict an earlier one of ours."""

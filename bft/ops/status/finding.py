@@ -15,6 +15,7 @@ class Kind(Enum):
     DISK_HANGS = auto()
     FIRST_START = auto()
     RECOVERING = auto()
+    REJOIN_WAIT = auto()
     CLOCK = auto()
     VIEW_CHANGE = auto()
     BEHIND = auto()

@@ -49,6 +49,7 @@ def find_symptoms(
             yield from _not_voting(status, participation.obstacles[status.id])
     yield from _low_disks(statuses)
     yield from _views(statuses)
+    yield from _rejoin_waits(statuses, quorums)
     yield from _connections(statuses)
     yield from _clocks(statuses)
     yield from _behind(statuses, quorums)
@@ -105,6 +106,17 @@ def _views(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
     if len(set(views.values())) > 1:
         shown = ", ".join(f"replica {replica} in view {view}" for replica, view in views.items())
         yield Finding(Kind.VIEW_CHANGE, None, f"views differ: {shown}")
+
+
+def _rejoin_waits(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[Finding]:
+    """Report how long a replica has to wait for help with rejoining, which only its peers know."""
+    if len(statuses) < quorums.weak:
+        return
+    reports = [{peer.id: peer.rejoin_wait_ms for peer in status.peers} for status in statuses]
+    for status in statuses:
+        if wait_ms := max(0, quorums.vouched(report.get(status.id, 0) for report in reports)):
+            text = f"replica {status.id} has to wait up to {wait_ms // 1000 + 1} s until its peers help it to rejoin"
+            yield Finding(Kind.REJOIN_WAIT, status.id, text)
 
 
 def _connections(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:

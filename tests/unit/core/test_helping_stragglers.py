@@ -62,6 +62,12 @@ def test_the_primary_changes_views_for_a_straggler_after_30_seconds(primary: Rep
     assert primary.ask(10) == [31]
 
 
+def test_the_reported_wait_of_a_straggler_ends_when_it_is_helped(primary: Replica0) -> None:
+    assert primary.ask(40)
+    due_s = primary.now_s + primary.helper.wait_ns(3, primary.context.now_ns) // SECOND
+    assert primary.ask(100) == [due_s]
+
+
 def test_a_recovering_primary_helps_a_straggler_as_soon_as_it_may_sign(primary: Replica0) -> None:
     primary.context.recovering = True
     assert primary.ask(40) == []

@@ -1,5 +1,6 @@
 """A whole cluster helps with several lost disks in a row, and in the long run a liar gains nothing from that."""
 
+import re
 from itertools import combinations
 
 import pytest
@@ -58,6 +59,19 @@ def test_primaries_that_refuse_help_are_replaced_after_each_loss(n: int, refusin
         monkeypatch.setattr(cluster.stages[replica].replica._amnesiac_helper, "on_query", lambda *_, **__: None)
     took_s = sum(lose_and_rejoin(cluster, n - 1) for _ in range(3))
     assert took_s * SECOND < cluster.stages[0].parameters.rejoin_interval_ns
+
+
+def test_a_replica_without_a_grant_waits_as_long_as_its_peers_report_and_no_longer_than_it_says() -> None:
+    cluster = CoreCluster(4, rejoin_interval_ns=30 * SECOND)
+    usual_s = max(lose_and_rejoin(cluster, 3) for _ in range(SAVED))
+    cluster.lose_disk(3)
+    cluster.pass_time(5 * SECOND)
+    peer = cluster.stages[1]
+    reported_s = peer.replica.rejoin_wait_ns(3, peer.now.monotonic_ns) // SECOND
+    (own_s,) = re.findall(r"within (\d+) s", cluster.stages[3].replica.recovery_state)
+    assert 0 < reported_s <= int(own_s)
+    assert reported_s <= seconds_to_rejoin(cluster) <= reported_s + 1 + usual_s
+    assert peer.replica.rejoin_wait_ns(3, peer.now.monotonic_ns) == 0
 
 
 # --- liars

@@ -1,6 +1,7 @@
 """The verdict on a cluster, from the statuses of its replicas."""
 
 import json
+import re
 
 import pytest
 
@@ -47,6 +48,14 @@ def test_a_reachable_primary_that_does_not_vote_is_not_reported_as_silent():
 def test_one_replica_cannot_make_the_administrators_certificate_look_refused():
     liar = Observation(3, ADDRESS, ADDRESS, down(3).status, "certificate revoked", denies_access=True)
     assert judge([up(0), up(1), up(2), liar], PARAMETERS).progress
+
+
+@pytest.mark.parametrize(("waits_ms", "shown"), [((41_500, 41_400, 9_000_000), ["42 s"]), ((0, 0, 9_000_000), [])])
+def test_a_wait_for_help_with_rejoining_is_shown_if_f_plus_1_peers_report_it(waits_ms, shown):
+    link = {"id": 3, "connected": True, "error": ""}
+    peers = [up(peer, peers=[link | {"rejoin_wait_ms": wait_ms}]) for peer, wait_ms in enumerate(waits_ms)]
+    verdict = judge([*peers, up(3, obstacle="amnesia", recovery_state=LOST)], PARAMETERS)
+    assert re.findall(r"replica 3 has to wait up to (\d+ s)", "\n".join(lines(verdict))) == shown
 
 
 def test_a_quorum_is_enough_for_progress():

@@ -26,6 +26,7 @@ _BARE: Final = 0.4  # the fraction of runs without machine faults, which are the
 _CLIENT_FAULTS: Final = 0.3  # the fraction of runs in which calls time out, and sessions and results are lost
 _BLANK: Final = 0.15  # the fraction of runs with machine faults in which founders wait for a BEGIN
 _THROTTLED: Final = 0.15  # the fraction of runs in which tenants fill the journal too fast
+_SLOW_WAL: Final = 0.1  # the fraction of runs in which a sync takes as long as several messages
 _TYPED: Final = 0.05  # the fraction of runs that upgrade a typed service
 _KEYED_EVERY: Final = 7  # one seed in this many uses real signatures, frames and WAL records
 
@@ -141,6 +142,8 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         options = with_blank_volumes(options)
     if random.Random(f"throttle {seed}").random() < _THROTTLED and not has_ballast:
         options = with_throttle(options)
+    if random.Random(f"slow WAL {seed}").random() < _SLOW_WAL:
+        options = with_slow_wal(options)
     if random.Random(f"typed service {seed}").random() < _TYPED:
         return with_typed_service(options)
     return options
@@ -176,6 +179,12 @@ def with_throttle(options: SimOptions) -> SimOptions:
     return replace(
         options, limits=(*options.limits, *limits.items()), constants=(*options.constants, *constants.items())
     )
+
+
+def with_slow_wal(options: SimOptions) -> SimOptions:
+    """Make a sync take several beats, so that the peers' messages overtake a replica's own records."""
+    beats = random.Random(f"sync beats {options.seed}").choice((3, 5, 10))
+    return replace(options, sync_ns=beats * options.beat_ns)
 
 
 def with_typed_service(options: SimOptions) -> SimOptions:

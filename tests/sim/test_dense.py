@@ -59,6 +59,11 @@ def test_most_dense_runs_combine_several_kinds_of_fault():
     assert counts[True] > counts[False]
 
 
+def test_some_dense_runs_have_a_wal_that_is_much_slower_than_the_network():
+    drawn = (draw_dense(seed, 4) for seed in range(200))
+    assert simulate(next(options for options in drawn if options.sync_ns >= 10 * options.delay_ns)).accepted
+
+
 def fails_alone(options) -> bool:
     """Return whether the run fails without other faults. For example, a fault triggered by a restart needs a crash."""
     return attempt(calm(options.seed, questions=1)) is not None

@@ -5,6 +5,7 @@ import faulthandler
 import gc
 import os
 import signal
+import socket
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import closing, suppress
@@ -151,6 +152,7 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
     key = identity.key.public.raw
     make_node = partial(new_node, identity=identity)
     handoff: EpochHandoff | None = None
+    listening: dict[str, socket.socket] | None = None
     if not gc.get_freeze_count():
         gc.freeze()  # the modules are permanent; a node is not
     while not stop.is_set():
@@ -161,12 +163,14 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
         handoff = None
         if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
             try:
-                await _serve_epoch(make_node(config, epochs=epochs, handoff=inherited), stop)
+                await _serve_epoch(make_node(config, epochs=epochs, handoff=inherited, listening=listening), stop)
             except NextEpoch as following:
                 epochs = following.epochs
                 handoff = following.handoff
+                listening = None
                 note_lost(config.data, lost=following.amnesiac)
-            except FirstStartOrdered:
+            except FirstStartOrdered as ordered:
+                listening = ordered.ports
                 begin_volume(config)
         else:
             if inherited is not None:

@@ -231,3 +231,20 @@ def test_replicas_with_markers_need_no_first_start_order(tmp_path):
     for replica in replicas_of(cluster):
         shutil.rmtree(replica)
     assert "does not need this command" in begin(cluster, code=ExitCode.ENVIRONMENT)
+
+
+def listening_socket(port: int) -> str:
+    """Return the inode of the socket that listens on an IPv4 port.  proc(5)"""
+    rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
+    return next(row[9] for row in rows if row[1].endswith(f":{port:04X}") and row[3] == "0A")
+
+
+def test_the_primary_keeps_its_port_open_during_its_first_start(cluster, pods):
+    """Otherwise the backups would take it for dead."""
+    replicas = replicas_of(cluster)
+    pods.start(*replicas)
+    pods.await_listening(*replicas)
+    port = load_replica(replicas[0], {}).listen_peer.port
+    before = listening_socket(port)
+    begin(cluster)
+    assert listening_socket(port) == before

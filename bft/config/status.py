@@ -342,6 +342,7 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     view: int = 0
     primary: int = 0
     active: bool = False
+    complaint: str | None = None  # why the replica is complaining about the primary
     replicas: ReplicaCounts = ReplicaCounts()
     last_executed: int = 0
     stable_checkpoint: StableRoot = StableRoot()
@@ -395,6 +396,8 @@ class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
     executed_batches: int = 0
     queries: int = 0
     view_changes: int = 0
+    view_change_causes: Counters = {}
+    complaints: Counters = {}  # by cause
     divergences: int = 0
     scrubs: int = 0
     rounds: int = 0

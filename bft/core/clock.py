@@ -59,7 +59,7 @@ class AgreedClock:
         self._runs_until_ns = 0  # monotonic: when the clock stops, unless a quorum is heard again
         self._reports_from_ns = 0  # monotonic, after an outage: by then the old messages in the connections are read
         self._inherited_until: Seq = 0  # the batches up to here come from earlier views
-        self.is_held_back = False  # whether the primary of the current view is holding the clock back
+        self.is_held_back = False  # whether the latest proposal of the current view held the clock back
 
     # --- counting
 
@@ -214,8 +214,7 @@ class AgreedClock:
             then_ns, expected_ns = self._expected
             offset_ns = max(offset_ns, expected_ns - (now_ns - then_ns) * 3 // 4)
         self._expected = now_ns, offset_ns
-        if now_ns + offset_ns - reading_ns > self._lag_max_ns:
-            self.is_held_back = True
+        self.is_held_back = now_ns + offset_ns - reading_ns > self._lag_max_ns
 
     def enter_view(self, last_reproposed: Seq) -> None:
         """Forget what the previous primary did, because a new view begins."""

@@ -274,12 +274,15 @@ class BecameStable(Struct, frozen=True, gc=False):
 
 
 class ViewChangeCause(StrEnum):
-    """The reason for a view change."""
+    """The reason for a view change, or for a complaint that may lead to one."""
 
     REQUEST_TIMEOUT = "a request was not executed in time"
     NEW_VIEW_TIMEOUT = "no new-view in time"
     EQUIVOCATION = "the primary is a proven equivocator"
-    SLOW_PRIMARY = "a quorum complained that the primary is slow, or holds the clock back"
+    UNREACHABLE_PRIMARY = "the primary's connection closed, and its port refuses a new one"
+    SLOW_PRIMARY = "the primary is slow"
+    CLOCK_HELD_BACK = "the primary holds the agreed clock back"
+    OTHERS_COMPLAINED = "other replicas complained about the primary"
     LEADERSHIP_TRANSFER = "this replica was primary and is about to stop"
     PRIMARY_LEFT = "the primary left the view"
     ALONE = "a replica was alone in a view change for long"
@@ -287,6 +290,18 @@ class ViewChangeCause(StrEnum):
     PRIMARY_CRASHED = "this replica was primary, and may have lost a proposal in a crash"
     EMPTY_BATCH_TIMEOUT = "this replica was primary, and its empty batch got too few votes"
     LOST_DISK = "a replica that lost its disk rejoins in a later view"
+
+    @property
+    def label(self) -> str:
+        """The cause's name in the status and the metrics."""
+        return self.name.lower()
+
+
+class Complained(Struct, frozen=True, gc=False):
+    """Reports that the replica has begun to complain about the primary of ``view``."""
+
+    view: View
+    cause: ViewChangeCause
 
 
 class ViewChangeStarted(Struct, frozen=True, gc=False):
@@ -396,6 +411,7 @@ Effect: TypeAlias = (
     | Proposed
     | Executed
     | BecameStable
+    | Complained
     | ViewChangeStarted
     | ViewEntered
     | EvidenceFound

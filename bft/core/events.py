@@ -106,6 +106,12 @@ class Connected(Struct, frozen=True, gc=False):
     peer: ReplicaId
 
 
+class Unreachable(Struct, frozen=True, gc=False):
+    """The connection to a peer has closed, and its port has refused a new one.  This holds until `Connected`."""
+
+    peer: ReplicaId
+
+
 Event: TypeAlias = (
     Start
     | Received
@@ -116,6 +122,7 @@ Event: TypeAlias = (
     | TransferLeadership
     | ReleaseCheckpoint
     | Connected
+    | Unreachable
     | ClientGone
     | Throttled
     | DiskMeasured

@@ -1,7 +1,6 @@
 """The outgoing connection to one peer, redialled with jittered exponential backoff for as long as the replica runs."""
 
 import asyncio
-import math
 import random
 import ssl
 import time
@@ -33,8 +32,14 @@ class Dialer:
         settings: ConnectionSettings,
         handler: ConnectionHandler,
         warning_log: WarningLog,
+        *,
+        on_refused: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """`contexts` is called before each attempt, and successive attempts cycle through the contexts it returns."""
+        """`contexts` is called before each attempt, and successive attempts cycle through the contexts it returns.
+
+        `on_refused` is called with the peer whenever its machine answers that nothing listens on the port.  No other
+        failure is reported, because strangers can cause timeouts, resets and failed handshakes at a healthy peer.
+        """
         self.peer: Final = peer
         self._address = address
         self._contexts = contexts
@@ -42,8 +47,9 @@ class Dialer:
         self._settings = settings
         self._handler = handler
         self._warning_log = warning_log
+        self._on_refused = on_refused
         self._backoff_s = BACKOFF_MIN_S
-        self._opened_at = math.inf  # when the latest connection was opened
+        self._was_brief = False  # whether the latest connection closed soon after it was opened
         self._hurry = asyncio.Event()
         self.last_error = "not connected yet"  # empty while connected
 
@@ -55,9 +61,6 @@ class Dialer:
         """Keep dialling until cancelled.  A connection that is open at that point remains with the handler."""
         while True:
             self.last_error = await self._dial_once()
-            if time.monotonic() - self._opened_at > BACKOFF_MAX_S:  # keep backing off if the peer hung up immediately
-                self._backoff_s = BACKOFF_MIN_S
-            self._opened_at = math.inf
             if self._backoff_s >= _BACKOFF_LOGGED_S:
                 self._warning_log.warn(
                     f"peer {self.peer}",
@@ -83,13 +86,24 @@ class Dialer:
             connection = await TlsConnection.dial(
                 self._address, self.peer, contexts[turn % len(contexts)], self._settings, self._handler
             )
+        except ConnectionRefusedError as error:
+            self._on_refused(self.peer)
+            return explain(error)
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
         await asyncio.shield(connection.begun)
         if connection.is_open:
             self.last_error = ""
-            self._opened_at = time.monotonic()
+            opened_at = time.monotonic()
             self._warning_log.resolve(f"peer {self.peer}")
             _log.info("connected", peer=self.peer, address=str(self._address))
-        await asyncio.shield(connection.lost)
+            await asyncio.shield(connection.lost)
+            self._on_lost(lasted_s=time.monotonic() - opened_at)
         return connection.reason or "the peer closed the connection"
+
+    def _on_lost(self, *, lasted_s: float) -> None:
+        """Dial again soon, to find out whether the peer has died, unless it keeps hanging up immediately."""
+        is_brief = lasted_s <= BACKOFF_MAX_S
+        if not (is_brief and self._was_brief):
+            self._backoff_s = BACKOFF_MIN_S
+        self._was_brief = is_brief

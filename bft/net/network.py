@@ -58,10 +58,11 @@ class Network:
         client_refusal: Callable[[Remote], str],
         proofs_since: Callable[[int], bytes],
         follow: Callable[[bytes], None],
+        on_dial_refused: Callable[[int], None] = lambda _: None,
         peer_bounds: Mapping[int, int] | None = None,
         clients_of: ClusterConfig | None = None,
     ) -> None:
-        """See `ConnectionSettings` for the callbacks.
+        """See `ConnectionSettings` and `Dialer` for the callbacks.
 
         By default, the peer port accepts every frame type that replicas send.  The client port admits the members of
         `clients_of`, which defaults to the replica's own epoch.
@@ -94,7 +95,15 @@ class Network:
         )  # for input that no correct party of this version sends
         dialling = replace(self.settings["peer"], follow=follow)
         self.dialers: Final = {
-            peer.id: Dialer(peer.id, peer.peer, credentials.client_contexts, dialling, handler, self._warning_log)
+            peer.id: Dialer(
+                peer.id,
+                peer.peer,
+                credentials.client_contexts,
+                dialling,
+                handler,
+                self._warning_log,
+                on_refused=on_dial_refused,
+            )
             for peer in cluster.replicas
             if peer.public_key != credentials.key.public.raw
         }

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from bft.codec import Limits
-from bft.core.events import ClientGone, Connected, Event
+from bft.core.events import ClientGone, Connected, Event, Unreachable
 from bft.governance.ports import RevokedCertificates
 from bft.protocol.messages import ClientKey, Refusal, ReplicaId
 from bft.protocol.rejections import Rejection
@@ -52,6 +52,7 @@ class Connections:
         self.accounts: Final = Accounts(peers, limits, ports, lambda each: self.close(each, EVICTED))
         self.inbound: Final[dict[ReplicaId, AccountedConnection]] = {}
         self.outbound: Final[dict[ReplicaId, AccountedConnection]] = {}
+        self._lost: set[ReplicaId] = set()  # the peers whose outbound connection has closed since their last refusal
         self._open: dict[Transport, AccountedConnection] = {}
         self._clients: dict[ClientKey, _Client] = {}
         self._revoked: Mapping[bytes, RevokedCertificates] = {}
@@ -110,6 +111,8 @@ class Connections:
         if remote.replica is not None:
             side = self.inbound if transport.dialled is None else self.outbound
             del side[remote.replica]
+            if side is self.outbound:
+                self._lost.add(remote.replica)
             return
         client = self._clients[remote.key]
         client.connections.remove(connection)
@@ -118,6 +121,15 @@ class Connections:
         if not client.connections:
             del self._clients[remote.key]
             self._post(ClientGone(remote.key, connection.account.name))
+
+    def on_dial_refused(self, peer: ReplicaId) -> None:
+        """Tell the core, once for each lost connection, that nothing listens on a peer's port any more.
+
+        A peer that has not been connected in this epoch is not reported, because it may still be starting.
+        """
+        if peer in self._lost:
+            self._lost.remove(peer)
+            self._post(Unreachable(peer))
 
     # --- admission
 

@@ -28,6 +28,7 @@ _AT_THE_START = 0.15  # the fraction of a dense run's faults that strike before 
 _AT_AN_OCCASION = 0.35
 _RARE = (Occasion.CATCH_UP, Occasion.RESTART)  # in most runs these provoke a volley from the liar
 _UNTIL_AN_OCCASION = 0.25  # the fraction of faults that last until an occasion
+_WITH_THE_MACHINE = 0.5  # the fraction of crashes after which the port does not even refuse connections
 _NEW_VIEWS = (MessageType.NEW_VIEW, MessageType.SHORT_NEW_VIEW)
 _KINDS = (  # for each part of the protocol, the groups of messages that are held back together
     ((MessageType.REQUEST,), (MessageType.PROPOSAL,), (MessageType.PROPOSAL, MessageType.PREPARE)),
@@ -496,8 +497,13 @@ class Faults:
         if self.is_healed or not host.up:
             return
         self._note(f"crash {host.id}")
-        host.crash()
+        host.crash(loses_machine=self._loses_machine(host))
         self._while_faulty(self._some_span(1 * MS, 3 * SECOND), self._restart, host)
+
+    def _loses_machine(self, host: Host) -> bool:
+        """Draw whether a crash takes the whole machine down, so that only a timeout can reveal it."""
+        chance = random.Random(f"machine {host.address} in life {host.incarnation} of {self._options.seed}")
+        return chance.random() < _WITH_THE_MACHINE
 
     def _plan_interruption(self, host: Host) -> None:
         chance = self._interruption_random
@@ -546,7 +552,7 @@ class Faults:
         is_brief = self._options.beat_ns and self._random.random() < 0.6
         for host in running:
             self._note(f"{host.id} loses power")
-            host.crash()
+            host.crash(loses_machine=True)
             if is_brief:
                 self._scheduler.after(self._random.randrange(2 * self._options.beat_ns), self._restart, host)
             else:
@@ -632,7 +638,7 @@ class Faults:
         if not self._may_lose_disk(host):
             return
         self._note(f"disk of {host.id} is lost")
-        host.crash()
+        host.crash(loses_machine=self._loses_machine(host))
         host.disk.lose()
         self._epoch_of(host).checker.amnesia.strike(host, is_aware=True)
         self._while_faulty(self._some_span(1 * MS, 2 * SECOND), self._restart, host)
@@ -683,7 +689,7 @@ class Faults:
 
     def _stop_for_good(self, host: Host) -> None:
         self._note(f"{host.id} stops for good")
-        host.current.stop()
+        host.current.stop(loses_machine=self._loses_machine(host))
 
     def _pause(self) -> None:
         host = self._victim()

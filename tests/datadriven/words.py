@@ -94,6 +94,8 @@ class Words:
                 return f"executed seq={effect.seq} view={effect.view} batch={name} operations={effect.operations}"
             case effects.BecameStable():
                 return f"stable seq={effect.seq}"
+            case effects.Complained():
+                return f"complained view={effect.view}: {effect.cause}"
             case effects.ViewChangeStarted():
                 return f"view change to={effect.view}: {effect.cause}"
             case effects.ViewEntered():

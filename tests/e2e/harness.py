@@ -117,6 +117,11 @@ def kill(cluster: ProcessCluster, replica: int) -> None:
     wait_until(lambda: launcher.find(cluster.replica(replica)) is None)
 
 
+def causes_of_view_changes(cluster: ProcessCluster) -> list[str]:
+    logs = [(cluster.replica(replica) / launcher.LOG_FILE).read_text() for replica in range(cluster.n)]
+    return [json.loads(line)["cause"] for log in logs for line in log.splitlines() if "view change started" in line]
+
+
 def wait_until(condition: Callable[[], bool]) -> None:
     """Wait until the condition holds.  The wait has its own limit, because the test's timeout cannot stop a thread."""
     deadline = time.monotonic() + _WAIT_MAX_S

@@ -1,7 +1,6 @@
 """Replicas that are stopped on purpose, while clients write all the time."""
 
 import asyncio
-import json
 
 import pytest
 
@@ -9,7 +8,7 @@ from bft.client import connect
 from bft.core.effects import ViewChangeCause
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import ProcessCluster, load, make_patient, read_back, wait_until
+from tests.e2e.harness import ProcessCluster, causes_of_view_changes, load, make_patient, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 workers use CPU time
 
@@ -20,11 +19,6 @@ STOPS = 3
 def works(cluster: ProcessCluster) -> bool:
     status = cluster.status()
     return bool(status["progress"]) and status["tolerates"] == 1
-
-
-def causes_of_view_changes(cluster: ProcessCluster) -> list[str]:
-    logs = [(cluster.replica(replica) / launcher.LOG_FILE).read_text() for replica in range(cluster.n)]
-    return [json.loads(line)["cause"] for log in logs for line in log.splitlines() if "view change started" in line]
 
 
 @pytest.mark.slow

@@ -41,8 +41,11 @@ class NoVotes(Behaviour):
         return () if is_vote else (effect,)
 
 
-def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None) -> Outcome:
-    """Run the scenario with 20 ms links and 100 Mbit/s uplinks. `liars` maps replicas to their behaviours."""
+def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None, loses_machine: bool = True) -> Outcome:
+    """Run the scenario with 20 ms links and 100 Mbit/s uplinks. `liars` maps replicas to their behaviours.
+
+    Without `loses_machine`, only the process ends, and the backups need no timeout.
+    """
     options = SimOptions(
         seed=seed,
         n=n,
@@ -68,7 +71,7 @@ def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None) 
     scheduler = world.scheduler
     while world.hosts[1].executor.last_executed < FULL:
         scheduler.run_until(scheduler.now_ns + _STEP_NS)
-    world.hosts[0].stop()
+    world.hosts[0].stop(loses_machine=loses_machine)
     for client in world.clients:
         scheduler.after(options.delay_ns, client.on_primary_disconnected)
     sent = _count_bytes(world, world.hosts[1])
@@ -119,4 +122,5 @@ def _verified_twice(host: Host) -> int:
 if __name__ == "__main__":
     for size in (4, 7, 10, 13, 16):
         found = kill_primary(size)
-        print(f"| {size} | {found.view} | {found.pause_ns / SECOND:.2f} | {found.primary_bytes / 1e6:.1f} |")  # noqa: T201
+        pauses = f"{found.pause_ns / SECOND:.2f} | {kill_primary(size, loses_machine=False).pause_ns / SECOND:.2f}"
+        print(f"| {size} | {found.view} | {pauses} | {found.primary_bytes / 1e6:.1f} |")  # noqa: T201

@@ -104,10 +104,13 @@ def refuse_relay(self, sender, request):
     self._context.reject(sender, request, Rejection.NOT_WANTED)
 
 
-def complain_once(self, *, has_reason):
-    if self._context.id == 1 and not self._views:
-        self._views[2] = 0
-        self._context.send(0, m.Complaint(0))
+def complain_once(self, *, repeat=False, complain_if_due=Complaints.complain_if_due):
+    if not repeat:
+        complain_if_due(self)
+
+
+def leave_at_any_complaint(self):
+    return fx.ViewChangeCause.OTHERS_COMPLAINED if self._latest else None
 
 
 def liar(move: str, replica: int = 3, **more: Any) -> dict[str, Any]:
@@ -165,11 +168,15 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_relay_is_accepted": ((PendingRequests, "on_relay", refuse_relay), STALLS),
     "check_batch_content": ((Batcher, "on_relay", lambda *_: True), {**BUSY, "stalls": 1}),
     "check_due_proposal": (returns(Replica, "_has_work", value=False), {}),
-    "check_departure": ((Complaints, "are_enough", property(lambda self: bool(self._views))), liar("complain")),
+    "check_departure": ((Complaints, "cause_to_leave", property(leave_at_any_complaint)), liar("complain")),
     "check_due_departure": (returns(ViewChanges, "primary_left"), liar("leave_view", 0)),
     "check_overdue_departure": (returns(Suspicion, "expect_new_view"), {"crash_stop": (1,), **STALLS}),
     "check_complaint": (returns(SlowPrimaryDetector, "is_slow", value=True), {}),
-    "check_complaint_is_repeated": ((Complaints, "complain_if_due", complain_once), {}),
+    "check_complaint_is_repeated": ((Complaints, "complain_if_due", complain_once), {"crash_stop": (0,), "loss": 0.2}),
+    "check_cause_of_complaint": (
+        alters("note", fx.Complained, lambda report: replace(report, cause=fx.ViewChangeCause.CLOCK_HELD_BACK)),
+        {"crash_stop": (0,)},
+    ),
     "check_view_change": (returns(Ordering, "prepared_certificates", ()), STALLS),
     "check_entry": (twice(fx.EnteredView), STALLS),
     "check_own_new_view": ((ViewChangeAcks, "usable", lambda _, votes: list(votes)), STALLS),

@@ -21,7 +21,13 @@ def undisturbed(n: int) -> Outcome:
 @pytest.mark.parametrize("n", SIZES)
 def test_failover_needs_one_view_change_and_under_one_and_a_half_timeouts(n: int) -> None:
     assert undisturbed(n).view == 1
-    assert undisturbed(n).pause_ns < 1.5 * TIMEOUT_NS
+    assert TIMEOUT_NS <= undisturbed(n).pause_ns < 1.5 * TIMEOUT_NS
+
+
+def test_failover_needs_no_timeout_if_only_the_process_has_died() -> None:
+    outcome = kill_primary(4, loses_machine=False)
+    assert outcome.view == 1
+    assert outcome.pause_ns < TIMEOUT_NS / 3
 
 
 @pytest.mark.parametrize("n", SIZES)

@@ -1,71 +1,115 @@
-"""Lets the replicas agree that the primary is too slow before any of them leaves the view.
+"""Lets the replicas agree to replace the primary before any of them leaves the view.
 
-A backup can detect two faults that do not cause a timeout: the primary delays requests (see `slow_primary`), or it
-holds the agreed clock back (see `clock`).  Both verdicts depend on the backup's own measurements, so they can be wrong,
-and different backups reach them at different times.  A backup that left the view alone would take its vote with it.
-With f replicas down, that would stop the cluster until a timeout.  The backup therefore only sends a COMPLAINT and
-continues to vote:
+A backup can detect some faults without a timeout; `Replica._reason_to_complain` lists them.  These verdicts depend on
+the backup's own observations, so they can be wrong, and different backups reach them at different times.  A backup that
+left the view alone would take its vote with it.  With f replicas down, that would stop the cluster until a timeout.
+The backup therefore only sends a COMPLAINT and continues to vote:
 
-1. A replica complains if it has a reason to, or if f + 1 replicas have complained, because one of those is correct.
-2. A replica leaves the view once a quorum has complained.
+1. A replica complains while it has a reason to, or while f + 1 peers complain, because one of those is correct.  It
+   repeats the complaint with each STATUS.
+2. A replica leaves the view once a quorum complains.
+3. A complaint lapses if it is not repeated for ``silence_max_ns``, so that unrelated incidents do not add up.
+4. Once a peer has left the view, every complaint about the view counts again, however old, and its sender repeats it.
+   The peer's VIEW-CHANGE counts as one more complaint.
 
-A quorum includes f + 1 correct replicas, which repeat their complaints until they leave.  So when one correct replica
-leaves, all correct replicas complain, including the primary, and then all of them leave (Bracha 1987).  The faulty
-replicas cannot achieve anything on their own.  A VIEW-CHANGE for a later view is treated as a complaint by its sender.
+If one correct replica leaves, all do (Bracha 1987).  Its quorum included f + 1 correct replicas.  When its VIEW-CHANGE
+reaches them, they repeat their complaints until they leave (4).  So all correct replicas complain, including the
+primary (1), and all of them leave (2).  This does not depend on timing, so it also holds if the first to leave runs
+release 0.3, in which no complaint lapses.
+
+The faulty replicas cannot achieve anything on their own.  They can prolong a correct replica's complaint under rule 1
+or 4, but only to postpone a view change that they could cause anyway: see "Complaints" in ``docs/consensus.md``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import NamedTuple
+
 from bft.core.context import CurrentView, ReplicaContext
+from bft.core.effects import Complained, ViewChangeCause
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import Complaint, ReplicaId, View
 from bft.protocol.rejections import Rejection
 
 
+class _Latest(NamedTuple):
+    """A replica's latest complaint."""
+
+    view: View
+    lapses_ns: int  # monotonic
+
+
 class Complaints:
     """Tracks each replica's latest complaint, and decides when to complain and when to leave the view."""
 
-    def __init__(self, context: ReplicaContext, current: CurrentView, view_changes: ViewChanges) -> None:
+    def __init__(
+        self,
+        context: ReplicaContext,
+        current: CurrentView,
+        view_changes: ViewChanges,
+        own_reason: Callable[[], ViewChangeCause | None],
+    ) -> None:
+        """``own_reason`` returns the fault that this replica currently observes in the primary, if any."""
         self._context = context
         self._current = current
         self._view_changes = view_changes
-        self._views: dict[ReplicaId, View] = {}  # by replica, including this one
+        self._own_reason = own_reason
+        self._latest: dict[ReplicaId, _Latest] = {}  # by replica, including this one
 
     def on_complaint(self, sender: ReplicaId, complaint: Complaint) -> None:
         if complaint.view < self._current.view:
             self._context.reject(sender, complaint, Rejection.STALE)
-        else:
-            self._views[sender] = max(complaint.view, self._views.get(sender, 0))
+        elif sender not in self._latest or complaint.view >= self._latest[sender].view:
+            self._record(sender, complaint.view)
 
     @property
-    def has_complained(self) -> bool:
-        """Whether this replica has complained about the view in which it is active."""
-        return self._current.active and self._views.get(self._context.id) == self._current.view
+    def cause(self) -> ViewChangeCause | None:
+        """Why this replica complains about the current view at the moment, or None if it does not."""
+        if not self._current.active:
+            return None
+        if reason := self._own_reason():
+            return reason
+        complainers = self._complainers()
+        # The replica's own complaint is left out, because it would otherwise sustain itself with those of f liars.
+        if len(complainers - {self._context.id}) >= self._context.quorums.weak:
+            return ViewChangeCause.OTHERS_COMPLAINED
+        # The peer may have left because of this replica's complaint, and must not remain alone.
+        if self._context.id in complainers and self._view_changes.in_higher_views():
+            return ViewChangeCause.OTHERS_COMPLAINED
+        return None
 
-    def complain_if_due(self, *, has_reason: bool) -> None:
-        """Complain about the current view, once, if there is a reason to or f + 1 replicas have complained."""
-        if not (has_reason or self._views) or not self._current.active or self.has_complained:
+    def complain_if_due(self, *, repeat: bool = False) -> None:
+        """Complain if there is a cause.  A complaint that still counts is sent again only if ``repeat`` is true."""
+        cause = self.cause
+        if cause is None:
             return
-        if has_reason or len(self._complainers()) >= self._context.quorums.weak:
-            self._views[self._context.id] = self._current.view
-            self.repeat()
-
-    def repeat(self) -> None:
-        """Send the replica's complaint about the current view, if there is one."""
-        if not self.has_complained:
+        view = self._current.view
+        if self._context.id not in self._complainers():
+            self._context.note(Complained(view, cause))
+        elif not repeat:
             return
+        self._record(self._context.id, view)
         for peer in range(self._context.quorums.n):
             if peer != self._context.id:
-                self._context.send(peer, Complaint(self._current.view))
+                self._context.send(peer, Complaint(view))
 
     @property
-    def are_enough(self) -> bool:
-        """Whether enough replicas have complained for this one to leave the view."""
-        if not self.has_complained or self._context.recovering:
-            return False
-        return len(self._complainers()) >= self._context.quorums.quorum
+    def cause_to_leave(self) -> ViewChangeCause | None:
+        """The cause of this replica's complaint if a quorum shares the complaint, and otherwise None."""
+        complainers = self._complainers()
+        if self._context.id not in complainers or self._context.recovering:
+            return None
+        return self.cause if len(complainers) >= self._context.quorums.quorum else None
+
+    def _record(self, replica: ReplicaId, view: View) -> None:
+        self._latest[replica] = _Latest(view, self._context.now_ns + self._context.parameters.silence_max_ns)
 
     def _complainers(self) -> set[ReplicaId]:
-        """Return the replicas that have complained about the current view or left it, provided any has complained."""
-        found = {replica for replica, view in self._views.items() if view >= self._current.view}
-        return found.union(self._view_changes.in_higher_views()) if found else found
+        """Return the replicas whose complaints about the current view count, according to rules 3 and 4."""
+        found = {replica for replica, latest in self._latest.items() if latest.view >= self._current.view}
+        if not found:
+            return found
+        if departed := self._view_changes.in_higher_views():
+            return found.union(departed)
+        return {replica for replica in found if self._context.now_ns < self._latest[replica].lapses_ns}

@@ -13,4 +13,6 @@ class Counters:
     executed_operations: int = 0
     view_changes: int = 0  # view changes started
     divergences: int = 0  # how often the local state differed from the certified state and was replaced
+    complaints: Counter[str] = field(default_factory=Counter)  # complaints begun, by cause
+    view_change_causes: Counter[str] = field(default_factory=Counter)  # view changes started, by cause
     rejections: Counter[str] = field(default_factory=Counter)  # keyed by reason, which comes from a fixed set

@@ -9,6 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from bft.config.status import JournalExtent, JournalRisks, ProcessStatus, ReplicaStatus, TurnAroundStatus
+from bft.core.effects import ViewChangeCause
 from bft.protocol.rejections import Rejection
 
 _GAUGES: Final = {
@@ -34,6 +35,8 @@ _COUNTERS: Final = {
     "redundant_votes": "Votes that arrived after the quorum was complete and were not verified",
 }
 _BY_LABEL: Final = {
+    "complaints": ("cause", "Complaints about the primary that the replica began"),
+    "view_change_causes": ("cause", "View changes started, by cause"),
     "rejections": ("reason", "Messages that the protocol rejected"),
     "invalid_frames": ("type", "Frames that were malformed or forged"),
     "received_frames": ("type", "Frames received"),
@@ -55,6 +58,7 @@ _OF_ARCHIVES: Final = {
 }
 # Exported as zeros from the start, because Prometheus sees no increase in a series that begins at its first rejections.
 _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
+_NO_CAUSES: Final = {cause.label: 0 for cause in ViewChangeCause}
 
 
 def exposition(status: ProcessStatus) -> bytes:
@@ -108,7 +112,12 @@ class StatusCollector(Collector):
                 yield from self._journal(status.journal, status.journal_risks)
 
     def _of_member(self, status: ReplicaStatus) -> Iterator[Metric]:
-        status = replace(status, rejections=_NO_REJECTIONS | status.rejections)
+        status = replace(
+            status,
+            rejections=_NO_REJECTIONS | status.rejections,
+            complaints=_NO_CAUSES | status.complaints,
+            view_change_causes=_NO_CAUSES | status.view_change_causes,
+        )
         for name, text in _GAUGES.items():
             yield GaugeMetricFamily(f"bft_{name}", text, value=getattr(status, name))
         for name, (part, text) in _OF_REPLICAS.items():

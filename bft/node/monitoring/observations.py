@@ -47,8 +47,12 @@ class Observations:
                 counters.rejections[reason] += 1
             case fx.BecameStable(seq, root):
                 _log.debug("stable checkpoint", seq=seq, root=root.hex())
+            case fx.Complained(view, cause):
+                counters.complaints[cause.label] += 1
+                _log.warning("complained about the primary", view=view, cause=str(cause))
             case fx.ViewChangeStarted(view, cause):
                 counters.view_changes += 1
+                counters.view_change_causes[cause.label] += 1
                 self.view_events.append(ViewEvent(time.time(), view, is_entered=False))
                 _log.warning("view change started", view=view, cause=str(cause))
             case fx.ViewEntered(view, primary):

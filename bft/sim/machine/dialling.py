@@ -40,6 +40,8 @@ class Dialling:
         """
         self._follow = follow
         self._again_ns = options.parameters.status_interval_ns
+        # The close reaches a peer, which backs off briefly.  Its next attempt then takes a round trip.
+        self._refused_after_ns = 3 * options.delay_ns + self._again_ns // 4
         self._options = options
         self._scheduler = scheduler
         self._network = network
@@ -55,11 +57,16 @@ class Dialling:
                 self._dial_after(self._options.delay_ns, other, host.id)
 
     def on_crashed(self, host: Host) -> None:
-        """Break the connections that the peers dialled.  They do not notice the loss of those the replica dialled."""
+        """Break the connections that the peers dialled.  They do not notice the loss of those the replica dialled.
+
+        The peers dial again.  Their cores learn of the crash only if that is refused, and so never of a lost machine.
+        """
         if host.id in self._options.twins:
             return
         for other in self._hosts:
             other.hang_up(host.id)
+            if other.id != host.id:
+                self._dial_after(self._refused_after_ns, other, host.id)
 
     def on_left(self, host: Host) -> None:
         """Have the peers that are still in the epoch dial the replica again."""
@@ -77,6 +84,9 @@ class Dialling:
             self._dial_later_epoch(host, self._hosts[peer])
             self._dial_after(self._again_ns, host, peer)
             return
+        if self._hosts[peer].refuses_connections and peer not in self._options.twins:
+            self._dial_closed_port(host, self._hosts[peer])
+            return
         targets = [each for each in self._hosts if each.id == peer and each.is_serving]
         reached = [each for each in targets if self._network.connects(host.address, each.address)]
         if reached and not reached[0].correct and self._random.random() < _FORWARDED:
@@ -85,6 +95,12 @@ class Dialling:
             self._connect(host, peer, listener)
         if targets and not reached:
             self._dial_after(self._again_ns, host, peer)
+
+    def _dial_closed_port(self, dialler: Host, peer: Host) -> None:
+        if self._network.connects(dialler.address, peer.address):
+            dialler.rounds.connections.on_dial_refused(peer.id)
+        else:
+            self._dial_after(self._again_ns, dialler, peer.id)
 
     def _dial_later_epoch(self, dialler: Host, peer: Host) -> None:
         later = peer.shown_epoch

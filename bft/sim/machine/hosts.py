@@ -156,6 +156,7 @@ class Host:
         self.has_wrong_code = False  # runs nondeterministic code
         self.had_wrong_code = False  # ran such code at any time, so its WAL may contain votes for wrong states
         self.stopped = False  # permanently
+        self.refuses_connections = False  # the machine is running, but the process has ended
         self.is_unapproved = False  # runs a release that is not approved; takes effect at the next start
         self.old_code = replica in options.old_code  # supports only version 1; takes effect at the next start
         self.release = PREDECESSOR if options.typed else None  # takes effect at the next start
@@ -307,6 +308,7 @@ class Host:
 
     def _serve(self, start: Start) -> None:
         self.is_serving = True
+        self.refuses_connections = False
         if self.release is not None:
             self.state.in_force.on_release_change = self._note_releases
             self._note_releases()
@@ -329,10 +331,14 @@ class Host:
             self.disk.approved_at = self.state.position.seq
             self.disk.approved_codes = self.state.in_force.approved_codes
 
-    def crash(self) -> None:
-        """Kill the process, losing its connections and any unsynced WAL records."""
+    def crash(self, *, loses_machine: bool = False) -> None:
+        """Kill the process, losing its connections and any unsynced WAL records.
+
+        The machine then refuses connections.  If it is lost too, it does not answer at all.
+        """
         if self.core is None:
             return
+        self.refuses_connections = not loses_machine
         self.incarnation += 1
         self._observer.on_durable(self, self.disk.crash(self._scheduler.random))
         self.disk.journal.crash(self._journal_random)
@@ -354,9 +360,9 @@ class Host:
             self._synced(self.disk.appended, self._unsynced)
         self.crash()
 
-    def stop(self) -> None:
+    def stop(self, *, loses_machine: bool = False) -> None:
         """Crash the replica permanently."""
-        self.crash()
+        self.crash(loses_machine=loses_machine)
         self.stopped = True
 
     def _guarded(self, call: Callable[..., None], *arguments: object) -> None:

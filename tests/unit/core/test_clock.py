@@ -275,6 +275,13 @@ def test_a_backup_complains_when_the_clock_is_held_back_in_small_steps() -> None
     assert complaints.index(True) == 10  # the first step counts in full, and each later one for a quarter
 
 
+def test_a_backup_stops_complaining_once_the_clock_runs_again(backup: Backup) -> None:
+    assert backup.complains_of(backup.reading_ns - 31 * SECOND)
+    backup.pass_time(10 * SECOND)
+    backup.complains_of(backup.reading_ns)
+    assert backup.replica.complaint is None
+
+
 def test_a_very_old_reading_does_not_set_the_clock_back(backup: Backup) -> None:
     """Otherwise no lease would expire for decades, even under the next primary."""
     backup.execute(1)

@@ -1,26 +1,29 @@
 """Dialling peers that misbehave."""
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
 from bft.codec import Limits
 from bft.config import Address
 from bft.net.connection import ConnectionSettings
-from bft.net.dialer import BACKOFF_MIN_S, Dialer
+from bft.net.dialer import BACKOFF_MAX_S, BACKOFF_MIN_S, Dialer
 from bft.net.warning_log import WarningLog
 from tests.integration.harness import make_cluster, replica_config, replica_identity
 from tests.integration.rude_server import rude_server
 from tests.unit.net.hellos import hello_of
 
 
-def dialer_of(directory: Path) -> Dialer:
+def dialer_of(directory: Path, on_refused: Callable[[int], None] = lambda _: None) -> Dialer:
     """Replica 0's dialer for replica 1."""
     cluster, own = replica_config(directory, 0).cluster, replica_identity(directory, 0)
     limits = Limits.of(cluster.parameters)
     settings = ConnectionSettings(cluster, own.subject, limits, limits.peer)
     handler = Mock(on_readable=lambda connection: connection.close())
-    return Dialer(1, cluster.replicas[1].peer, own.client_contexts, settings, handler, WarningLog())
+    return Dialer(
+        1, cluster.replicas[1].peer, own.client_contexts, settings, handler, WarningLog(), on_refused=on_refused
+    )
 
 
 async def test_the_dialer_keeps_retrying_a_peer_that_resets_after_the_handshake(tmp_path):
@@ -84,3 +87,23 @@ async def test_an_unencodable_host_name_does_not_crash_the_dialer(tmp_path):
     dialer = dialer_of(tmp_path)
     dialer._address = Address("a..b", 1)
     assert "unexpected Unicode" in await dialer._dial_once()
+
+
+async def test_a_closed_port_is_reported_but_a_peer_that_drops_the_handshake_is_not(tmp_path):
+    """A healthy peer drops handshakes when strangers flood it."""
+    address = make_cluster(tmp_path).replicas[1].peer
+    refused: list[int] = []
+    dialer = dialer_of(tmp_path, refused.append)
+    async with await asyncio.start_server(lambda _, writer: writer.transport.abort(), address.host, address.port):
+        await dialer._dial_once()
+    assert refused == []
+    await dialer._dial_once()
+    assert refused == [1]
+
+
+def test_a_peer_that_dies_just_after_connecting_is_dialled_again_promptly(tmp_path):
+    make_cluster(tmp_path)
+    dialer = dialer_of(tmp_path)
+    dialer._backoff_s = BACKOFF_MAX_S
+    dialer._on_lost(lasted_s=0.1)
+    assert dialer._backoff_s == BACKOFF_MIN_S

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from bft.codec import EpochProofs, Hello, Query, Replies, Watch
-from bft.core.events import ClientGone, ClientRequest, Connected, Received
+from bft.core.events import ClientGone, ClientRequest, Connected, Received, Unreachable
 from bft.kv import encode_events, encode_get, encode_put
 from bft.protocol.messages import Batches, FetchBatches, Refusal, RequestKind
 from bft.protocol.rejections import Rejection
@@ -189,3 +189,17 @@ def test_a_revoked_client_cannot_read_writes_executed_in_the_same_round(waits):
     ada.say() if waits else ada.say(QUERY)
     machine.run()
     assert ada.sent == machine.client().sent == [Refusal(0, 0, Rejection.REVOKED)]
+
+
+# --- a dead peer
+
+
+@pytest.mark.parametrize(("closed", "reports"), [("outbound", 1), ("inbound", 0)])
+def test_a_refused_dial_is_reported_once_and_only_after_a_dialled_connection_was_lost(closed, reports):
+    machine = Machine()
+    connections = machine.rounds.connections
+    connections.close(getattr(connections, closed)[0])
+    connections.on_dial_refused(0)
+    connections.on_dial_refused(0)
+    machine.run()
+    assert machine.events.count(Unreachable(0)) == reports

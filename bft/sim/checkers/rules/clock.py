@@ -37,7 +37,7 @@ class ClockRules(Rules):
         self._runs_until_ns = 0
         self._unsure_until_ns = 0  # after a restart, a state transfer or an outage
         self._silent_until_ns = 0  # after an outage
-        self.may_be_held_back = False  # a reading in this view was far enough behind to justify a complaint
+        self.may_be_held_back = False  # the latest reading in this view was far enough behind to justify a complaint
         self.is_held_back = False  # it was far enough behind to require one
 
     def objection(self, seq: Seq, reading_ns: int) -> str:
@@ -213,5 +213,5 @@ class ClockRules(Rules):
         most_ns = max(known.now_ns + self._most_ns, most_ns + (running_ns - then_ns) // 4)
         self._expected = running_ns, least_ns, most_ns
         tolerated_ns = batch.clock_ns + known.parameters.thresholds.clock_lag_max_ns
-        self.may_be_held_back |= most_ns + _ROUNDING_NS > tolerated_ns
-        self.is_held_back |= least_ns - _ROUNDING_NS > tolerated_ns
+        self.may_be_held_back = most_ns + _ROUNDING_NS > tolerated_ns
+        self.is_held_back = least_ns - _ROUNDING_NS > tolerated_ns

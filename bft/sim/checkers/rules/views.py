@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from bft.core import effects as fx
 from bft.core.effects import ViewChangeCause as Cause
-from bft.core.events import Connected, Received
+from bft.core.events import Connected, Received, Unreachable
 from bft.protocol.messages import (
     NULL_DIGEST,
     Commit,
@@ -30,6 +31,14 @@ from bft.sim.checkers.rules.turn_around import TurnAroundRules
 _MAY_SKIP_A_VIEW = (Cause.LOST_DISK, Cause.LEADERSHIP_TRANSFER)
 
 
+class _SeenComplaint(NamedTuple):
+    """A replica's latest complaint about its highest view, and bounds on when the core handled it."""
+
+    view: View
+    earliest_ns: int
+    latest_ns: int
+
+
 class DepartureRules(Rules):
     """Checks the table of reasons under "View change" in docs/consensus.md, and "Complaints"."""
 
@@ -46,10 +55,10 @@ class DepartureRules(Rules):
         super().__init__(known, facts)
         self._clock = clock
         self._requests = requests
-        self._turn_around = turn_around
-        self._rejoin = rejoin
         self._left_for: dict[ReplicaId, View] = {}  # by peer: the highest view of a valid VIEW-CHANGE
-        self._complained: dict[ReplicaId, View] = {}  # by replica, including this one: the highest view
+        self._complained: dict[ReplicaId, _SeenComplaint] = {}  # by replica, including this one
+        self._unreachable: set[ReplicaId] = set()
+        self._last_round_ns = known.now_ns  # the core's time lies between this and `known.now_ns`
         self._quorum_left_ns: int | None = None  # since when a quorum has been in this view change or a later one
         self._views_failed = 0  # consecutive views that this process left before they began
         self._executed_ns = known.now_ns
@@ -59,10 +68,16 @@ class DepartureRules(Rules):
         self._alone_since_ns: dict[ReplicaId, int] = {}  # by peer: its first of consecutive STATUS from a view change
         self._position = known.view, known.is_active  # at the end of the last round
         self._checked_ns = 0
+        self._reasons_to_complain: dict[Cause, Callable[[], bool]] = {
+            Cause.UNREACHABLE_PRIMARY: lambda: known.primary in self._unreachable,
+            Cause.CLOCK_HELD_BACK: lambda: clock.may_be_held_back,
+            Cause.SLOW_PRIMARY: lambda: turn_around.may_be_slow,
+            Cause.LOST_DISK: lambda: rejoin.may_complain,
+            Cause.OTHERS_COMPLAINED: lambda: self._supports_peers(self._possible_complainers()),
+        }
         self._reasons: dict[Cause, Callable[[], bool]] = {
             Cause.EQUIVOCATION: lambda: known.primary in known.guilty,
             Cause.PRIMARY_CRASHED: lambda: known.is_primary and bool(known.in_doubt),
-            Cause.SLOW_PRIMARY: self._has_quorum_complained,
             Cause.REQUEST_TIMEOUT: self._is_request_overdue,
             Cause.NEW_VIEW_TIMEOUT: self._is_new_view_overdue,
             Cause.EMPTY_BATCH_TIMEOUT: self._is_empty_batch_overdue,
@@ -81,7 +96,8 @@ class DepartureRules(Rules):
         known = self.known
         view = record.view_change.message.view
         cause = next(each.cause for each in known.effects if type(each) is fx.ViewChangeStarted and each.view == view)
-        if not self._reasons[cause]():
+        is_agreed = self._may_complain(cause) and self._is_quorum(self._possible_complainers())
+        if not (is_agreed or (cause in self._reasons and self._reasons[cause]())):
             self.fail(f"left view {known.view} for a reason that does not hold: {cause}")
         first = min(self._higher_views()) if cause is Cause.JOINED else known.view + 1
         skipped = [each for each in range(first, min(view, first + 2 * known.n)) if each % known.n not in known.guilty]
@@ -101,17 +117,18 @@ class DepartureRules(Rules):
         if known.now_ns == self._checked_ns or known.received(Prepare) or known.received(Commit):
             return  # a round without events, or with only votes, does not reconsider the view
         self._checked_ns = known.now_ns
-        is_calm = not (known.guilty or known.in_doubt or self._left_for or self._complained or self._clock.is_held_back)
+        is_calm = not (known.guilty or known.in_doubt or self._left_for or self._complained or self._must_complain())
         if is_calm or known.is_recovering or self._position != before:
             return
-        for cause in (Cause.EQUIVOCATION, Cause.SLOW_PRIMARY, Cause.JOINED, Cause.PRIMARY_LEFT):
+        for cause in (Cause.EQUIVOCATION, Cause.JOINED, Cause.PRIMARY_LEFT):
             if self._reasons[cause]():
                 self.fail(f"stays in view {known.view}, although {cause}")
         if known.is_primary and any(seq > known.stable for seq in known.in_doubt):
             self.fail(f"stays in view {known.view}, although {Cause.PRIMARY_CRASHED}")
-        complainers = self._complainers()
-        if known.is_active and (len(complainers) > known.f or self._clock.is_held_back) and known.id not in complainers:
-            self.fail(f"does not complain about view {known.view}, although f + 1 have or the clock is held back")
+        if self._is_quorum(self._certain_complainers()):
+            self.fail(f"stays in view {known.view}, although a quorum complains")
+        if self._must_complain() and known.id not in self._possible_complainers():
+            self.fail(f"does not complain about view {known.view}, although it has a reason or f + 1 peers complain")
 
     @when(Moment.SENT, Status)
     def check_overdue_departure(self, _: ReplicaId | None, __: Status) -> None:
@@ -183,44 +200,78 @@ class DepartureRules(Rules):
 
     @when(Moment.SENT, Complaint)
     def check_complaint(self, _: ReplicaId | None, complaint: Complaint) -> None:
-        """A replica complains to all peers, if it has seen the primary misbehave or f + 1 replicas have complained."""
+        """A replica complains to all peers, and only while it sees a fault of the primary or must support its peers."""
         known = self.known
         if complaint.view != known.view or not known.is_active:
             self.fail(f"complained about view {complaint.view}, in which it is not active")
-        if self._complained.get(known.id) == known.view:
-            return
-        has_reason = self._turn_around.may_be_slow or self._clock.may_be_held_back or self._rejoin.may_complain
-        if not (has_reason or len(self._complainers()) > known.f):
+        if not any(map(self._may_complain, self._reasons_to_complain)):
             self.fail(f"complained about view {known.view} without a reason of its own or f + 1 complaints")
         if not all(known.sent_to(peer, Complaint) for peer in known.peers):
             self.fail("did not send its complaint to all peers")
-        self._complained[known.id] = known.view
+        self._note_complaint(known.id, complaint)
+
+    @when(Moment.EFFECT, fx.Complained)
+    def check_cause_of_complaint(self, report: fx.Complained) -> None:
+        """A replica reports a true cause of its complaint."""
+        if not self._may_complain(report.cause):
+            self.fail(f"complained about view {report.view} for a reason that does not hold: {report.cause}")
 
     @when(Moment.SENT, Status)
-    def check_complaint_is_repeated(self, _: ReplicaId | None, status: Status) -> None:
-        """A replica repeats its complaint until it leaves, so that every correct replica eventually receives it."""
+    def check_complaint_is_repeated(self, _: ReplicaId | None, __: Status) -> None:
+        """A replica repeats its complaint while the cause lasts, so that it reaches every peer and does not lapse."""
         known = self.known
-        has_complained = status.active and self._complained.get(known.id) == status.view
-        if has_complained and known.is_tick and not known.sent_to(known.peers[0], Complaint):
+        if known.is_tick and self._must_complain() and not known.sent_to(known.peers[0], Complaint):
             self.fail(f"did not repeat its complaint about view {known.view}")
 
-    def _complainers(self) -> set[ReplicaId]:
-        view = self.known.view
-        found = {replica for replica, about in self._complained.items() if about >= view}
-        if found:
-            found.update([peer for peer, later in self._left_for.items() if later > view])
-        return found
+    def _may_complain(self, cause: Cause) -> bool:
+        return cause in self._reasons_to_complain and self._reasons_to_complain[cause]()
 
-    def _has_quorum_complained(self) -> bool:
+    def _must_complain(self) -> bool:
         known = self.known
-        has_complained = known.is_active and self._complained.get(known.id) == known.view
-        return has_complained and len(self._complainers()) >= known.quorum
+        has_reason = known.primary in self._unreachable or self._clock.is_held_back
+        return known.is_active and (has_reason or self._supports_peers(self._certain_complainers()))
+
+    def _supports_peers(self, complainers: set[ReplicaId]) -> bool:
+        """Return whether f + 1 peers complain, or a peer has left the view about which this replica once complained."""
+        known = self.known
+        return len(complainers - {known.id}) > known.f or (known.id in complainers and bool(self._higher_views()))
+
+    def _is_quorum(self, complainers: set[ReplicaId]) -> bool:
+        known = self.known
+        return known.is_active and known.id in complainers and len(complainers) >= known.quorum
+
+    def _possible_complainers(self) -> set[ReplicaId]:
+        return self._complainers(lambda seen: self._last_round_ns - seen.latest_ns)
+
+    def _certain_complainers(self) -> set[ReplicaId]:
+        return self._complainers(lambda seen: self.known.now_ns - seen.earliest_ns)
+
+    def _complainers(self, age_ns: Callable[[_SeenComplaint], int]) -> set[ReplicaId]:
+        known = self.known
+        found = {replica: seen for replica, seen in self._complained.items() if seen.view >= known.view}
+        departed = {peer for peer, later in self._left_for.items() if later > known.view}
+        if found and departed:
+            return departed.union(found)
+        return {replica for replica, seen in found.items() if age_ns(seen) < known.parameters.silence_max_ns}
 
     # --- notes
 
     @when(Moment.RECEIVED, Complaint)
     def _note_complaint(self, sender: ReplicaId, complaint: Complaint) -> None:
-        self._complained[sender] = max(complaint.view, self._complained.get(sender, 0))
+        if sender not in self._complained or complaint.view >= self._complained[sender].view:
+            self._complained[sender] = _SeenComplaint(complaint.view, self._last_round_ns, self.known.now_ns)
+
+    @when(Moment.EVENT, Unreachable)
+    def _note_unreachable(self, event: Unreachable) -> None:
+        self._unreachable.add(event.peer)
+
+    @when(Moment.EVENT, Connected)
+    def _note_connected(self, event: Connected) -> None:
+        self._unreachable.discard(event.peer)
+
+    @when(Moment.ROUND)
+    def _note_round(self) -> None:
+        self._last_round_ns = self.known.now_ns
 
     @when(Moment.RECEIVED, ViewChange)
     def _note_view_change(self, _: ReplicaId, vote: ViewChange) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from bft_bench.faults import CRASH, Fault
+from bft_bench.faults import Fault
 from bft_bench.systems.statuses import Status
 
 MISDEEDS: Final = ("altered", "delayed", "dropped", "invented")
@@ -69,7 +69,8 @@ class RunEvents:
     def of_fault(self, injection: Injection) -> dict[str, Any]:
         """Describe what a faulty replica did, and how the others reacted.  `acted` is None if it did not report."""
         fault = injection.fault
-        reported = (self._statuses[fault.replica] or {}).get("misbehaviour")
+        status = self._statuses[fault.replica] if self._statuses else None  # etcd has no statuses
+        reported = (status or {}).get("misbehaviour")
         messages = {subject: self._counted(fault.replica, counts) for subject, counts in (reported or {}).items()}
         lies = sum(counts[misdeed] for counts in messages.values() for misdeed in MISDEEDS)
         acted = None if reported is None else lies > 0
@@ -77,7 +78,7 @@ class RunEvents:
             "name": f"replica {fault.replica}: {fault.behaviour}",
             "begin_s": injection.begin_s,
             "end_s": injection.end_s,
-            "acted": fault.behaviour == CRASH or acted,
+            "acted": fault.is_outage or acted,
             "lies": lies,
             "messages": messages,
             "convicted_after_s": _delay(injection.begin_s, self._convictions_of(fault.replica)),

@@ -8,16 +8,18 @@ from bft.errors import ConfigurationError
 from bft.sim.byzantine import parse
 
 CRASH: Final = "crash"  # the replica is killed abruptly, and restarted when the fault ends
+FREEZE: Final = "freeze"  # the replica gets SIGSTOP, so it closes no connection, and continues when the fault ends
+OUTAGES: Final = (CRASH, FREEZE)  # the faults in which the replica tells no lie
 NONE: Final = "none"  # as a value of --vary: the option is not given
 _FORM: Final = "REPLICA=NAME, REPLICA=NAME@8s or REPLICA=NAME@8s..12s, for example 0=equivocate_split@8s"
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault in which one replica misbehaves or crashes.  Times are in seconds from the start of the measurement."""
+    """A fault in which one replica misbehaves or is down.  Times are in seconds from the start of the measurement."""
 
     replica: int
-    behaviour: str  # CRASH, or a behaviour of `bft.sim.byzantine`
+    behaviour: str  # one of OUTAGES, or a behaviour of `bft.sim.byzantine`
     at_s: float | None = None  # None: the replica misbehaves from the start of the measurement
     until_s: float | None = None  # None: to the end
 
@@ -33,15 +35,19 @@ class Fault:
             fault = cls(int(replica), behaviour, _seconds(first) if at else None, _seconds(last) if dots else None)
         except ValueError:
             raise ConfigurationError(f'invalid value "{text}" for --behaviour: expected {_FORM}') from None
-        if behaviour == CRASH:
+        if behaviour in OUTAGES:
             if fault.at_s is None:
-                raise ConfigurationError(f'--behaviour "{text}" requires a time, for example {replica}={CRASH}@5s')
+                raise ConfigurationError(f'--behaviour "{text}" requires a time, for example {replica}={behaviour}@5s')
             return fault
         try:
             parse(behaviour)
         except ValueError as error:
             raise ConfigurationError(f"--behaviour: {error}") from error
         return fault
+
+    @property
+    def is_outage(self) -> bool:
+        return self.behaviour in OUTAGES
 
     def __str__(self) -> str:
         text = f"{self.replica}={self.behaviour}"

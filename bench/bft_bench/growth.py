@@ -105,8 +105,8 @@ async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: floa
     """Kill the primary and measure the view change.  Raises VerificationFailed if a pending write is lost."""
     statuses = await system.statuses()
     old = _latest(statuses)
+    before = ResourceUse.now(system, ())  # the view change begins without waiting for a request
     await system.kill(old["primary"])
-    before = ResourceUse.now(system, ())
     keys = [b"growth/%d" % number for number in range(CONCURRENCY)]
     await together(*(session.put(key, key) for key in keys))
     pause_s = time.monotonic() - before.seconds

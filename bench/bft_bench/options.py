@@ -97,8 +97,8 @@ class BenchOptions:
             raise ConfigurationError(f"a run can record at most {_CALLS_MAX:,} calls; lower --rate or --duration")
 
     def _check_system(self) -> None:
-        of_replicas = {
-            "--behaviour": self.faults,
+        of_replicas: dict[str, object] = {
+            "--behaviour": self.faults and not (self.system == ETCD and self.has_faults_for_etcd),
             "--durability": self.durability != "fsync",
             "--full-history": self.full_history_mib,
             "--protocol": self.protocol,
@@ -133,6 +133,11 @@ class BenchOptions:
         tables = {"protocol": public, "internal": {key: self.protocol[key] for key in self.protocol.keys() - public}}
         chosen_parameters(public, self.replicas)  # checks their ranges
         return read_parameters(Table(tables, "--protocol", tables), "--protocol", self.replicas)
+
+    @property
+    def has_faults_for_etcd(self) -> bool:
+        """Whether etcd can suffer the faults too: each is an outage of the leader (0) or of a follower (1 or 2)."""
+        return all(fault.is_outage and fault.replica in (0, 1, 2) for fault in self.faults)
 
     @property
     def is_slowed(self) -> bool:

@@ -15,7 +15,7 @@ from bft_bench import command, machine, scale
 from bft_bench.costs import BUSY_CORES
 from bft_bench.emulation.disk import SlowDisk
 from bft_bench.emulation.network import Profile
-from bft_bench.faults import Fault
+from bft_bench.faults import CRASH, FREEZE, Fault
 from bft_bench.helper import Step
 from bft_bench.janitor import workplace
 from bft_bench.options import ETCD, PBFT, BenchOptions
@@ -55,6 +55,11 @@ _WAN: Final = replace(_LONE, network=Profile.parse("wan"))
 _LIARS: Final = (Fault(0, "equivocate", 4.0), Fault(1, "equivocate", 4.0))
 _ONE_LIAR: Final = BenchOptions(clients=2, bundle=1, reads=0.5, duration_s=8.0, warmup_s=1.0, faults=_LIARS[:1])
 _TWO_LIARS: Final = replace(_ONE_LIAR, replicas=7, faults=_LIARS)
+# An open loop, because a closed one would measure how long etcd keeps the calls that it forwarded to the old leader.
+_STEADY: Final = BenchOptions(clients=3, concurrency=3000, rate=300, duration_s=9.0, warmup_s=1.0)
+_KILLED: Final = replace(_STEADY, faults=(Fault(0, CRASH, 3.0),))
+_FROZEN: Final = replace(_STEADY, faults=(Fault(0, FREEZE, 3.0, 8.0),))
+_PAUSE: Final = {"pause_ms": "longest pause, ms"}
 _ATTACKED: Final = {
     "before_per_s": "ops/s before",
     "since_per_s": "ops/s since",
@@ -88,6 +93,8 @@ CASES: Final = (
     Case("concurrency 1, links of 1 ms, syncs 5 ms slower", replace(_LONE, network=Profile(1), disk=SlowDisk(5)), _PUT),
     Case("concurrency 1, links of 20 ms and 100 Mbit/s", _WAN, _PUT),
     Case("the same, reads", replace(_WAN, reads=1.0), _GET),
+    Case("300 puts a second, the leader is killed", _KILLED, _PAUSE),
+    Case("the same, the leader is frozen", _FROZEN, _PAUSE),
     Case("concurrency 64, one operation a request, the primary of four equivocates", _ONE_LIAR, _ATTACKED),
     Case("the same, two of seven equivocate", _TWO_LIARS, _ATTACKED),
 )
@@ -122,7 +129,9 @@ def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
 
 def _supports(system: str, case: Case) -> bool:
     options = case.options
-    if options.service or options.faults or options.full_history_mib is not None:
+    if options.faults:
+        return system == PBFT or (system == ETCD and options.has_faults_for_etcd)
+    if options.service or options.full_history_mib is not None:
         return system == PBFT
     if case.is_command:
         return issubclass(find(system), ManagedSystem)
@@ -242,7 +251,7 @@ def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
         f"Linux {host['kernel'].partition('-')[0]}, {python(host)}{etcd}."
     )
     yield f"**All servers and the load shared {host['cores']} cores and one disk.**"
-    yield f"All loads were closed loops. Values had {_LONE.value_size} bytes."
+    yield f"All loads without a rate were closed loops. Values had {_LONE.value_size} bytes."
     yield "The journal's throttle was off. By default, it limits sustained writes to 4.8 MB/s."
     yield (
         f"The systems worked in turns of {_TURN_S:g} s, {options['turns']} each, and the table has the medians; "

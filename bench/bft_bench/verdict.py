@@ -8,7 +8,6 @@ from typing import Any, Final, NamedTuple
 
 from bft.errors import VerificationFailed
 from bft.sim.linearizability.checks import Judgement
-from bft_bench.faults import CRASH
 from bft_bench.helper import for_each
 from bft_bench.load import LoadRecord
 from bft_bench.operations import Row, beginning_of, judge, name_of
@@ -128,13 +127,13 @@ def is_settled(options: BenchOptions, statuses: Sequence[Status], record: LoadRe
 def of_replicas(options: BenchOptions, statuses: Sequence[Status], record: LoadRecord) -> list[Check]:
     """Check the statuses that the replicas report."""
     correct = _correct(options, statuses)
-    lying = {fault.replica for fault in options.faults if fault.behaviour != CRASH}
+    lying = {fault.replica for fault in options.faults if not fault.is_outage}
     return [_roots(correct), _once(options, statuses, record), _accused(correct, lying)]
 
 
 def _correct(options: BenchOptions, statuses: Sequence[Status]) -> dict[int, Status]:
     """Return the statuses of the replicas that must agree, including any that crashed and were restarted."""
-    faulty = {fault.replica for fault in options.faults if fault.behaviour != CRASH or fault.until_s is None}
+    faulty = {fault.replica for fault in options.faults if not fault.is_outage or fault.until_s is None}
     return {replica: status for replica, status in enumerate(statuses) if replica not in faulty}
 
 

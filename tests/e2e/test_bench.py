@@ -307,3 +307,15 @@ async def test_the_suite_times_both_our_command_and_etcdctl(tmp_path: Path, monk
     document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), tmp_path, lambda _: None)
     case = document["cases"][0]
     assert all(case["figures"][system][name] > 0 for system in ("pbft", "etcd") for name in case["rows"])
+
+
+@pytest.mark.slow
+@pytest.mark.needs("etcd")
+@pytest.mark.parametrize("system", ["pbft", "etcd"])
+@pytest.mark.parametrize("fault", ["0=crash@0.5s..1s", "0=freeze@0.5s..1s"])
+def test_the_leader_of_either_system_can_be_taken_down_and_brought_back(
+    tmp_path: Path, system: str, fault: str
+) -> None:
+    document = run(tmp_path / "out", "--system", system, "--rate", "50", "--duration", "2", "--behaviour", fault)
+    assert document["verdict"] != "violated"
+    assert document["figures"]["faults"][0]["end_s"] is not None

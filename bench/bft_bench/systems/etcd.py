@@ -24,6 +24,7 @@ from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import CLIENTS, links_to
+from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import BFT, ProcessFailed, output_of, spawn
 from bft_bench.options import BenchOptions
 from bft_bench.systems.base import POLL_S, WAIT_MAX_S, ManagedSystem, System
@@ -48,7 +49,7 @@ class _EtcdApiSystem(System):
     _servers: list[asyncio.subprocess.Process]  # killed at the end of `running`
 
     def pids(self) -> list[int | None]:
-        return [server.pid for server in self._servers]
+        return [server.pid if server.returncode is None else None for server in self._servers]
 
     async def _start(self, command: Sequence[str]) -> asyncio.subprocess.Process:
         """Start a server."""
@@ -89,7 +90,8 @@ class _EtcdApiSystem(System):
 class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     """An etcd cluster from Debian's etcd-server package.
 
-    It uses the default settings unless the store is large.  The member that gets killed is a follower.
+    It uses the default settings unless the store is large.  In that case, the member that gets killed is a follower.
+    Faults and clients number the members from the leader, which is 0 like the first primary.
     """
 
     _is_at_scale = False
@@ -119,7 +121,26 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
         Client 0 connects to the leader, because a follower would add two message delays.
         """
-        return self._session_at((self._leader + client) % _MEMBERS)
+        return self._session_at(self._member(client))
+
+    def unmeasured_session(self) -> contextlib.AbstractAsyncContextManager["GrpcSession"]:
+        faulty = {fault.replica for fault in self.options.faults}
+        return self.session(1 if 0 in faulty else 0)
+
+    async def begin(self, fault: Fault) -> None:
+        server = self._servers[self._member(fault.replica)]
+        if fault.behaviour == CRASH:
+            server.kill()
+            await server.wait()
+        else:
+            server.send_signal(signal.SIGSTOP)
+
+    async def end(self, fault: Fault) -> None:
+        member = self._member(fault.replica)
+        if fault.behaviour == CRASH:
+            self._servers[member] = await self._start(self._command(member))
+        else:
+            self._servers[member].send_signal(signal.SIGCONT)
 
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator["GrpcSession"]:
@@ -189,7 +210,10 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
     @property
     def _victim(self) -> int:
-        return (self._leader + 1) % _MEMBERS
+        return self._member(1)
+
+    def _member(self, after_leader: int) -> int:
+        return (self._leader + after_leader) % _MEMBERS
 
     async def _note_leader(self) -> None:
         for member in range(_MEMBERS):

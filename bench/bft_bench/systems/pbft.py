@@ -22,7 +22,7 @@ from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import proxied
-from bft_bench.faults import CRASH, Fault
+from bft_bench.faults import CRASH, FREEZE, Fault
 from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, POLL_S, WAIT_MAX_S, ManagedSystem, System
 from bft_bench.systems.statuses import Status, StatusReader
@@ -92,7 +92,7 @@ class PbftSystem(ManagedSystem):
                 self.links = await stack.enter_async_context(proxied(self.directory, self.options.network))
             behaviours: list[str] = []
             for fault in self.options.faults:
-                if fault.behaviour != CRASH:
+                if not fault.is_outage:
                     # The first signal begins the behaviour, and the second signal ends it.
                     behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}@signal"]
             await self._up(*behaviours)
@@ -136,23 +136,23 @@ class PbftSystem(ManagedSystem):
         return _actual_options(self._reader.config, statuses)
 
     async def begin(self, fault: Fault) -> None:
-        """Start a fault by crashing the replica or activating its behaviour."""
+        """Start a fault by crashing or freezing the replica, or by activating its behaviour."""
         pid = self.pid(fault.replica)
         if pid is None:
             raise BftError(f"could not inject the fault {fault.behaviour}: replica {fault.replica} has already exited")
         if fault.behaviour == CRASH:
             await self.kill(fault.replica)
         else:
-            os.kill(pid, signal.SIGUSR1)
+            os.kill(pid, signal.SIGSTOP if fault.behaviour == FREEZE else signal.SIGUSR1)
 
     async def end(self, fault: Fault) -> None:
-        """End a fault by restarting the crashed replica or deactivating its behaviour.  Raises ProcessFailed."""
+        """End a fault by restarting or thawing the replica, or by deactivating its behaviour.  Raises ProcessFailed."""
         if fault.behaviour == CRASH:
             await self._up("--replica", fault.replica)
             return
         pid = self.pid(fault.replica)
         if pid is not None:
-            os.kill(pid, signal.SIGUSR1)
+            os.kill(pid, signal.SIGCONT if fault.behaviour == FREEZE else signal.SIGUSR1)
 
     async def kill(self, replica: int) -> None:
         """Kill a replica with SIGKILL, and wait until its process is gone."""

@@ -29,6 +29,7 @@ def test_a_fault_specification_round_trips_through_parsing(text):
         ("0=silent@-1s", "expected REPLICA=NAME"),
         ("0=sulk@3s", "unknown name 'sulk'"),
         ("0=crash", "requires a time"),
+        ("0=freeze", "requires a time"),
     ],
 )
 def test_an_invalid_fault_specification_is_rejected(text, says):
@@ -69,6 +70,8 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"cluster": Path(), "disk": SlowDisk(5)}, "--cluster cannot be combined"),
         ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "does not support --network"),
         ({"system": "etcd", "durability": "os"}, "does not support --durability"),
+        ({"system": "etcd", "faults": (Fault(0, "silent"),)}, "does not support --behaviour"),
+        ({"system": "etcd", "faults": (Fault(3, "crash", 1.0),)}, "does not support --behaviour"),
         ({"system": "ectd"}, "expected pbft, etcd, gateway, or module:Class"),
         ({"system": "no.such:Thing"}, "No module named"),
         ({"system": "bft_bench.options:BenchOptions"}, "not a subclass"),

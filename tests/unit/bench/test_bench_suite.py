@@ -56,7 +56,7 @@ def test_other_systems_skip_the_cases_that_they_do_not_support():
     def cases_of(system: str) -> int:
         return sum(len(suite.sides_of(case, [system])) for case in suite.CASES)
 
-    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [15, 11, 7]
+    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [17, 13, 7]
 
 
 def test_the_first_case_compares_one_default_client_with_etcd():

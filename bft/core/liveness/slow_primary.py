@@ -225,7 +225,7 @@ class SlowPrimaryDetector:
         # Each tenant has a sum of its own, so that prompt service for an accomplice cannot make up for its delays.
         for lost in (self._lost, self._lost_of(timer.estimate.tenant)):
             lost_ns = lost.add(took_ns - tolerated_ns, proposed_ns=proposed_ns, timeout_ns=self._timeout_ns)
-            if lost_ns >= self._lost_max_ns:
+            if took_ns > tolerated_ns and lost_ns >= self._lost_max_ns:
                 self._slow_until_ns = self._context.now_ns + _VERDICT_TIMEOUTS * self._timeout_ns
         self._tighten_if_prompt(tolerated_ns // 2 - took_ns)
 

@@ -195,6 +195,15 @@ def test_the_delays_of_different_tenants_add_up(backup):
     assert backup.has_complained
 
 
+@pytest.mark.parametrize(("later_ms", "complains"), [(7000, True), (11_000, False)])
+def test_the_complaint_is_repeated_for_five_timeouts_after_the_last_delay(backup, later_ms, complains):
+    backup.calls(3, took_ms=900)
+    backup.wait(later_ms)
+    backup.stage.effects.clear()
+    backup.wait(2000)
+    assert backup.has_complained == complains
+
+
 def test_a_backup_keeps_voting_if_no_other_replica_shares_its_complaint(backup):
     backup.calls(10, took_ms=400)
     assert backup.has_complained

@@ -46,10 +46,14 @@ class TurnAroundRules(Rules):
         self._waited_ns: dict[RequestId, int] = {}  # how long those have waited for their proposal
         self._executed: list[tuple[int, int]] = []  # in this round: when its commit began at most, and such a wait
         self._has_complained = False
+        self._is_late = False  # a batch of this round may have lost time
+        self._verdict_until_ns = 0
 
     @property
     def may_be_slow(self) -> bool:
-        """Whether the primary may have cost enough time to justify a complaint."""
+        """Whether the primary may have cost enough time, and recently enough, to justify a complaint."""
+        if not self._is_late and self.known.now_ns > self._verdict_until_ns:
+            return False
         lost_ns = self._lost_max_ns[self.known.primary]
         return 100 * lost_ns >= self._thresholds.lost_time_percent * self._requests.request_timeout_ns
 
@@ -112,7 +116,15 @@ class TurnAroundRules(Rules):
         known = self.known
         tolerated_ns = max(known.now_ns - self._latest_vote_ns, self._requests.request_timeout_ns // 250)
         since_ns = min([self._known_ns.get(request_id, known.now_ns) for request_id in ids], default=known.now_ns)
-        self._lost_max_ns[known.primary] += max(0, self._latest_vote_ns - since_ns - tolerated_ns)
+        lost_ns = max(0, self._latest_vote_ns - since_ns - tolerated_ns)
+        self._lost_max_ns[known.primary] += lost_ns
+        self._is_late |= lost_ns > 0
+
+    @when(Moment.ROUND)
+    def _note_verdict(self) -> None:
+        if self._is_late:
+            self._verdict_until_ns = max(self._verdict_until_ns, self.known.now_ns + 5 * self._requests.timeout_max_ns)
+        self._is_late = False
 
     def _certain_wait_ns(self, ids: list[RequestId]) -> int:
         """Return the turn-around of a batch's only request, or 0 if the replica may have a reason not to judge it."""

@@ -37,6 +37,7 @@ from bft.rounds.prober import Prober
 from bft.rounds.readiness import Readiness
 from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
+from bft.rounds.shedding import LARGE_BYTES
 from bft.rounds.turns import ASKED, USEFUL, WATCHED, Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
@@ -89,12 +90,14 @@ class Rounds:
             journal=self.journal,
             process=ports.process,
             post=self.post,
+            sheds=self._sheds_reads,
         )
         self.readiness: Final = Readiness(core, executor, self.outgoing, ports.process, self.post)
         self._release_statements = ReleaseStatements(
             core, executor, self.outgoing, ports.process, self.readiness.submit
         )
         self._turns = Turns(core, self.accounts, self.shares, self.outgoing, ports.clock, self)
+        self._shedding = self._turns.shedding
 
     # --- start and stop
 
@@ -165,8 +168,11 @@ class Rounds:
             return self.saves.commit_if_due(self._clock.monotonic_ns())  # the disk wakes the process
         self.count += 1
         self._now = self._read_clock()
+        self._note_relays()
         self._turns.serve(self._now.monotonic_ns)
         self._settle()
+        timeout_ns = self._executor.parameters.request_timeout_ns
+        self._shedding.end_round(self._now.monotonic_ns, timeout_ns, is_primary=self._core.id == self._core.primary)
         if self._upkeep_ns <= self._now.monotonic_ns:
             self._keep_up()
         self._submit()
@@ -244,13 +250,29 @@ class Rounds:
         if is_unknown and frame.type not in NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
             return ASKED
+        if frame.type == _REQUEST and len(frame.body) >= LARGE_BYTES and connection.account.replica is None:
+            return self._on_large_request(connection, frame)
+        return self._handle(connection, frame)
+
+    def _on_large_request(self, connection: AccountedConnection, frame: Frame) -> Work:
+        tenant = connection.account.name
+        if self._shedding.ignores_large_requests(tenant, self._now.monotonic_ns):
+            return ASKED
+        work = self._handle(connection, frame)
+        # A tenant with that much pending is merely overloading the cluster, and the backups see its large batches.
+        if work is ASKED and self._core.pending_bytes(tenant) < len(frame.body):
+            self._shedding.on_wasted_large_request(tenant, self._now.monotonic_ns)
+        return work
+
+    def _handle(self, connection: AccountedConnection, frame: Frame) -> Work:
         opened = self.gate.open(connection, frame)
         if opened is None:
             return ASKED
         if type(opened) is ClientRequest:
+            is_copy = self._core.is_pending(opened.request.message)
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
-            return ASKED if effects else USEFUL  # an effect is a refusal, or a repeated result
+            return ASKED if effects or is_copy else USEFUL  # an effect is a refusal, or a repeated result
         if frame.type not in _FREQUENT:
             self._upkeep_ns = 0
         if isinstance(opened, Received):
@@ -270,6 +292,8 @@ class Rounds:
             return ASKED
         effects = self._core.absorb(received, self._now)
         self._gather(received, effects)
+        if frame_type == _REQUEST:
+            self._note_relays()
         return ASKED if _PROGRESS.isdisjoint(map(type, effects)) else USEFUL
 
     def _took_statement(self, received: Received) -> bool:
@@ -290,7 +314,21 @@ class Rounds:
         self._disconnect_revoked()
         if connection.is_open and self.answers.answer_query(connection):
             return ASKED
-        return WATCHED if connection.is_open and self.answers.watches.answer_due(connection) else None
+        return WATCHED if connection.is_open and self.answers.answer_watch(connection) else None
+
+    # --- work that makes the primary look slow
+
+    def _note_relays(self) -> None:
+        if self._core.has_relays:
+            self._shedding.on_relay()
+
+    def _sheds_reads(self, connection: AccountedConnection) -> bool:
+        """Return whether to leave a client's reads to the backups, which requires that a quorum of them can answer."""
+        if not self._shedding.sheds(connection.account.name):
+            return False
+        recovering = {peer for peer, heard in self.prober.heard.items() if not heard.probe.votes}
+        answering = sum(map(self.connections.is_connected, self.accounts.peers.keys() - recovering))
+        return answering >= self._core.quorums.quorum
 
     # --- effects
 

@@ -16,6 +16,7 @@ from bft.rounds.accounts import OUTGOING, WAITING, Account, AccountedConnection,
 from bft.rounds.clock import Clock
 from bft.rounds.fair_share import FairShare
 from bft.rounds.outgoing import Outgoing
+from bft.rounds.shedding import Shedding
 
 PEER_NS: Final = 2 * MS  # a peer's budget in a round; the last turn may exceed a budget
 TENANTS_NS: Final = 10 * MS  # for all tenants together: long enough for a burst of requests to become one batch
@@ -32,7 +33,7 @@ _IDLE_NS: Final = 2 * SECOND
 class Work(Enum):
     """The kind of work that was done in a turn."""
 
-    USEFUL = auto()  # accepted a request, or handled a peer's message that advanced the protocol
+    USEFUL = auto()  # accepted a new request, or handled a peer's message that advanced the protocol
     ASKED = auto()  # anything else that the party asked for just now
     WATCHED = auto()  # polled a watch, or reported the watches' progress
 
@@ -62,6 +63,7 @@ class Turns:
         self._outgoing = outgoing
         self._clock = clock
         self._handler = handler
+        self.shedding: Final = Shedding()
         self._now_ns = 0  # the latest reading of the monotonic clock
         self._tenants_served_ns = 0  # when the tenants' last turn ended
         self._tenants_active_ns = -_IDLE_NS  # when their last turn that handled more than a HEARTBEAT ended
@@ -167,6 +169,7 @@ class Turns:
                 continue
             ready.move_to_end(account)
             encoded_bytes = self._outgoing.encoded_bytes
+            turn_began_ns = self._now_ns
             work = self._tenant_turn(_next_connection(account))
             before_ns = cpu_ns
             cpu_ns = clock.thread_time_ns()
@@ -176,8 +179,12 @@ class Turns:
             shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, ASKED))
             if work is not None:
                 self._tenants_active_ns = self._now_ns
+            if work in (ASKED, WATCHED):
+                self.shedding.on_unordered_work(account.name, self._now_ns - turn_began_ns)
             if work is not USEFUL:
                 answering_ns -= took_ns
+            if work is ASKED and self._now_ns >= began_ns + owed_ns and self.shedding.sheds(account.name):
+                continue
             if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
                 runnable.append(account)
         self._tenants_served_ns = self._now_ns

@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from bft.protocol import footprint
-from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request, RequestId
+from bft.protocol.messages import Authenticated, ClientKey, Digest, ReplicaId, Request, RequestId
 from bft.protocol.parameters import Parameters
 from bft.scheduling.admission import RelayBudget, relayed_bytes_max
 from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, batch_declared_max, declared
@@ -176,6 +176,9 @@ class Batcher:
         return bool(self._expensive) and self._expected.is_expensive(tenant, now_ns)
 
     # --- requests in flight
+
+    def has_in_flight(self, client: ClientKey) -> bool:
+        return any(sender == client for sender, _, _ in self._in_flight)
 
     def on_request(self, request: Authenticated[Request]) -> None:
         """Handle a request that was added to the pool, and may already be in flight because a relay overtook it."""

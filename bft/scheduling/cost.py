@@ -61,9 +61,9 @@ class Estimate(NamedTuple):
 
     @property
     def cost(self) -> int:
-        """The cost used for pacing relays.  Without a session it is half of `SMALL`, since anyone can create a key."""
+        """The cost for pacing relays: at least half of `SMALL` without a session, since anyone can create a key."""
         if self.tenant is None:
-            return 2 * SESSIONLESS_MAX
+            return max(2 * SESSIONLESS_MAX, min(self.declared, SMALL))
         return min(self.declared + self.surplus, SMALL) if self.is_small else self.declared + self.surplus
 
     @property

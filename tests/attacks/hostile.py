@@ -41,12 +41,14 @@ from bft_crypto.keys import PrivateKey
 
 HEARD: Final = 1  # the replica whose answers are decoded, which is correct in every attack
 UNDER_WAY: Final = 16  # concurrent instances of a tenant's role
-ALONE: Final = ("proofs", "ranges", "bursts", "refused", "administrator")  # roles with only one instance per tenant
+# These roles have only one instance per tenant.
+ALONE: Final = ("proofs", "ranges", "bursts", "refused", "administrator", "ambush", "ambush_flood", "ambush_large")
 UNSENT_MAX: Final = 4 << 20  # per connection; buffering more for a slow reader only burdens this process
 RESEND_S: Final = 1.0
 FILLING_S: Final = 2.0  # until a flood has filled the backlog at the primary
 UNACKED: Final = 100  # results per session; the window is 128
 SESSIONS: Final = 60
+COPIES: Final = 2000
 NESTED: Final = 14_000  # watches, about as many as an account holds
 DELETED: Final = 7 << 10  # keys, fewer than one operation may remove
 UNKNOWN_SESSION: Final = 1  # a request in this session changes nothing, and so can be sent again and again
@@ -192,11 +194,13 @@ class Tenant:
         if role == "refused":
             fill = [self._frame(UNKNOWN_SESSION, number, (b"",) * 30) for number in range(1, 2001)]
             self._fill = _pieces(fill)
+        elif role == "ambush_large":
+            self._fill = [self._frame(UNKNOWN_SESSION, 1, (bytes(RELAYED_BYTES),))]
         elif writes and role in ("queries", "proofs", "watches", "results"):
             await self._order((kv.encode_put(b"large0", LARGE),))
         elif writes and role == "transactions":
             await self.bundles()
-        elif writes and role in ("deletions", "scans", "bursts", "piles"):
+        elif writes and role in ("deletions", "scans", "bursts", "piles", "ambush"):
             for first in range(0, DELETED, 1024):
                 await self._order(tuple(kv.encode_put(b"h%d" % number, b"") for number in range(first, first + 1024)))
 
@@ -313,6 +317,32 @@ class Tenant:
         """Request more proofs than the client can read, because a client that does not wait is the worst case."""
         questions = [encode_frame(Prove(1, kv.stored_key(b"large0"))) * 320]
         await asyncio.gather(*(connection.flood(questions) for connection in self._connections))
+
+    # --- roles that make a correct primary look slow
+
+    async def ambush(self) -> None:
+        """Send an expensive query to the primary only, and just behind it a small request to the backups only."""
+        self._connections[self._primary].send(encode_frame(Query(1, (kv.encode_range(),) * QUERY_OPERATIONS)))
+        await self._order_through_backups()
+
+    async def ambush_flood(self) -> None:
+        """Like `ambush`, with many copies of a request, which the primary reads for a whole round and orders once."""
+        self._connections[self._primary].send(self._frame(UNKNOWN_SESSION, 1, (b"",)) * COPIES)
+        await self._order_through_backups()
+
+    async def ambush_large(self) -> None:
+        """Like `ambush`, with large requests that the primary verifies and then refuses, since they have no session."""
+        primary = self._connections[self._primary]
+        primary.send(self._fill[0])
+        await asyncio.sleep(0.005)  # until the primary has read most of it
+        await self._order_through_backups()
+
+    async def _order_through_backups(self) -> None:
+        primary = self._connections[self._primary]
+        backups = [connection for connection in self._connections if connection is not primary]
+        await asyncio.sleep(0.001)
+        await self._order((kv.encode_put(b"small", b""),), to=backups)
+        await asyncio.sleep(0.02)  # until the primary is idle, so that the next ambush delays no commit
 
     # --- sending and receiving
 

@@ -18,6 +18,7 @@ class Attack:
     relays: str = ""  # replica 3 does not run, and its key sends the requests that `hostile.RELAYS` makes
     member: str = ""  # replica 3 does not run, and its member follows this plan of `below_frames.member`
     strangers: bool = False  # attack every port without a certificate; new clients and probes must still get in
+    unaccompanied_s: int = 0  # the attackers first run this long without the victim, whose calls would throttle them
     quiet_watches: int = 0  # the victim's watches on keys that nobody writes
     administrators: bool = False  # the victim and its two neighbours have admin certificates
 
@@ -57,6 +58,11 @@ ATTACKS: Final = {
     "results": Attack(("results",)),
     "refused": Attack(("refused",)),
     "administrator": Attack(("administrator",), administrators=True),
+    # work that only the primary sees, ahead of requests that only the backups see
+    "ambush": Attack(("ambush",), unaccompanied_s=15),
+    "ambush-flood": Attack(("ambush_flood",), unaccompanied_s=15),
+    "ambush-large": Attack(("ambush_large",), unaccompanied_s=15),
+    "ten-ambushes": Attack(("ambush", "ambush", "ambush", "ambush_large", "ambush_large") * 2, unaccompanied_s=15),
     # transport level
     "records": Attack(("records",)),
     "unfinished": Attack(("unfinished",)),

@@ -149,6 +149,8 @@ class Target:
                 await asyncio.sleep(0.1)
 
         async with self.neighbours(phase, hostile=hostile):
+            if hostile:
+                await asyncio.sleep(self.attack.unaccompanied_s)
             began_s = time.monotonic()
             await asyncio.gather(*map(work, keys_of(VICTIM)), sample(), *([arrive()] if self.attack.strangers else []))
         return phase

@@ -13,7 +13,7 @@ from typing import Final
 
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import USEFUL, Proposed
-from bft.core.liveness.request_timers import RequestTimers
+from bft.core.liveness.request_timers import RequestTimer, RequestTimers
 from bft.core.ports import BatchOutcomes, Disposition, Executor, Upgrade
 from bft.core.recovery.state_transfer import StateReplacement
 from bft.core.replies import send_replies, send_reply
@@ -29,6 +29,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.rejections import Rejection
+from bft.rules.prices import SMALL
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
@@ -192,12 +193,35 @@ class PendingRequests:
         context = self._context
         if not self._current.active or context.quorums.primary(self._current.view) != context.id:
             context.reject(sender, request, Rejection.NOT_WANTED)
-        elif reason := self.refusal(request):
+        elif reason := self._relay_refusal(request):
             context.reject(sender, request, reason)
         elif self.batcher.on_relay(sender, request, context.now_ns):
             context.note(USEFUL)
         else:
             context.reject(sender, request, Rejection.OVERLOADED)
+
+    def _relay_refusal(self, request: Authenticated[Request]) -> Rejection | None:
+        """Like `refusal`, but allow for a backup that has already executed the batches in flight.
+
+        They may open the request's session or move its window.  The backup would repeat a refused relay only after a
+        quarter of a timeout, and count that as lost time.  Accepting it is safe, because execution checks both again.
+        """
+        reason = self.refusal(request)
+        may_be_early = reason in (Rejection.NO_SESSION, Rejection.OUTSIDE_WINDOW) and declared(request) <= SMALL
+        if (
+            may_be_early
+            and request.message.kind is not RequestKind.PROPOSAL
+            and self.batcher.has_in_flight(request.message.client)
+        ):
+            return None
+        return reason
+
+    def is_owed_promptly(self, timer: RequestTimer) -> bool:
+        """Return whether a correct primary has certainly treated a timed request as small and acceptable.
+
+        If its session has opened or closed since the relay, the primary may have seen that first.
+        """
+        return timer.estimate.is_small and timer.estimate.tenant == self._executor.tenant_of(timer.request.message)
 
     def on_throttled(self, tenants: frozenset[Tenant]) -> None:
         self._throttled.clear()

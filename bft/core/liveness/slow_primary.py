@@ -34,12 +34,12 @@ _SLOWER: Final = 3  # the rest is work, for which the primary may need this many
 _RELAXED_MAX: Final = 6
 REPORTED: Final = 32  # the status shows the mean of this many turn-arounds
 _REPORTED_FOR_NS: Final = 60 * SECOND
-_FORGIVEN_PART: Final = 100  # lost time shrinks by this part of the time that passes
+FORGIVEN_PART: Final = 100  # lost time shrinks by this part of the time that passes
 _BYTE_NS: Final = 80  # on a link of 100 Mbit/s
 _SLOWEST_BYTE_NS: Final = 2000  # on the slowest link that the request timers allow for by default
 
 # These are relative to the request timeout.
-_TOLERATED_MIN_PART: Final = 250
+TOLERATED_MIN_PART: Final = 250
 _ONE_DELAY_MAX_PART: Final = 2  # a single pause of the primary must not end its view
 _VERDICT_TIMEOUTS: Final = 5  # how long a verdict stands, so that the other backups can reach theirs
 
@@ -63,7 +63,7 @@ class LostTime:
         self._counted_until_ns = 0  # the end of the latest delay
 
     def at(self, now_ns: int) -> int:
-        return max(0, self._lost_ns - (now_ns - self._updated_ns) // _FORGIVEN_PART)
+        return max(0, self._lost_ns - (now_ns - self._updated_ns) // FORGIVEN_PART)
 
     def add(self, excess_ns: int, *, proposed_ns: int, timeout_ns: int) -> int:
         """Add a turn-around that ended at ``proposed_ns``, and return the sum.
@@ -196,7 +196,7 @@ class SlowPrimaryDetector:
             proposed_ns=max(self._latest.proposed_ns, slot.accepted_ns - arrival.queued_ns),
             voted_ns=max(self._latest.voted_ns, slot.accepted_ns),
             transfer_ns=max(size * _BYTE_NS, min(arrival.receiving_ns, size * _SLOWEST_BYTE_NS)),
-            timers=[timer for timer in timers if timer is not None and timer.estimate.is_small],
+            timers=[timer for timer in timers if timer is not None and self._pending.is_owed_promptly(timer)],
         )
         self._unjudged.append(self._latest)
 
@@ -238,7 +238,7 @@ class SlowPrimaryDetector:
         usual_ns = median_low([commit.took_ns for commit in self._commits])
         ahead_ns = [commit.took_ns for commit in self._commits if commit.ended_ns + commit.took_ns >= relayed_ns]
         commit_ns = max([usual_ns, *ahead_ns])
-        least_ns = self._timeout_ns // _TOLERATED_MIN_PART
+        least_ns = self._timeout_ns // TOLERATED_MIN_PART
         network_ns = min(commit_ns, least_ns + _COMMIT_ROUND_TRIPS * self.round_trip_ns)
         needed_ns = 3 * self.round_trip_ns // 2 + network_ns + _SLOWER * (commit_ns - network_ns)
         return max(needed_ns, least_ns) << self._relaxed

@@ -374,3 +374,27 @@ def test_the_tolerance_is_halved_again_only_if_half_is_enough(backup, took_ms, t
     tolerated_ms_after_views(backup, 900, 900)
     backup.calls(48, took_ms=took_ms)
     assert backup.measured.tolerated_ns == tolerated_ms * MS
+
+
+# --- a client that races its own session
+
+
+def test_a_request_is_not_measured_if_its_session_closed_after_the_relay():
+    backup = Backup(sessions_per_client_max=1)
+    request = backup.relay()
+    evicting = Request(ALICE, 0, backup.stage.now.wall_ns, 0, RequestKind.REGISTER, (symbolic_certificate(ALICE),))
+    backup.commit(backup.propose(backup.stage.registry.mint(evicting)))
+    backup.wait(400)
+    backup.commit(backup.propose(request))
+    assert not backup.has_measured
+
+
+@pytest.mark.parametrize(
+    ("client", "size", "is_accepted"), [(ALICE, 20_000, True), (BOB, 20_000, False), (ALICE, 200_000, False)]
+)
+def test_the_primary_accepts_a_small_relay_whose_registration_is_in_flight(client, size, is_accepted):
+    stage = Stage(n=4, me=0)
+    registration = Request(ALICE, 0, stage.now.wall_ns, 0, RequestKind.REGISTER, (symbolic_certificate(ALICE),))
+    stage.step(ClientRequest(stage.registry.mint(registration), symbolic_name(ALICE)))
+    stage.receive(1, stage.registry.mint(Request(client, 1, 1, 0, RequestKind.APPLICATION, (bytes(size),))))
+    assert stage.replica.has_relays == is_accepted

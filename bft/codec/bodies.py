@@ -171,8 +171,9 @@ def _bodies_shape(window: int, requests_max: int) -> Shape:
 
 
 def _bodies(d: Decoder, body: bytes) -> Bodies:
+    """Decode fetched batches.  They are not proven, because a backup also fetches proposals that have no quorum yet."""
     (batches,) = _bodies_shape(d.limits.window, d.limits.batch_requests_max).read(body)
-    return Bodies(_answer(d.limits, batches, partial(_batch, d, proven=True)))
+    return Bodies(_answer(d.limits, batches, partial(_batch, d)))
 
 
 # --- the view change

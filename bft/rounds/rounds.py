@@ -17,6 +17,7 @@ from bft.codec import FrameMessage, Limits, MessageType
 from bft.core import effects as fx
 from bft.core.effects import Effect, Record
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
+from bft.core.liveness.slow_primary import Round
 from bft.core.replica import Replica
 from bft.core.timers import earliest
 from bft.execution.executor import BatchExecutor
@@ -169,7 +170,10 @@ class Rounds:
         self.count += 1
         self._now = self._read_clock()
         self._note_relays()
-        self._turns.serve(self._now.monotonic_ns)
+        began_ns = self._now.monotonic_ns
+        tenants_began_ns = self._turns.serve(began_ns)
+        self._now = self._read_clock()  # the last frame may have caused a long execution
+        self._core.note_round(Round(began_ns, tenants_began_ns, self._now.monotonic_ns))
         self._settle()
         timeout_ns = self._executor.parameters.request_timeout_ns
         self._shedding.end_round(self._now.monotonic_ns, timeout_ns, is_primary=self._core.id == self._core.primary)
@@ -191,7 +195,7 @@ class Rounds:
 
     def _settle(self) -> None:
         core = self._core
-        now = self._now = self._read_clock()  # the last frame may have caused a long execution
+        now = self._now
         began_ns = now.monotonic_ns
         throttled = self.shares.throttled(began_ns)
         if (throttled or self._throttled) and throttled.keys() != self._throttled:
@@ -207,11 +211,14 @@ class Rounds:
             self._gather(None, effects)
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
-            round_trip_ns = self.outgoing.sync_ns + self.prober.round_trip_ns(core.quorums)
-            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns), round_trip_ns)
+            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns), self._round_trip_ns())
             self._gather(tick, core.step(tick, self._read_clock()))
             self.outgoing.on_tick()
             self._upkeep_ns = 0
+
+    def _round_trip_ns(self) -> int:
+        network_ns = self.prober.round_trip_ns(self._core.quorums)
+        return network_ns + self.outgoing.sync_ns if network_ns else 0
 
     def _submit(self) -> None:
         self._state.calls.require_intact()

@@ -68,13 +68,15 @@ class Turns:
         self._tenants_served_ns = 0  # when the tenants' last turn ended
         self._tenants_active_ns = -_IDLE_NS  # when their last turn that handled more than a HEARTBEAT ended
 
-    def serve(self, now_ns: int) -> None:
-        """Run the turns of one round."""
+    def serve(self, now_ns: int) -> int:
+        """Run the turns of one round, and return when those of the tenants began."""
         self._now_ns = now_ns
         if self._accounts.ready_peers:
             self._serve_peers()
+        tenants_began_ns = self._now_ns
         if self._accounts.ready_tenants:
             self._serve_tenants()
+        return tenants_began_ns
 
     @property
     def due_ns(self) -> int | None:

@@ -18,6 +18,7 @@ from bft.core.early_replies import EarlyReplies
 from bft.core.late_votes import LateVotes
 from bft.core.liveness.complaints import Complaints
 from bft.core.liveness.empty_batches import EmptyBatches
+from bft.core.liveness.missing_proposals import MissingProposals
 from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.slow_primary import SlowPrimaryDetector
 from bft.core.liveness.suspicion import Suspicion
@@ -127,6 +128,7 @@ BUSY = {
     "window": 8,
 }
 LATE = {"latecomers": (3,), **QUICK}
+STARVED = {"byzantine": ((0, "strategy(starved=1,mute=1)"),)}
 STALLS = {"stalls": 2}
 LOST = {"lost_disks": 1, **QUICK}
 
@@ -172,6 +174,15 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_due_departure": (returns(ViewChanges, "primary_left"), liar("leave_view", 0)),
     "check_overdue_departure": (returns(Suspicion, "expect_new_view"), {"crash_stop": (1,), **STALLS}),
     "check_complaint": (returns(SlowPrimaryDetector, "is_slow", value=True), {}),
+    "check_slow_primary_is_noticed": (
+        returns(SlowPrimaryDetector, "is_slow", value=False),
+        {"byzantine": ((0, "slow_primary"),)},
+    ),
+    "check_missing_proposal_is_fetched": (returns(MissingProposals, "fetch_if_due"), STARVED),
+    "check_only_voters_are_asked": (
+        alters("send", m.FetchBodies, lambda query: m.FetchBodies(2 * query.digests)),
+        STARVED,
+    ),
     "check_complaint_is_repeated": ((Complaints, "complain_if_due", complain_once), {"crash_stop": (0,), "loss": 0.2}),
     "check_cause_of_complaint": (
         alters("note", fx.Complained, lambda report: replace(report, cause=fx.ViewChangeCause.CLOCK_HELD_BACK)),

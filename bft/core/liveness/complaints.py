@@ -102,6 +102,11 @@ class Complaints:
             return None
         return self.cause if len(complainers) >= self._context.quorums.quorum else None
 
+    def is_primary_disputed(self) -> bool:
+        """Return whether any peer complains about the current view or has left it."""
+        others = self._complainers() - {self._context.id}
+        return bool(others or self._view_changes.in_higher_views())
+
     def _record(self, replica: ReplicaId, view: View) -> None:
         self._latest[replica] = _Latest(view, self._context.now_ns + self._context.parameters.silence_max_ns)
 

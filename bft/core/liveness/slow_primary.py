@@ -6,6 +6,10 @@ primary just after it has proposed a batch, for which it then waits.  That takes
 which is what a backup tolerates.  It adds up by how much the turn-arounds exceed or fall short of that (CUSUM, Page
 1954), and complains when this *lost time* reaches one request timeout (see `complaints`).
 
+A primary that keeps f backups from voting is needed in every quorum, and can then delay its COMMIT instead of its
+proposal.  Those backups complain or leave the view.  While any peer does, a long idle wait for votes therefore counts
+towards the turn-around and not towards the commit time.
+
 Clients send a sample of their requests to all replicas, so that there is something to measure (see
 ``bft.client.protocol.primary_probe``).  "A slow primary" in docs/consensus.md has the argument and the limits.
 
@@ -16,6 +20,8 @@ Deviation (§4.4): in the paper, only the timeout makes a backup suspect the pri
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import takewhile
 from statistics import median_low
 from typing import Final, NamedTuple
 
@@ -31,6 +37,8 @@ from bft.scheduling.cost import Tenant
 
 _COMMIT_ROUND_TRIPS: Final = 3  # the network explains this much of a commit time, even if a proposal had to be fetched
 _SLOWER: Final = 3  # the rest is work, for which the primary may need this many times as long
+_VOTE_ROUND_TRIPS: Final = 2  # under a disputed primary, a longer wait for votes is its fault
+_ROUNDS_REMEMBERED: Final = 256
 _RELAXED_MAX: Final = 6
 REPORTED: Final = 32  # the status shows the mean of this many turn-arounds
 _REPORTED_FOR_NS: Final = 60 * SECOND
@@ -41,7 +49,7 @@ _SLOWEST_BYTE_NS: Final = 2000  # on the slowest link that the request timers al
 # These are relative to the request timeout.
 TOLERATED_MIN_PART: Final = 250
 _ONE_DELAY_MAX_PART: Final = 2  # a single pause of the primary must not end its view
-_VERDICT_TIMEOUTS: Final = 5  # how long a verdict stands, so that the other backups can reach theirs
+VERDICT_TIMEOUTS: Final = 5  # how long a verdict stands, so that the other backups can reach theirs
 
 
 class TurnAround(NamedTuple):
@@ -54,27 +62,57 @@ class TurnAround(NamedTuple):
     lost_max_ns: int  # the sum at which the backup complains
 
 
+class Round(NamedTuple):
+    """When the process was reading input: first the peers', and then the tenants'."""
+
+    began_ns: int
+    tenants_began_ns: int
+    ended_ns: int
+
+
+class _Stretch:
+    """The latest unbroken stretch of time that has been counted."""
+
+    def __init__(self) -> None:
+        self._began_ns = 0
+        self._ended_ns = 0
+
+    def count(self, length_ns: int, now_ns: int) -> int:
+        """Count the last ``length_ns``, and return how much of that was not counted before."""
+        began_ns = now_ns - length_ns
+        counted_ns = _overlap_ns(self._began_ns, self._ended_ns, began_ns, now_ns)
+        self._began_ns = min(self._began_ns, began_ns) if counted_ns else began_ns
+        self._ended_ns = now_ns
+        return length_ns - counted_ns
+
+
+def _overlap_ns(began_ns: int, ended_ns: int, from_ns: int, until_ns: int) -> int:
+    return max(0, min(ended_ns, until_ns) - max(began_ns, from_ns))
+
+
 class LostTime:
     """The sum of some turn-arounds minus their tolerances.  It is never negative, and it shrinks as time passes."""
 
     def __init__(self) -> None:
         self._lost_ns = 0
         self._updated_ns = 0
-        self._counted_until_ns = 0  # the end of the latest delay
+        self._late = _Stretch()
+        self._prompt = _Stretch()
 
     def at(self, now_ns: int) -> int:
         return max(0, self._lost_ns - (now_ns - self._updated_ns) // FORGIVEN_PART)
 
-    def add(self, excess_ns: int, *, proposed_ns: int, timeout_ns: int) -> int:
-        """Add a turn-around that ended at ``proposed_ns``, and return the sum.
+    def add(self, excess_ns: int, *, now_ns: int, timeout_ns: int) -> int:
+        """Add by how much a turn-around exceeded its tolerance, which may be negative, and return the sum.
 
-        A delay counts once, however many requests waited during it.
+        A stretch of time counts once, however many requests were late or prompt during it.
         """
         if excess_ns > 0:
-            excess_ns = min(excess_ns, proposed_ns - self._counted_until_ns, timeout_ns // _ONE_DELAY_MAX_PART)
-            self._counted_until_ns = proposed_ns
-        self._lost_ns = max(0, min(self.at(proposed_ns) + excess_ns, timeout_ns))
-        self._updated_ns = proposed_ns
+            excess_ns = self._late.count(min(excess_ns, timeout_ns // _ONE_DELAY_MAX_PART), now_ns)
+        else:
+            excess_ns = -self._prompt.count(-excess_ns, now_ns)
+        self._lost_ns = max(0, min(self.at(now_ns) + excess_ns, timeout_ns))
+        self._updated_ns = now_ns
         return self._lost_ns
 
 
@@ -97,7 +135,7 @@ class _CommitTime(NamedTuple):
 
 
 class _Measurement(NamedTuple):
-    proposed_ns: int
+    judged_ns: int
     took_ns: int
     tolerated_ns: int
 
@@ -114,6 +152,7 @@ class SlowPrimaryDetector:
         self._log = log
         self._thresholds = context.parameters.thresholds
         self.round_trip_ns = 0  # see `Tick.round_trip_ns`
+        self.rounds: deque[Round] = deque(maxlen=_ROUNDS_REMEMBERED)
         self._arrivals: dict[Seq, _Arrival] = {}  # of the accepted batches that are not executed yet
         self._latest = _ExecutedBatch(0, 0, 0, [])
         self._unjudged: list[_ExecutedBatch] = []  # executed in this round
@@ -134,12 +173,12 @@ class SlowPrimaryDetector:
 
     @property
     def transfer_ns(self) -> int:
-        """How long the largest recent batch may have needed to cross a link."""
-        return max([commit.transfer_ns for commit in self._commits], default=0)
+        """How long the recent batches may have needed to cross a link, on average."""
+        return sum([commit.transfer_ns for commit in self._commits]) // max(1, len(self._commits))
 
     def turn_around(self, now_ns: int) -> TurnAround | None:
         """Return the recent measurements of this view, or None if there are none."""
-        recent = [each for each in self._recent if each.proposed_ns > now_ns - _REPORTED_FOR_NS]
+        recent = [each for each in self._recent if each.judged_ns > now_ns - _REPORTED_FOR_NS]
         if not recent:
             return None
         return TurnAround(
@@ -206,27 +245,50 @@ class SlowPrimaryDetector:
 
     # --- judging
 
-    def judge(self) -> None:
+    def judge(self, is_disputed: Callable[[], bool]) -> None:
         """Judge the requests of the executed batches.  Only the end of a round shows how long their execution took."""
         if not self._unjudged:
             return
         now_ns = self._context.now_ns
         for batch in self._unjudged:
-            self._commits.append(_CommitTime(now_ns, now_ns - batch.voted_ns + batch.transfer_ns, batch.transfer_ns))
+            withheld_ns = self._withheld_ns(batch) if is_disputed() else 0
+            took_ns = now_ns - batch.voted_ns - withheld_ns + batch.transfer_ns
+            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns))
             for timer in batch.timers:
                 if timer.started_ns >= self._from_ns:
-                    self._judge_request(timer, batch.proposed_ns)
+                    self._judge_request(timer, max(0, self._waited_ns(timer, batch) + withheld_ns))
         self._unjudged.clear()
 
-    def _judge_request(self, timer: RequestTimer, proposed_ns: int) -> None:
-        took_ns = max(0, proposed_ns - timer.started_ns)
+    def _rounds_since(self, since_ns: int) -> Iterator[Round]:
+        return takewhile(lambda each: each.ended_ns > since_ns, reversed(self.rounds))
+
+    def _waited_ns(self, timer: RequestTimer, batch: _ExecutedBatch) -> int:
+        """Return the time from relay to proposal, without the tenants' turns, during which no proposal is noticed."""
+        turns_ns = [
+            _overlap_ns(each.tenants_began_ns, each.ended_ns, timer.started_ns, batch.proposed_ns)
+            for each in self._rounds_since(timer.started_ns)
+        ]
+        return batch.proposed_ns - timer.started_ns - sum(turns_ns)
+
+    def _withheld_ns(self, batch: _ExecutedBatch) -> int:
+        """Return how much longer this backup has idly waited for a batch's votes than the network explains."""
+        if not self.round_trip_ns:
+            return 0
+        busy_ns = sum(
+            [each.ended_ns - max(each.began_ns, batch.voted_ns) for each in self._rounds_since(batch.voted_ns)]
+        )
+        idle_ns = self._context.now_ns - batch.voted_ns - busy_ns
+        return max(0, idle_ns - _VOTE_ROUND_TRIPS * self.round_trip_ns - batch.transfer_ns)
+
+    def _judge_request(self, timer: RequestTimer, took_ns: int) -> None:
+        now_ns = self._context.now_ns
         tolerated_ns = self._tolerated_ns(timer.started_ns)
-        self._recent.append(_Measurement(proposed_ns, took_ns, tolerated_ns))
+        self._recent.append(_Measurement(now_ns, took_ns, tolerated_ns))
         # Each tenant has a sum of its own, so that prompt service for an accomplice cannot make up for its delays.
         for lost in (self._lost, self._lost_of(timer.estimate.tenant)):
-            lost_ns = lost.add(took_ns - tolerated_ns, proposed_ns=proposed_ns, timeout_ns=self._timeout_ns)
+            lost_ns = lost.add(took_ns - tolerated_ns, now_ns=now_ns, timeout_ns=self._timeout_ns)
             if took_ns > tolerated_ns and lost_ns >= self._lost_max_ns:
-                self._slow_until_ns = self._context.now_ns + _VERDICT_TIMEOUTS * self._timeout_ns
+                self._slow_until_ns = now_ns + VERDICT_TIMEOUTS * self._timeout_ns
         self._tighten_if_prompt(tolerated_ns // 2 - took_ns)
 
     def _tolerated_ns(self, relayed_ns: int) -> int:

@@ -154,7 +154,7 @@ class Registry:
 
     def accepts(self, message: PeerMessage) -> bool:
         """Return whether `bft.codec.auth` would accept the message."""
-        return all(self.is_genuine(statement) for statement in statements_of(message))
+        return all(self.is_genuine(statement) for statement in verified_in(message))
 
     # --- the wire format: here simply the message object
 
@@ -406,6 +406,14 @@ def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:  # noq
             return message.certificate.checkpoints
         case _:
             return ()
+
+
+def verified_in(message: FrameMessage) -> Iterable[Authenticated[Any]]:
+    """Return the top-level statements whose signatures the codec verifies.  Verifying more would hide a forgery."""
+    statements = statements_of(message)
+    if isinstance(message, Batches):
+        return [each for each in statements if not isinstance(each.message, Request)]
+    return statements
 
 
 def wire_bytes(message: FrameMessage) -> int:

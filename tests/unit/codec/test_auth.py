@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 import pytest
 from msgspec.structs import replace
 
-from bft.codec import MessageType, encode_body, encode_payload, message_type
+from bft.codec import MessageType, decode_body, encode_body, encode_payload, message_type
 from bft.codec.auth import Authenticator
 from bft.codec.signer import KeySigner, RecentKeys, VerifiedStatements
 from bft.errors import InvalidMessage
@@ -34,6 +34,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.scheduling.request_pool import ENTRY_BYTES
+from bft.sim.signatures.symbolic import nested, verified_in
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 from tests.unit.codec.auth_messages import (
@@ -130,19 +131,22 @@ NESTED_FORGERIES: dict[str, Callable[[], Any]] = {
 }
 
 
+@pytest.mark.parametrize("name", MESSAGES)
+def test_the_simulator_verifies_exactly_the_signatures_that_the_codec_verifies(name):
+    """A stricter simulator once hid that a fetched proposal could contain forged requests."""
+    simulated = list(verified_in(MESSAGES[name]))
+    for statement in simulated:
+        simulated += nested(statement.message)
+    claims = decode_body(*encode_body(MESSAGES[name]), LIMITS).claims
+    assert {each.signature for each in simulated} == {each.signature for _, each in claims}
+
+
 class TestBodies:
-    """A request covered by a certified digest does not need its signature verified."""
+    """Only a request that is covered by a certified digest does not need its signature verified."""
 
-    def test_request_signatures_in_fetched_batch_bodies_are_not_verified(self):
-        bodies = Bodies((BATCH, Batch(1, (forged(request(9)),))))
-        assert open_at(gate(), bodies) == bodies
-
-    def test_a_forged_request_changes_the_batch_digest(self):
-        """The core accepts a body only if it has the digest that a quorum prepared, and this body does not."""
-        first, *rest = BATCH.requests
-        opened = open_at(gate(), Bodies((Batch(BATCH.time_ns, (forged(first), *rest)),)))
-        assert isinstance(opened, Bodies)
-        assert opened.batches[0].digest != BATCH.digest
+    def test_a_forged_request_in_a_fetched_body_is_refused(self):
+        """A backup fetches a proposal on the word of the primary and one voter, and both may be faulty."""
+        assert "signature" in refusal(Bodies((BATCH, Batch(1, (forged(request(9)),)))))
 
     def test_a_forged_request_in_a_certified_batch_is_refused(self):
         """The COMMITs are for the batch's digest, which covers the requests' signatures."""

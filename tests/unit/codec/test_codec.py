@@ -458,9 +458,11 @@ class TestProvenRequests:
     def test_requests_in_a_proposal_are_listed_for_verification(self):
         assert self.requests_claimed(Proposal(HEADER, self.BATCH)) == list(self.BATCH.requests)
 
-    @pytest.mark.parametrize("message", CARRIERS)
-    def test_requests_in_fetched_batches_are_not_listed_for_verification(self, message):
-        assert self.requests_claimed(message) == []
+    def test_requests_in_fetched_bodies_are_listed_for_verification(self):
+        assert self.requests_claimed(self.CARRIERS[0]) == list(self.BATCH.requests)
+
+    def test_requests_in_certified_batches_are_not_listed_for_verification(self):
+        assert self.requests_claimed(self.CARRIERS[1]) == []
 
     def test_commits_in_a_certified_batch_are_listed_for_verification(self):
         kind, body = encode_body(self.CARRIERS[1])

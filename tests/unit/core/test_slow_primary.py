@@ -1,10 +1,22 @@
 """How a backup judges the primary by the time that it costs."""
 
 import pytest
+from msgspec.structs import replace
 
+from bft.core.effects import ViewChangeCause
 from bft.core.events import ClientRequest, Instant, Received, Tick
-from bft.core.liveness.slow_primary import LostTime, TurnAround
-from bft.protocol.messages import Authenticated, Batch, Complaint, Request, RequestKind
+from bft.core.liveness.slow_primary import LostTime, Round, TurnAround
+from bft.protocol.messages import (
+    Authenticated,
+    Batch,
+    Batches,
+    CertifiedBatch,
+    Complaint,
+    PreparedCertificate,
+    Request,
+    RequestKind,
+    Status,
+)
 from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.sim.signatures.symbolic import symbolic_certificate, symbolic_name
 from tests.paper.stage import Stage, sent
@@ -90,7 +102,9 @@ class Backup:
         for peer in range(3):
             vote = stage.commit(peer, view=stage.replica.view, seq=seq, digest=self._batches[seq].digest)
             stage.effects += stage.replica.absorb(Received(peer, vote), stage.now)
+        began_ns = stage.now.monotonic_ns
         self.skip(execution_ms)
+        stage.replica.note_round(Round(began_ns, stage.now.monotonic_ns, stage.now.monotonic_ns))
         stage.effects += stage.replica.settle(stage.now)
         assert stage.replica.last_executed == seq
 
@@ -102,13 +116,14 @@ class Backup:
             self.wait(commit_ms)
             self.commit(seq)
 
+    def prepared(self) -> tuple[PreparedCertificate, ...]:
+        view = self.stage.replica.view
+        return tuple(self.stage.prepared(view=view, seq=seq, digest=each.digest) for seq, each in self._batches.items())
+
     def change_view(self, *, by: int = 1) -> None:
         stage = self.stage
         view = stage.replica.view + by
-        prepared = tuple(
-            stage.prepared(view=view - 1, seq=seq, digest=batch.digest) for seq, batch in self._batches.items()
-        )
-        changes = [stage.view_change(peer, view=view, prepared=prepared) for peer in range(3)]
+        changes = [stage.view_change(peer, view=view, prepared=self.prepared()) for peer in range(3)]
         stage.receive(view % 4, stage.new_view(view, changes))
         assert stage.replica.view == view
         stage.effects.clear()
@@ -163,8 +178,21 @@ def test_a_few_prompt_requests_do_not_hide_long_delays(backup):
 
 def test_delays_that_are_minutes_apart_do_not_add_up():
     lost = LostTime()
-    sums = [lost.add(SECOND, proposed_ns=minute * 120 * SECOND, timeout_ns=2 * SECOND) for minute in range(1, 9)]
+    sums = [lost.add(SECOND, now_ns=minute * 120 * SECOND, timeout_ns=2 * SECOND) for minute in range(1, 9)]
     assert set(sums) == {SECOND}
+
+
+def test_a_burst_of_prompt_requests_makes_up_for_no_more_time_than_it_lasts():
+    lost = LostTime()
+    lost.add(SECOND, now_ns=9 * SECOND, timeout_ns=2 * SECOND)
+    sums = [lost.add(-100 * MS, now_ns=9 * SECOND + each * MS, timeout_ns=2 * SECOND) for each in range(50)]
+    assert sums[-1] > 800 * MS
+
+
+def test_a_short_delay_does_not_mask_a_long_one_that_ends_with_it():
+    lost = LostTime()
+    lost.add(MS, now_ns=9 * SECOND, timeout_ns=2 * SECOND)
+    assert lost.add(SECOND, now_ns=9 * SECOND, timeout_ns=2 * SECOND) == SECOND
 
 
 def test_two_long_pauses_of_the_primary_do_not_end_its_view(backup):
@@ -262,6 +290,15 @@ def test_the_time_that_a_proposal_waits_inside_the_backup_is_not_blamed_on_the_p
     assert backup.measured.lost_ns == 0
 
 
+def test_a_tenant_that_keeps_the_backup_from_noticing_a_proposal_cannot_blame_the_primary(backup):
+    request = backup.relay()
+    began_ns = backup.stage.now.monotonic_ns
+    backup.skip(80)
+    backup.stage.replica.note_round(Round(began_ns, began_ns, backup.stage.now.monotonic_ns))
+    backup.commit(backup.propose(request))
+    assert backup.measured.lost_ns == 0
+
+
 def test_a_pause_of_the_backup_is_not_blamed_on_the_primary(backup):
     request = backup.relay()
     backup.skip(1000)
@@ -334,6 +371,40 @@ def test_a_request_behind_many_other_batches_counts_as_waiting_until_it_enters_t
         backup.wait(2)
         backup.commit(seq)
     assert backup.measured.lost_ns > 100 * MS
+
+
+# --- a primary that delays its COMMIT
+
+
+@pytest.mark.parametrize("dispute", ["none", "complaint", "departure"])
+def test_a_long_wait_for_votes_counts_only_while_a_peer_disputes_the_view(backup, dispute):
+    if dispute == "complaint":
+        backup.stage.receive(1, Complaint(0))
+    elif dispute == "departure":
+        prepared = backup.prepared()
+        backup.stage.receive(1, backup.stage.view_change(1, view=1, prepared=prepared))
+    backup.calls(1, took_ms=1, commit_ms=800)
+    assert (backup.measured.lost_ns > 700 * MS) == (dispute != "none")
+
+
+def test_a_false_complaint_does_not_make_a_long_execution_count_against_the_primary(backup):
+    backup.stage.receive(1, Complaint(0))
+    backup.commit(backup.propose(backup.relay()), execution_ms=300)
+    assert backup.measured.lost_ns == 0
+
+
+def test_a_backup_complains_once_a_batch_that_it_refused_has_committed(backup):
+    stage = backup.stage
+    stale = Batch(stage.now.wall_ns - 31 * SECOND, (backup.request(),))
+    stage.receive(0, stage.proposal(seq=3, batch=stale))
+    for peer in (1, 2):
+        stage.receive(peer, replace(sent(stage.effects, Status)[-1], last_executed=3))
+    backup.wait(2400)
+    assert not backup.has_complained
+    commits = tuple(stage.commit(peer, seq=3, digest=stale.digest) for peer in range(3))
+    for peer in (1, 2):
+        stage.receive(peer, Batches((CertifiedBatch(stale, commits),)))
+    assert stage.replica.complaint is ViewChangeCause.SHUT_OUT
 
 
 # --- a cluster in which no primary is fast enough

@@ -32,7 +32,7 @@ class Primary(Machine):
         self.relay(self.request(self._sender))
         timeout_ns = self.parameters.request_timeout_ns
         excess_ns = self.now_ns - relayed_ns - timeout_ns // TOLERATED_MIN_PART
-        if self._lost.add(max(0, excess_ns), proposed_ns=self.now_ns, timeout_ns=timeout_ns) >= timeout_ns:
+        if self._lost.add(max(0, excess_ns), now_ns=self.now_ns, timeout_ns=timeout_ns) >= timeout_ns:
             self.has_been_found_slow = True
         self.run(SECOND // 2)
 

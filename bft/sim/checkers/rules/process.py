@@ -48,10 +48,10 @@ class ProcessChecks:
             ProposalRules(known, facts, clock),
             VoteRules(known, facts, clock),
             self.checkpoints,
-            turn_around,
             MissingProposalRules(known, facts),
             rejoin,
             DepartureRules(known, facts, clock, requests, turn_around=turn_around, rejoin=rejoin),
+            turn_around,  # it forgets a view only after the departure has been checked
             NewViewRules(known, facts),
             RetransmissionRules(known, facts),
             ServingRules(known, facts),

@@ -22,7 +22,12 @@ _OWN_LIMIT = frozenset(
         # These have an entry for each kind of message, or a constant limit.
         *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._ranges"),
         *("SlowPrimaryDetector._commits", "SlowPrimaryDetector._recent", "SlowPrimaryDetector._spare_ns"),
-        *("JournalSignatures._signed", "Outgoing._syncs_ns"),
+        *(
+            "JournalSignatures._signed",
+            "Outgoing._syncs_ns",
+            "SlowPrimaryDetector.rounds",
+            "Prober._round_trips_ns",
+        ),
         # The relay budget bounds how many tenants can lose time before the oldest sum has shrunk to nothing.
         "SlowPrimaryDetector._lost_by_tenant",
         # These are emptied by each round, by a sync, or by a save.

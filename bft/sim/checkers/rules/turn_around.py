@@ -16,7 +16,9 @@ from bft.protocol.messages import (
     Request,
     RequestId,
     Seq,
+    ViewChange,
 )
+from bft.protocol.rejections import Rejection
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge
 from bft.sim.checkers.rules.requests import RequestRules
@@ -33,6 +35,7 @@ class TurnAroundRules(Rules):
         self._requests = requests
         self._thresholds = known.parameters.thresholds
         self._round_trip_ns = 0
+        self._disputed_until = -1  # the highest view that a peer has complained about or left
         self._views_left = 0  # whose primary may have been slow
         self._lost_max_ns: Counter[ReplicaId] = Counter()  # by primary
         self._longest_commits_ns: deque[int] = deque(maxlen=self._thresholds.commits_measured)
@@ -46,21 +49,34 @@ class TurnAroundRules(Rules):
         self._waited_ns: dict[RequestId, int] = {}  # how long those have waited for their proposal
         self._executed: list[tuple[int, int]] = []  # in this round: when its commit began at most, and such a wait
         self._has_complained = False
-        self._is_late = False  # a batch of this round may have lost time
+        self._judged: list[tuple[int, int]] = []  # in this round: when a request became known, and got the vote
         self._verdict_until_ns = 0
+        self._has_refused = False  # a proposal, for its time or its content
+        self.may_be_shut_out = False  # and has executed a batch since
 
     @property
     def may_be_slow(self) -> bool:
         """Whether the primary may have cost enough time, and recently enough, to justify a complaint."""
-        if not self._is_late and self.known.now_ns > self._verdict_until_ns:
+        just_lost_ns = self._just_lost_ns()
+        if not just_lost_ns and self.known.now_ns > self._verdict_until_ns:
             return False
-        lost_ns = self._lost_max_ns[self.known.primary]
+        lost_ns = self._lost_max_ns[self.known.primary] + just_lost_ns
         return 100 * lost_ns >= self._thresholds.lost_time_percent * self._requests.request_timeout_ns
 
     @when(Moment.EFFECT, fx.LeftView, fx.EnteredView)
     def _note_view(self, _: object) -> None:
         self._views_left += self.may_be_slow
+        self._note_lost_time()
         self._begin_view()
+
+    @when(Moment.RECEIVED, Complaint, ViewChange)
+    def _note_dispute(self, _: ReplicaId, message: Complaint | ViewChange) -> None:
+        view = message.view if isinstance(message, Complaint) else message.view - 1
+        self._disputed_until = max(self._disputed_until, view)
+
+    @when(Moment.EFFECT, fx.Rejected)
+    def _note_refusal(self, rejected: fx.Rejected) -> None:
+        self._has_refused |= rejected.reason in (Rejection.CLOCK, Rejection.BAD_BATCH)
 
     @when(Moment.EVENT, Tick)
     def _note_tick(self, tick: Tick) -> None:
@@ -102,35 +118,40 @@ class TurnAroundRules(Rules):
     @when(Moment.EFFECT, fx.Executed)
     def _note_execution(self, executed: fx.Executed) -> None:
         known = self.known
+        self.may_be_shut_out = self._has_refused
         voted_ns = self._voted_ns.pop(executed.seq, None)
         ids = [request.message.id for request in executed.batch.requests]
         if voted_ns is not None and executed.seq > known.stable:
             self._latest_vote_ns = max(self._latest_vote_ns, voted_ns)
-            self._add_lost_time(ids)
+            self._judged += [(self._known_ns[request_id], self._latest_vote_ns) for request_id in ids]
             self._executed.append((voted_ns - _BYTE_NS * executed.batch.size, self._certain_wait_ns(ids)))
         self._unexcused_ns.clear()
         self._waited_ns.clear()
 
-    def _add_lost_time(self, ids: list[RequestId]) -> None:
-        """Count a delay once, and only beyond the batch's own commit time and the least tolerance."""
+    def _just_lost_ns(self) -> int:
+        """Return the most that this round can have added: its longest delay beyond the least tolerance."""
         known = self.known
-        tolerated_ns = max(known.now_ns - self._latest_vote_ns, self._requests.request_timeout_ns // 250)
-        since_ns = min([self._known_ns.get(request_id, known.now_ns) for request_id in ids], default=known.now_ns)
-        lost_ns = max(0, self._latest_vote_ns - since_ns - tolerated_ns)
-        self._lost_max_ns[known.primary] += lost_ns
-        self._is_late |= lost_ns > 0
+        may_count_votes = self._round_trip_ns and self._disputed_until >= known.view
+        waits_ns = [(known.now_ns if may_count_votes else voted_ns) - since_ns for since_ns, voted_ns in self._judged]
+        return max(0, max(waits_ns, default=0) - self._requests.request_timeout_ns // 250)
 
     @when(Moment.ROUND)
-    def _note_verdict(self) -> None:
-        if self._is_late:
-            self._verdict_until_ns = max(self._verdict_until_ns, self.known.now_ns + 5 * self._requests.timeout_max_ns)
-        self._is_late = False
+    def _note_lost_time(self) -> None:
+        known = self.known
+        if not self._judged:
+            return
+        if lost_ns := self._just_lost_ns():
+            self._lost_max_ns[known.primary] += lost_ns
+            self._verdict_until_ns = max(self._verdict_until_ns, known.now_ns + 5 * self._requests.timeout_max_ns)
+        self._judged.clear()
 
     def _certain_wait_ns(self, ids: list[RequestId]) -> int:
         """Return the turn-around of a batch's only request, or 0 if the replica may have a reason not to judge it."""
         known = self.known
         if len(ids) != 1 or ids[0] not in self._waited_ns or known.delayed_ns >= self._unexcused_ns[ids[0]]:
             return 0
+        if known.host.thread_time_ns() or known.host.was_interrupted:
+            return 0  # the tenants' turns may have taken time
         if known.host.core is None or known.host.core.sizes["pending"] >= known.parameters.batch_requests_max:
             return 0
         return self._waited_ns[ids[0]] if self.facts.has_only_small_requests else 0

@@ -39,7 +39,7 @@ from bft.rounds.readiness import Readiness
 from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
 from bft.rounds.shedding import LARGE_BYTES
-from bft.rounds.turns import ASKED, USEFUL, WATCHED, Turns, Work
+from bft.rounds.turns import ASKED, USEFUL, WASTED, WATCHED, Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
 SWEEP_NS: Final = 250 * MS  # the interval for checking the watches' progress and retrying blocked connections
@@ -267,7 +267,7 @@ class Rounds:
             return ASKED
         work = self._handle(connection, frame)
         # A tenant with that much pending is merely overloading the cluster, and the backups see its large batches.
-        if work is ASKED and self._core.pending_bytes(tenant) < len(frame.body):
+        if work is not USEFUL and self._core.pending_bytes(tenant) < len(frame.body):
             self._shedding.on_wasted_large_request(tenant, self._now.monotonic_ns)
         return work
 
@@ -279,7 +279,7 @@ class Rounds:
             is_copy = self._core.is_pending(opened.request.message)
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
-            return ASKED if effects or is_copy else USEFUL  # an effect is a refusal, or a repeated result
+            return WASTED if effects or is_copy else USEFUL  # an effect is a refusal, or a repeated result
         if frame.type not in _FREQUENT:
             self._upkeep_ns = 0
         if isinstance(opened, Received):

@@ -9,7 +9,7 @@ work has kept relays waiting.  Well before the backups would complain, it *sheds
 are responsible.  This is safe, because any replica may be silent.
 
 - It leaves their reads to the backups.
-- It ends their part of a round at the first frame that is not a new request, unless other work has kept them waiting.
+- It ends their part of a round at the first refused or repeated request, unless other work has kept them waiting.
 - After verifying a large request in vain, it ignores that tenant's large requests for a while.
 """
 

@@ -34,11 +34,12 @@ class Work(Enum):
     """The kind of work that was done in a turn."""
 
     USEFUL = auto()  # accepted a new request, or handled a peer's message that advanced the protocol
+    WASTED = auto()  # opened a client's request that was refused or already known
     ASKED = auto()  # anything else that the party asked for just now
     WATCHED = auto()  # polled a watch, or reported the watches' progress
 
 
-USEFUL, ASKED, WATCHED = Work
+USEFUL, WASTED, ASKED, WATCHED = Work
 
 
 class Handler(Protocol):
@@ -178,14 +179,14 @@ class Turns:
             self._now_ns = clock.monotonic_ns()
             took_ns = cpu_ns - before_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
             account.charged_ns += took_ns
-            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, ASKED))
+            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, WASTED, ASKED))
             if work is not None:
                 self._tenants_active_ns = self._now_ns
-            if work in (ASKED, WATCHED):
+            if work in (WASTED, ASKED, WATCHED):
                 self.shedding.on_unordered_work(account.name, self._now_ns - turn_began_ns)
             if work is not USEFUL:
                 answering_ns -= took_ns
-            if work is ASKED and self._now_ns >= began_ns + owed_ns and self.shedding.sheds(account.name):
+            if work is WASTED and self._now_ns >= began_ns + owed_ns and self.shedding.sheds(account.name):
                 continue
             if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
                 runnable.append(account)

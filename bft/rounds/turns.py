@@ -182,7 +182,8 @@ class Turns:
             shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (USEFUL, WASTED, ASKED))
             if work is not None:
                 self._tenants_active_ns = self._now_ns
-            if work in (WASTED, ASKED, WATCHED):
+            # `ANSWERING_NS` already limits short reads, and shedding them would cost honest tenants throughput.
+            if work is WASTED or (work in (ASKED, WATCHED) and took_ns > ANSWERING_NS):
                 self.shedding.on_unordered_work(account.name, self._now_ns - turn_began_ns)
             if work is not USEFUL:
                 answering_ns -= took_ns

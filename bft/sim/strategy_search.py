@@ -50,14 +50,15 @@ class Kind:
 
 
 _UNSEEN: Final = (0.5, 1, 2)
-_STARVING: Final = {"mute": (1,), "rotate": (0, 0, 1, 16)}
+# A backup that is always starved complains in the end.  The others then judge more strictly, which no short run shows.
+_STARVING: Final = {"mute": (1,), "rotate": (1, 4, 16)}
 
 KINDS: Final = (
     Kind("steady delay"),
     Kind("duty cycle", {"duty": (10, 25, 50, 75), "period_ms": (4, 8, 16)}, delay_max=32),
     Kind("victims", {"spared": (1, 2)}),
     Kind("small batches", {"batch": (1, 2)}),
-    Kind("padded batches", also="replayed_requests(count=255)"),
+    Kind("replayed padding", also="replayed_requests(count=255)"),
     Kind("prompt only if seen", {"unseen_ms": _UNSEEN}),
     Kind("serves only relays", {"unseen_ms": (100,)}),
     Kind("inflated commit time", {"starved": (1,), **_STARVING}),
@@ -66,7 +67,7 @@ KINDS: Final = (
     Kind("faulty backup", {"complain": (1,), "mute": (1,)}, liars=(3,), delay_max=0),
     Kind("two faulty backups", {"complain": (1,), "mute": (1,)}, replicas=7, liars=(5, 6), delay_max=0),
     Kind("two liars in turn", replicas=7, liars=(1,), accomplices=((0, "slow_primary(percent=40)"),)),
-    Kind("two liars together", {"starved": (2,), "mute": (1,)}, replicas=7, liars=(0, 1)),
+    Kind("two liars together", {"starved": (2,), "mute": (1,), "rotate": (1,)}, replicas=7, liars=(0, 1)),
 )
 
 

@@ -1,17 +1,19 @@
 """At production settings, a primary that wastes time is replaced, and a correct one in a hard place loses no time."""
 
 from collections.abc import Collection
-from itertools import permutations
+from itertools import count, permutations
 
 import pytest
 
 from bft.codec import MessageType
 from bft.core.effects import ViewChangeCause
+from bft.protocol.messages import Batch, Request, RequestKind
 from bft.sim.attacks import RequestStream
+from bft.sim.behaviours.strategy import Strategy
 from bft.sim.machine.network import Hold
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
-from bft.sim.screening import Attack, measure, measure_unless_replaced
+from bft.sim.screening import Attack, measure, measure_unless_replaced, usual_latency_ms
 from bft.sim.simulation import Simulation
 
 pytestmark = pytest.mark.sim
@@ -38,9 +40,9 @@ class Cluster(Simulation):
                 client.request_once_more()
             self.wait(every_ms)
 
-    def call(self, count: int) -> None:
+    def call(self, times: int) -> None:
         self.wait(2000)  # the replicas measure their round trips
-        while sum(client.accepted for client in self.clients) < count:
+        while sum(client.accepted for client in self.clients) < times:
             self.call_for(1)
 
     def require_no_drift(self) -> None:
@@ -140,3 +142,27 @@ def test_starving_the_backups_whose_votes_are_needed_costs_only_a_fetch(f):
     row = measure_unless_replaced(Attack(3 * f + 1, liars), "wan", calls=60)
     assert row is not None
     assert row.share > 0.4
+
+
+@pytest.mark.slow
+def test_a_primary_that_hides_its_delay_behind_one_starved_backup_is_replaced():
+    cluster = Cluster(delay_ns=20 * MS, byzantine=((0, "strategy(ms=180,starved=1,mute=1)"),))
+    cluster.call(400)
+    assert cluster.checker.causes[ViewChangeCause.SLOW_PRIMARY]
+
+
+@pytest.mark.slow
+def test_padding_with_made_up_keys_costs_what_the_manual_says(monkeypatch):
+    """This is a known limit, because a hostile tenant can make a correct primary propose large batches too."""
+    cluster = Cluster(byzantine=((0, "strategy(ms=280)"),), measured_costs=True)
+    numbers = count(1)
+
+    def pad(_, batch, __):
+        made_up = [Request(bytes(32), 1, next(numbers), 0, RequestKind.APPLICATION, (bytes(4000),)) for _ in range(250)]
+        return Batch(batch.time_ns, (*batch.requests, *map(cluster._registry.mint, made_up)), (), batch.reading_ns)
+
+    monkeypatch.setattr(Strategy, "propose", pad)
+    cluster.call(15)
+    cluster.require_no_drift()
+    share = usual_latency_ms(4, "lan") * MS / cluster.clients[0].latencies_ns[-1]
+    assert 0.01 < share < 0.025

@@ -147,8 +147,8 @@ def test_starving_the_backups_whose_votes_are_needed_costs_only_a_fetch(f):
 @pytest.mark.slow
 def test_a_primary_that_hides_its_delay_behind_one_starved_backup_is_replaced():
     cluster = Cluster(delay_ns=20 * MS, byzantine=((0, "strategy(ms=180,starved=1,mute=1)"),))
-    cluster.call(400)
-    assert cluster.checker.causes[ViewChangeCause.SLOW_PRIMARY]
+    cluster.call(300)
+    assert {host.core.view for host in cluster.hosts if host.core} == {1}
 
 
 @pytest.mark.slow

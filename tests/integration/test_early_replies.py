@@ -45,9 +45,10 @@ async def test_a_read_after_an_early_reply_sees_the_still_unexecuted_write(tmp_p
             client.get(b"key", ordered=True),
             gateway.range(RangeRequest(key=b"key")),
         )
-        # The queries left before the ordered read, so a replica that answered them too soon has done so by now.
-        # That read need not be prepared: if its reading of the clock is much later, backups first execute the write.
-        await until(lambda: all(node.core.sizes["slots"] > written.seq for node in nodes))
+        # A replica that answers the queries too soon does so when it reads them.  The ordered read need not be
+        # proposed: if the clock has moved on by more than its error, the primary first waits for the write to execute.
+        await until(lambda: all(node.rounds.answers.queries for node in nodes))
+        await until(lambda: nodes[0].core.sizes["pending"] >= 2)
         assert [node.core.last_executed for node in nodes] == [written.seq - 1] * 4
         commits.are_held = False
 

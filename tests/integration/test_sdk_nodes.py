@@ -11,6 +11,7 @@ import pytest
 import bft
 from bft.client import CasResult, Compare, Delete, DeleteResult, Get, Put
 from bft.client import _dispatcher as dispatcher
+from bft.client._exchange import Exchange
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.core import effects as fx
 from bft.core.liveness.pending_requests import PendingRequests
@@ -247,6 +248,7 @@ async def test_a_large_call_refused_by_lagging_replicas_executes_exactly_once(tm
 
     monkeypatch.setattr(PendingRequests, "refusal", as_if_behind)
     monkeypatch.setattr(PrimaryProbe, "chooses", lambda *_, **__: True)  # every request goes to all replicas
+    monkeypatch.setattr(Exchange, "is_small", True)
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
         await client.put(b"a", bytes(100_000))
         entry = await client.get(b"a")

@@ -12,6 +12,7 @@ from bft.core.effects import FetchedBody
 from bft.core.replica import Replica
 from bft.kv.encoding import decode_events
 from bft.kv.types import Events
+from bft.protocol.messages import Batch
 from bft.rounds.watches import Watches
 from bft.sim import watchers
 from bft.sim.checkers.invariants import Checker
@@ -19,6 +20,8 @@ from bft.sim.checkers.true_time import TimeChecker
 from bft.sim.dense import SIZES, dense_size, draw_dense
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.operator import Operator
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import SECOND
 from bft.sim.shrinking import attempt, shrink
 from bft.sim.simulation import Simulation, simulate
 from bft.state.store import Store
@@ -130,9 +133,16 @@ def test_two_concurrent_roll_calls_keep_every_table_within_its_bound():
 
 
 def test_a_new_primary_may_record_a_batch_below_its_truncation_point(monkeypatch):
+    """Its checkpoint can become stable while it fetches the batch.  Few seeds reach that, so the record is planted."""
+    on_status_timeout = Replica._on_status_timeout
     truncate = SimulatedDisk.truncate
     truncated: dict[SimulatedDisk, int] = {}
     late_bodies = []
+
+    def record_late_body(replica):
+        if replica._checkpoints.truncated:
+            replica._context.persist(FetchedBody(replica._checkpoints.truncated, Batch(1, ())))
+        on_status_timeout(replica)
 
     def note_late_bodies(disk, seq):
         bodies = [record for record in disk.durable_records() if type(record) is FetchedBody]
@@ -141,12 +151,28 @@ def test_a_new_primary_may_record_a_batch_below_its_truncation_point(monkeypatch
         truncate(disk, seq)
 
     monkeypatch.setattr(SimulatedDisk, "truncate", note_late_bodies)
-    simulate(draw_dense(327, 10))
+    monkeypatch.setattr(Replica, "_on_status_timeout", record_late_body)
+    simulate(calm(1, requests=20))
     assert late_bodies
 
 
 def test_blocks_left_to_the_scrub_do_not_count_as_leaked(monkeypatch):
-    options = draw_dense(2982, 7)
+    """Replica 3 fetches the state twice, and has no room to remember the blocks that it drops in between."""
+    options = SimOptions(
+        seed=0,
+        clients=1,
+        requests=60,
+        think_ns=SECOND // 8,
+        fault_phase_ns=8 * SECOND,
+        checkpoint_interval=1,
+        window=2,
+        pipeline_depth=1,
+        ballast=True,
+        churn_seed=1,
+        cut_off=((3, SECOND // 2, 2 * SECOND), (3, 5 * SECOND, 7 * SECOND)),
+        limits=(("archive_batches_max", 2),),
+        constants=(("state.garbage.WAITING_BYTES_MAX", 0),),
+    )
     assert attempt(options) is None
     monkeypatch.setattr(Store, "left_to_scrub", 0)
     failure = attempt(options)

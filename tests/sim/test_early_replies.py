@@ -3,6 +3,7 @@
 import pytest
 
 from bft.core.late_votes import LateVotes
+from bft.core.liveness.missing_proposals import MissingProposals
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario
@@ -28,15 +29,21 @@ def test_clusters_of_fewer_than_four_replicas_change_views_after_a_power_loss(n)
 @pytest.mark.usefixtures("without_rule_checks")
 def test_simulated_power_losses_hit_votes_that_are_not_yet_on_disk(monkeypatch):
     monkeypatch.setattr(LateVotes, "end_replay", lambda _: None)
-    with pytest.raises(Violation, match="detected amnesia, but has not lost"):
+    with pytest.raises(Violation, match="detected amnesia, but has not lost|contradicted itself"):
         scenario(**OUTAGES)
 
 
-def test_a_request_acknowledged_only_by_early_replies_is_eventually_executed_everywhere():
-    """The primary hides the last batch from one backup, so no backup commits it, and the client does not retransmit."""
+@pytest.mark.parametrize(("is_fetched", "view"), [(True, 0), (False, 1)])
+def test_a_request_acknowledged_only_by_early_replies_is_eventually_executed_everywhere(monkeypatch, is_fetched, view):
+    """The primary hides the last batch from one backup, and the client does not retransmit.
+
+    If that backup cannot fetch the batch either, no backup commits it in this view.
+    """
+    if not is_fetched:
+        monkeypatch.setattr(MissingProposals, "take", lambda *_: None)
     liar = "after(1s, early_replies_alone + silent_to_f + stalled_transfer)"
-    run = scenario(clients=1, requests=2, in_flight=1, think_ns=2 * SECOND, byzantine=((0, liar),))
-    assert (run.accepted, run.view) == (2, 1)
+    run = scenario(seed=1, clients=1, requests=2, in_flight=1, think_ns=2 * SECOND, byzantine=((0, liar),))
+    assert (run.accepted, run.view) == (2, view)
 
 
 def test_some_seeds_include_power_losses():

@@ -2,6 +2,7 @@
 
 import pytest
 
+from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause
 from bft.protocol.messages import GENESIS, Authenticated, Status, View, ViewChange
 from bft.sim.behaviours.base import Behaviour
@@ -45,8 +46,9 @@ def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("seed", some_of(3))
-def test_a_replica_left_alone_in_a_view_change_eventually_rejoins(n, seed):
+def test_a_replica_left_alone_in_a_view_change_eventually_rejoins(n, seed, monkeypatch):
     """The other replicas have no reason of their own to change the view."""
+    monkeypatch.setattr(PrimaryProbe, "chooses", lambda *_, **__: True)  # so that the isolated replica has a timer
     cut_off = ((n - 1, 2 * SECOND, 4 * SECOND),)
     options = SimOptions(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=60, think_ns=100 * MS)
     world = Simulation(options)

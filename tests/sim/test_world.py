@@ -173,5 +173,6 @@ def test_a_queued_message_carries_its_arrival_time(monkeypatch):
         consume(self, event)
 
     monkeypatch.setattr(Replica, "_consume", measured)
-    simulate(SimOptions(seed=5, pauses=4))
-    assert max(waited_ns) > SECOND
+    options = SimOptions(seed=5, pauses=4)
+    simulate(options)
+    assert max(waited_ns) > 100 * options.delay_ns

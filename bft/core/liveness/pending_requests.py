@@ -207,14 +207,12 @@ class PendingRequests:
         quarter of a timeout, and count that as lost time.  Accepting it is safe, because execution checks both again.
         """
         reason = self.refusal(request)
-        may_be_early = reason in (Rejection.NO_SESSION, Rejection.OUTSIDE_WINDOW) and declared(request) <= SMALL
-        if (
-            may_be_early
-            and request.message.kind is not RequestKind.PROPOSAL
-            and self.batcher.has_in_flight(request.message.client)
-        ):
-            return None
-        return reason
+        if reason not in (Rejection.NO_SESSION, Rejection.OUTSIDE_WINDOW):
+            return reason
+        # `refusal` has not yet checked whether a proposal is a permitted upgrade.
+        if declared(request) > SMALL or request.message.kind is RequestKind.PROPOSAL:
+            return reason
+        return None if self.batcher.has_in_flight(request.message.client) else reason
 
     def is_owed_promptly(self, timer: RequestTimer) -> bool:
         """Return whether a correct primary has certainly treated a timed request as small and acceptable.

@@ -380,7 +380,7 @@ def _report(directory: Path, *, p99_ms: float | None, as_json: bool, suffix: str
 @click.option(
     "--attacks",
     is_flag=True,
-    help="Instead, rank all Byzantine behaviours in the simulator, and confirm the worst on real processes.",
+    help="Instead, search for the worst attacks in the simulator, and confirm them on real processes.",
 )
 @OUT_OPTION
 def suite(*, systems: tuple[str, ...], turns: int, keys: int, attacks: bool, out: Path | None) -> None:

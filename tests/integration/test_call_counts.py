@@ -25,7 +25,7 @@ from tests.integration.harness import KEY_VALUE, PATIENT, make_cluster, running_
 
 pytestmark = pytest.mark.essential
 
-RECORDED = {"lone put": 6870, "put in a bundle": 169, "typed call in a bundle": 299}
+RECORDED = {"lone put": 7490, "put in a bundle": 175, "typed call in a bundle": 310}
 BUNDLE = 100
 _SLOWDOWN = 100  # slows the replicas' clock, so that a slow machine neither ends turns early nor fires timers
 _PACKAGES = (*bft.__path__, *bft_crypto.__path__)

@@ -29,7 +29,7 @@ def test_clusters_of_fewer_than_four_replicas_change_views_after_a_power_loss(n)
 @pytest.mark.usefixtures("without_rule_checks")
 def test_simulated_power_losses_hit_votes_that_are_not_yet_on_disk(monkeypatch):
     monkeypatch.setattr(LateVotes, "end_replay", lambda _: None)
-    with pytest.raises(Violation, match="detected amnesia, but has not lost|contradicted itself"):
+    with pytest.raises(Violation, match=r"detected amnesia, but has not lost|contradicted itself"):
         scenario(**OUTAGES)
 
 

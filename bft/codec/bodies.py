@@ -171,9 +171,11 @@ def _bodies_shape(window: int, requests_max: int) -> Shape:
 
 
 def _bodies(d: Decoder, body: bytes) -> Bodies:
-    """Decode fetched batches.  They are not proven, because a backup also fetches proposals that have no quorum yet."""
+    """Decode fetched batches.  The first are verified, because a backup also fetches proposals without a quorum."""
     (batches,) = _bodies_shape(d.limits.window, d.limits.batch_requests_max).read(body)
-    return Bodies(_answer(d.limits, batches, partial(_batch, d)))
+    verified = Bodies.count_verified([len(requests) for _, requests, *_ in batches])
+    places = iter(range(len(batches)))
+    return Bodies(_answer(d.limits, batches, lambda raw: _batch(d, raw, proven=next(places) >= verified)))
 
 
 # --- the view change

@@ -10,9 +10,10 @@ Messages never contain reference cycles, so the garbage collector does not need 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from enum import IntEnum
 from hashlib import sha256
+from itertools import accumulate
 from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, final
 
 from msgspec import Meta, Struct
@@ -414,6 +415,19 @@ class Bodies(Struct, frozen=True, gc=False):
     """The answer to ``FetchBodies``.  Each batch is authenticated by the digest that was requested."""
 
     batches: tuple[Batch, ...]
+
+    @staticmethod
+    def count_verified(request_counts: Iterable[int]) -> int:
+        """Return how many of the first batches have their requests verified, given the size of each batch.
+
+        That is the first batch, and further ones up to 256 requests in all, so that one frame cannot cost seconds.
+        """
+        return max(1, sum(total <= 256 for total in accumulate(request_counts)))
+
+    @property
+    def verified(self) -> tuple[Batch, ...]:
+        """The batches whose requests the codec has verified.  Any other needs a digest that a quorum has prepared."""
+        return self.batches[: self.count_verified([len(batch.requests) for batch in self.batches])]
 
 
 class StableCheckpoint(Struct, frozen=True, gc=False):

@@ -411,9 +411,11 @@ def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:  # noq
 def verified_in(message: FrameMessage) -> Iterable[Authenticated[Any]]:
     """Return the top-level statements whose signatures the codec verifies.  Verifying more would hide a forgery."""
     statements = statements_of(message)
-    if isinstance(message, Batches):
-        return [each for each in statements if not isinstance(each.message, Request)]
-    return statements
+    if not isinstance(message, Batches | Bodies):
+        return statements
+    batches = message.verified if isinstance(message, Bodies) else ()
+    requests = [request for batch in batches for request in batch.requests]
+    return [*requests, *[each for each in statements if not isinstance(each.message, Request)]]
 
 
 def wire_bytes(message: FrameMessage) -> int:

@@ -59,9 +59,10 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
     return count
 
 
-def test_a_fetched_batch_body_costs_one_verification_per_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The prepared digest already authenticates a body. Verifying a frame's 54,000 client signatures would take 5 s."""
-    assert verifications(Bodies((Batch(1, requests(50)),)), monkeypatch) == 50
+def test_only_the_first_of_many_fetched_bodies_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Verifying all client signatures that fit in a frame would take seconds."""
+    signed = requests(300)
+    assert verifications(Bodies((Batch(1, signed[:50]), Batch(1, signed[50:]))), monkeypatch) == 50
 
 
 def test_only_the_commit_signatures_of_a_certified_batch_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -84,6 +84,14 @@ def test_a_batch_that_was_not_asked_for_is_rejected(stage, sender, number):
     assert rejections(stage.receive(sender, answer)) == [Rejection.NOT_WANTED]
 
 
+def test_a_batch_that_the_codec_has_not_verified_gets_no_vote(stage):
+    batch = stage.batch()
+    filler = Batch(1, 256 * batch.requests)
+    hear_votes(stage, batch, 3)
+    stage.wait(2 * MS)
+    assert rejections(stage.receive(3, Bodies((filler, batch)))) == 2 * [Rejection.NOT_WANTED]
+
+
 def test_a_fetched_proposal_is_judged_like_any_other(stage):
     batch = replace(stage.batch(), time_ns=1)
     hear_votes(stage, batch, 3)

@@ -1,7 +1,7 @@
 """Decodes the bodies of frames and checks all types, sizes and counts.  Flat messages are delegated to `flat`."""
 
-from collections.abc import Callable
-from functools import cache, partial
+from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Annotated, Any, Final, TypeVar, cast
 
 from msgspec import Meta, defstruct
@@ -134,15 +134,14 @@ def _certified(d: Decoder, raw: tuple[Any, ...]) -> CertifiedBatch:
     return CertifiedBatch(_batch(d, batch, proven=True), tuple([d.signed_commit(c) for c in commits]))
 
 
-def _answer(limits: Limits, batches: tuple[Any, ...], read: Callable[[Any], B]) -> tuple[B, ...]:
-    """Decode the batches in an answer: either a single batch, or several totalling at most `transfer_bytes_max`."""
+def _answer(limits: Limits, batches: Iterator[B]) -> tuple[B, ...]:
+    """Collect the batches of an answer: either a single batch, or several totalling at most `transfer_bytes_max`."""
     found: list[B] = []
     size = 0
-    for raw in batches:
-        last = read(raw)
+    for last in batches:
         found.append(last)
         size += last.size if isinstance(last, Batch) else last.batch.size
-        if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:
+        if len(found) > 1 and size > limits.parameters.transfer_bytes_max:
             raise InvalidMessage(
                 f"an answer with several batches must be at most {limits.parameters.transfer_bytes_max} bytes, "
                 f"got at least {size}"
@@ -161,7 +160,7 @@ def _batches_shape(n: int, window: int, requests_max: int) -> Shape:
 
 def _batches(d: Decoder, body: bytes) -> Batches:
     (batches,) = _batches_shape(d.limits.n, d.limits.window, d.limits.batch_requests_max).read(body)
-    return Batches(_answer(d.limits, batches, partial(_certified, d)))
+    return Batches(_answer(d.limits, (_certified(d, raw) for raw in batches)))
 
 
 @cache
@@ -174,8 +173,8 @@ def _bodies(d: Decoder, body: bytes) -> Bodies:
     """Decode fetched batches.  The first are verified, because a backup also fetches proposals without a quorum."""
     (batches,) = _bodies_shape(d.limits.window, d.limits.batch_requests_max).read(body)
     verified = Bodies.count_verified([len(requests) for _, requests, *_ in batches])
-    places = iter(range(len(batches)))
-    return Bodies(_answer(d.limits, batches, lambda raw: _batch(d, raw, proven=next(places) >= verified)))
+    decoded = (_batch(d, raw, proven=place >= verified) for place, raw in enumerate(batches))
+    return Bodies(_answer(d.limits, decoded))
 
 
 # --- the view change

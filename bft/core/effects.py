@@ -282,7 +282,7 @@ class ViewChangeCause(StrEnum):
     UNREACHABLE_PRIMARY = "the primary's connection closed, and its port refuses a new one"
     SLOW_PRIMARY = "the primary is slow"
     CLOCK_HELD_BACK = "the primary holds the agreed clock back"
-    SHUT_OUT = "a batch has committed whose time or content this replica had refused"
+    INVALID_PROPOSAL = "a batch has committed whose time or content this replica had refused"
     OTHERS_COMPLAINED = "other replicas complained about the primary"
     LEADERSHIP_TRANSFER = "this replica was primary and is about to stop"
     PRIMARY_LEFT = "the primary left the view"

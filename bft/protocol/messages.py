@@ -411,6 +411,9 @@ class FetchBodies(Struct, frozen=True, gc=False):
     digests: tuple[Digest, ...]
 
 
+_BODIES_VERIFIED_MAX: Final = 256  # requests
+
+
 class Bodies(Struct, frozen=True, gc=False):
     """The answer to ``FetchBodies``.  Each batch is authenticated by the digest that was requested."""
 
@@ -420,9 +423,9 @@ class Bodies(Struct, frozen=True, gc=False):
     def count_verified(request_counts: Iterable[int]) -> int:
         """Return how many of the first batches have their requests verified, given the size of each batch.
 
-        That is the first batch, and further ones up to 256 requests in all, so that one frame cannot cost seconds.
+        That is the first batch, and further ones up to a total number of requests, so that no frame costs seconds.
         """
-        return max(1, sum(total <= 256 for total in accumulate(request_counts)))
+        return max(1, sum(total <= _BODIES_VERIFIED_MAX for total in accumulate(request_counts)))
 
     @property
     def verified(self) -> tuple[Batch, ...]:

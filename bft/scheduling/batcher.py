@@ -110,9 +110,14 @@ class Batcher:
     # --- proposing
 
     def ready_count(self, now_ns: int) -> int:
-        """Return the approximate number of requests that could be proposed now."""
-        queues = self._pool.queues
-        return len(self._ready_relays(now_ns)) + sum([len(queues[tenant]) for tenant in self._ready_tenants(now_ns)])
+        """Return the number of requests that could be proposed now.  A relayed one may be in its queue as well."""
+        queues = [self._pool.queues[tenant] for tenant in self._ready_tenants(now_ns)]
+        count = sum(map(len, queues))
+        for relay in self._ready_relays(now_ns):
+            pending = self._pool.get(relay.request.message.id)
+            if pending is None or pending.tenant in self._throttled:
+                count += 1
+        return count
 
     def take(
         self, bytes_max: int, now_ns: int, *, written_max: float = math.inf

@@ -71,6 +71,8 @@ class Complaints:
         if reason := self._own_reason():
             return reason
         complainers = self._complainers()
+        if not complainers:
+            return None
         # The replica's own complaint is left out, because it would otherwise sustain itself with those of f liars.
         if len(complainers - {self._context.id}) >= self._context.quorums.weak:
             return ViewChangeCause.OTHERS_COMPLAINED
@@ -112,6 +114,8 @@ class Complaints:
 
     def _complainers(self) -> set[ReplicaId]:
         """Return the replicas whose complaints about the current view count, according to rules 3 and 4."""
+        if not self._latest:
+            return set()
         found = {replica for replica, latest in self._latest.items() if latest.view >= self._current.view}
         if not found:
             return found

@@ -1,4 +1,4 @@
-"""Notices a primary that shuts a backup out with proposals that only the other backups can accept.
+"""Notices a primary that keeps a backup from voting, with proposals that only the other backups can accept.
 
 Example: replica 0 is a faulty primary.  It dates each batch almost 30 s back, and does not send it to replica 3.  By
 the time replica 3 has fetched the batch, it is too old for a vote.  Every quorum now needs replica 0, which can delay
@@ -26,12 +26,12 @@ class RefusedProposals:
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._lowest: Seq | None = None  # of those that are not executed yet
-        self._shut_out_until_ns = 0  # monotonic
+        self._complains_until_ns = 0  # monotonic
 
     @property
-    def is_shut_out(self) -> bool:
+    def has_one_committed(self) -> bool:
         """Whether a batch that this backup refused has recently committed without it."""
-        return self._context.now_ns < self._shut_out_until_ns
+        return self._context.now_ns < self._complains_until_ns
 
     def on_rejected(self, seq: Seq, reason: Rejection) -> None:
         if reason in _NEVER_FROM_A_CORRECT_PRIMARY:
@@ -40,9 +40,9 @@ class RefusedProposals:
     def on_executed(self, seq: Seq) -> None:
         if self._lowest is not None and self._lowest <= seq:
             context = self._context
-            self._shut_out_until_ns = context.now_ns + VERDICT_TIMEOUTS * context.parameters.request_timeout_ns
+            self._complains_until_ns = context.now_ns + VERDICT_TIMEOUTS * context.parameters.request_timeout_ns
             self._lowest = None
 
     def leave_view(self) -> None:
         self._lowest = None
-        self._shut_out_until_ns = 0
+        self._complains_until_ns = 0

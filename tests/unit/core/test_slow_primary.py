@@ -404,7 +404,7 @@ def test_a_backup_complains_once_a_batch_that_it_refused_has_committed(backup):
     commits = tuple(stage.commit(peer, seq=3, digest=stale.digest) for peer in range(3))
     for peer in (1, 2):
         stage.receive(peer, Batches((CertifiedBatch(stale, commits),)))
-    assert stage.replica.complaint is ViewChangeCause.SHUT_OUT
+    assert stage.replica.complaint is ViewChangeCause.INVALID_PROPOSAL
 
 
 # --- a cluster in which no primary is fast enough

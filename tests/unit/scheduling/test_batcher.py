@@ -194,3 +194,12 @@ def test_expensive_tenants_share_a_single_batch_in_flight(primary: Primary) -> N
     assert primary.take() == "c1"
     primary.execute("a1")
     assert primary.take() == "b1 a2"
+
+
+@pytest.mark.parametrize("throttled", [set(), {"a"}])
+def test_a_request_that_is_both_queued_and_relayed_counts_once(throttled: set[str]):
+    primary = Primary()
+    primary.throttled.update(throttled)
+    primary.ask("a1")
+    primary.relay("a1")
+    assert primary.batcher.ready_count(0) == 1

@@ -52,7 +52,7 @@ class TurnAroundRules(Rules):
         self._judged: list[tuple[int, int]] = []  # in this round: when a request became known, and got the vote
         self._verdict_until_ns = 0
         self._has_refused = False  # a proposal, for its time or its content
-        self.may_be_shut_out = False  # and has executed a batch since
+        self.may_have_refused_committed = False  # and has executed a batch since
 
     @property
     def may_be_slow(self) -> bool:
@@ -118,7 +118,7 @@ class TurnAroundRules(Rules):
     @when(Moment.EFFECT, fx.Executed)
     def _note_execution(self, executed: fx.Executed) -> None:
         known = self.known
-        self.may_be_shut_out = self._has_refused
+        self.may_have_refused_committed = self._has_refused
         voted_ns = self._voted_ns.pop(executed.seq, None)
         ids = [request.message.id for request in executed.batch.requests]
         if voted_ns is not None and executed.seq > known.stable:

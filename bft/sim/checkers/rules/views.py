@@ -72,7 +72,7 @@ class DepartureRules(Rules):
             Cause.UNREACHABLE_PRIMARY: lambda: known.primary in self._unreachable,
             Cause.CLOCK_HELD_BACK: lambda: clock.may_be_held_back,
             Cause.SLOW_PRIMARY: lambda: turn_around.may_be_slow,
-            Cause.SHUT_OUT: lambda: turn_around.may_be_shut_out,
+            Cause.INVALID_PROPOSAL: lambda: turn_around.may_have_refused_committed,
             Cause.LOST_DISK: lambda: rejoin.may_complain,
             Cause.OTHERS_COMPLAINED: lambda: self._supports_peers(self._possible_complainers()),
         }

@@ -1,14 +1,15 @@
 """Group commit on the client: concurrent calls are sent as a single request with a single signature."""
 
 import math
-from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import Struct
 
+from bft.client._call_queue import CallQueue
 from bft.client._result import Result
 from bft.protocol.messages import RequestKind
+from bft.rules.prices import OPERATION_COST, REQUEST_BYTE_COST
 
 if TYPE_CHECKING:
     from bft.client._vouchers import Vouchers
@@ -17,9 +18,7 @@ if TYPE_CHECKING:
 # MessagePack overhead for each operation, and for the rest of a request's payload.
 OPERATION_OVERHEAD_BYTES: Final = 5
 REQUEST_OVERHEAD_BYTES: Final = 128
-_PRUNE_AT_MIN: Final = 1024
-_PRUNE_AFTER_BYTES: Final = 16 << 20  # so that a few large cancelled calls cannot fill the memory either
-_OPERATIONS_MIN: Final = 16  # this many operations are cheap to resend
+_CHEAP_TO_RESEND: Final = 16  # operations
 
 
 class Waiter(Protocol):
@@ -41,111 +40,84 @@ class PendingCall(Struct, eq=False):
     kind: RequestKind = RequestKind.APPLICATION  # all operations in a request must have the same kind
     vouchers: "Vouchers | None" = None  # collects the replies if the caller wants a receipt
     goes_alone: bool = False  # the replicas refused a bundle containing this call, possibly because of another call
+    began: float = 0.0  # when the call was made
 
 
 def _go_together(first: PendingCall, call: PendingCall) -> bool:
-    """Check whether two calls may share a request. A receipt reveals the whole request, so its call is sent alone."""
-    return call.kind is first.kind and not (first.goes_alone or call.goes_alone or first.vouchers or call.vouchers)
+    """Check whether a call may join a bundle. A receipt reveals the whole request, so its call is sent alone."""
+    return call.kind is first.kind and not (call.goes_alone or call.vouchers)
+
+
+def cost_of(calls: Sequence[PendingCall]) -> int:
+    """Return how much the calls add to the declared cost of a request."""
+    return OPERATION_COST * len(calls) + REQUEST_BYTE_COST * sum([len(call.operation) for call in calls])
 
 
 class Bundler:
-    """The queue of calls waiting to be sent, oldest first."""
+    """Groups the calls of a queue into bundles that the replicas are likely to execute in full."""
 
     def __init__(self, *, operations_max: int, bundle_bytes_max: int) -> None:
+        self.queue: Final = CallQueue[PendingCall]()
         self._operations_max = operations_max
         self._next_operations_max = operations_max  # limit for the next bundle; reduced after one was too much work
+        self._growth = 1  # the next increase of that limit
         self._bytes_max = bundle_bytes_max
-        self._queue: deque[PendingCall] = deque()
-        self._prune_at = _PRUNE_AT_MIN  # at this length, drop the cancelled calls
-        self._added_bytes = 0  # since the cancelled calls were last dropped
         self._has_singles = False  # the queue may contain calls that must be sent alone
-        self.earliest_deadline = math.inf  # a lower bound
 
-    def __len__(self) -> int:
-        return len(self._queue)
+    def on_executed(self, bundle: Sequence[PendingCall], executed: int) -> None:
+        """Requeue the calls that were too much work for one request, and adapt the size of the following bundles.
 
-    def add(self, call: PendingCall) -> None:
-        if len(self._queue) >= self._prune_at or self._added_bytes >= _PRUNE_AFTER_BYTES:
-            # During an outage, callers may cancel and retry long before a call's deadline.
-            self._queue = deque([waiting for waiting in self._queue if not waiting.waiter.done()])
-            self._prune_at = max(_PRUNE_AT_MIN, 2 * len(self._queue))  # doubles, to amortise the search
-            self._added_bytes = 0
-        self._added_bytes += len(call.operation)
-        self._queue.append(call)
-        self.earliest_deadline = min(self.earliest_deadline, call.deadline)
-
-    def put_back(self, calls: Sequence[PendingCall], *, executed: int) -> None:
-        """Return the unexecuted calls of a bundle to the front of the queue, preserving their order.
-
-        `executed` is the number of calls in the bundle that did execute. The following bundles are made smaller, so
-        that the same calls are not sent over and over.
+        Every copy of a call stays in the journal, so the size grows only after a success, and slowly at first.
         """
-        if calls:
-            self._next_operations_max = min(max(_OPERATIONS_MIN, executed), self._operations_max)
-        for call in reversed(calls):
-            self._queue.appendleft(call)
-            self.earliest_deadline = min(self.earliest_deadline, call.deadline)
+        if executed < len(bundle):
+            # A batch that others have filled also cuts a request short, so a small bundle is at most halved.
+            self._next_operations_max = max(executed, min(math.ceil(len(bundle) / 2), _CHEAP_TO_RESEND))
+            self._growth = 1
+            self.queue.put_back(bundle[executed:])
+        elif self._next_operations_max <= executed < self._operations_max:
+            self._next_operations_max = min(executed + self._growth, self._operations_max)
+            self._growth *= 2
 
     def put_back_singly(self, calls: Sequence[PendingCall]) -> None:
         """Requeue the calls of a bundle that failed because of some of them, to be sent one by one.
 
-        While such calls are queued, the shortest call is sent first, so that a lease renewal does not have to wait
-        behind a thousand puts.
+        While such calls are queued, the shortest call is sent first, so that a deletion does not have to wait behind a
+        thousand puts.
         """
         for call in calls:
             call.goes_alone = True
         self._has_singles = True
-        self.put_back(calls, executed=self._operations_max)
+        self.queue.put_back(calls)
 
-    def take(self) -> list[PendingCall]:
-        """Remove and return the next bundle: the oldest call that is still awaited, plus as many others as fit.
+    def take(self, now: float, *, calls_max: float = math.inf, cost_max: float = math.inf) -> list[PendingCall]:
+        """Remove and return the next bundle: the queue's next call, plus as many others as fit.
 
-        The bundle is empty if no call is waiting. A very large call is sent alone. Calls that cannot share a request
-        with the oldest call are skipped and keep their place in the queue. Otherwise, writes that alternate with
+        The bundle is empty if no call is worth sending. A very large call is sent alone. Calls that cannot share a
+        request with the first one are skipped and keep their place in the queue. Otherwise, writes that alternate with
         ordered reads would each need a separate request.
         """
         if self._has_singles:
-            self._queue = deque(sorted(self._queue, key=lambda call: len(call.operation)))
-            self._has_singles = any(call.goes_alone for call in self._queue)
+            calls = self.queue.sort(lambda call: len(call.operation))
+            self._has_singles = any(call.goes_alone for call in calls)
+        calls_max = min(calls_max, self._next_operations_max)
         bundle: list[PendingCall] = []
-        size = REQUEST_OVERHEAD_BYTES
-        queue = self._queue
         passed: list[PendingCall] = []
-        while queue and len(bundle) < self._next_operations_max and len(passed) < self._operations_max:
-            call = queue[0]
+        size = REQUEST_OVERHEAD_BYTES
+        cost = 0
+        while len(bundle) < calls_max and len(passed) < self._operations_max:
+            call = self.queue.pop(now)
+            if call is None:
+                break
             if bundle and not _go_together(bundle[0], call):
                 passed.append(call)
-            elif not call.waiter.done():
-                size += len(call.operation) + OPERATION_OVERHEAD_BYTES
-                if bundle and size > self._bytes_max:
-                    break
-                bundle.append(call)
-            queue.popleft()
-        queue.extendleft(reversed(passed))
-        if bundle:
-            self._next_operations_max = min(2 * self._next_operations_max, self._operations_max)
-        if not queue:
-            self.earliest_deadline = math.inf
-        return bundle
-
-    def expired(self, now: float) -> Iterator[PendingCall]:
-        """Remove and yield the calls whose deadline has passed. None of them has been sent."""
-        if now < self.earliest_deadline:
-            return
-        calls = self._queue
-        self._queue = deque()
-        self.earliest_deadline = math.inf
-        for call in calls:
-            if call.waiter.done():
                 continue
-            if call.deadline <= now:
-                yield call
-            else:
-                self.add(call)
-
-    def drain(self) -> list[PendingCall]:
-        """Remove and return every call."""
-        calls = list(self._queue)
-        self._queue.clear()
-        self.earliest_deadline = math.inf
-        return calls
+            size += len(call.operation) + OPERATION_OVERHEAD_BYTES
+            cost += OPERATION_COST + REQUEST_BYTE_COST * len(call.operation)
+            if bundle and (size > self._bytes_max or cost > cost_max):
+                passed.append(call)
+                break
+            bundle.append(call)
+            if call.goes_alone or call.vouchers:
+                break
+        self.queue.put_back(passed)
+        return bundle

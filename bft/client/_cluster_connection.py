@@ -80,7 +80,9 @@ class ClusterConnection:
         )
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
-        self.fast_reads: Final = FastReader(quorums, self, self.dispatcher.seen, self.dispatcher.on_rolled_back)
+        self.fast_reads: Final = FastReader(
+            quorums, self, self.dispatcher.seen, self.dispatcher.on_rolled_back, reads_max=settings.calls_max
+        )
         self.leases: Final = HeldLeases()
         self._stale_reads: StaleReader | None = None
         self._receipts: JournalReceipts | None = None

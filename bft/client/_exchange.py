@@ -4,10 +4,12 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from bft.client._bundler import PendingCall
+from bft.client._bundler import PendingCall, cost_of
 from bft.client._retry import Backoff
 from bft.client.protocol.collector import ReplyCollector
+from bft.client.protocol.congestion import Load
 from bft.protocol.messages import Authenticated, ReplicaId, Request, RequestKind, Seq
+from bft.protocol.renewals import is_renewal
 from bft.rules.prices import SMALL
 from bft.scheduling.cost import declared
 
@@ -40,10 +42,17 @@ class Exchange:
     # The replicas that refused the latest transmission, and why.
     refused_by: dict[ReplicaId, str] = field(default_factory=dict)
     refusal: str = ""  # why f+1 replicas, and so at least one correct replica, had no capacity
+    view: int = 0  # at the first transmission, as are the next two
+    load: Load = field(default_factory=Load)  # the ordinary calls in flight, up to this request
+    latency_before: float = 0.0  # of the latest outcome
+    cost: int = field(init=False)  # of the calls
+    is_renewal: bool = field(init=False)
     number: int = field(init=False)
     earliest_deadline: float = field(init=False)
 
     def __post_init__(self) -> None:
+        self.cost = cost_of(self.calls)
+        self.is_renewal = bool(self.calls) and is_renewal(self.calls[0].operation)
         self.number = self.request.message.number
         self.earliest_deadline = min((call.deadline for call in self.calls), default=math.inf)
 

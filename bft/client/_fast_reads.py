@@ -6,11 +6,13 @@ Concurrent reads are sent together in one QUERY, called a *flight*. Individual r
 import asyncio
 import math
 import secrets
-from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final, NamedTuple, Protocol
 
+from msgspec import Struct
+
+from bft.client._call_queue import CallQueue
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._errors import ReplicasDisagree
 from bft.client.protocol.latest_seen import LatestSeen
@@ -42,10 +44,12 @@ class Agreed(NamedTuple):
     seq: Seq
 
 
-class _Read(NamedTuple):
+class _Read(Struct, eq=False):
     operation: bytes
-    until: float  # when to give up and have the read ordered
-    agreed: "asyncio.Future[Agreed | None]"
+    began: float
+    deadline: float
+    waiter: "asyncio.Future[Agreed | None]"
+    until: float = math.inf  # once it is sent: when to give up and have the read ordered
 
 
 class _Attempt(NamedTuple):
@@ -62,13 +66,14 @@ class _Attempt(NamedTuple):
 class _Flight:
     """A group of reads that were sent together. Times are on the event loop's clock."""
 
-    __slots__ = ("collector", "due", "nonces", "reads", "seen", "sent_at")
+    __slots__ = ("collector", "due", "latency_before", "nonces", "reads", "seen", "sent_at")
 
     def __init__(self, reads: list[_Read], collector: ReadCollector, seen: Seq, now: float) -> None:
         self.seen = seen  # the latest batch that the client had seen before the first answer was requested
         self.reads = reads
         self.collector = collector
         self.sent_at = now
+        self.latency_before = 0.0  # of the latest flight that had been answered by then
         self.due = math.inf  # when the latest attempt times out
         self.nonces: list[int] = []  # from the attempts
 
@@ -77,7 +82,7 @@ class _Flight:
         reads = []
         for place in self.collector.undecided:
             read = self.reads[place]
-            if not read.agreed.done():
+            if not read.waiter.done():
                 reads.append(read)
         return reads
 
@@ -90,7 +95,13 @@ class FastReader:
     """
 
     def __init__(
-        self, quorums: Quorums, connections: _Connections, seen: LatestSeen, on_rolled_back: Callable[[Seq, Seq], None]
+        self,
+        quorums: Quorums,
+        connections: _Connections,
+        seen: LatestSeen,
+        on_rolled_back: Callable[[Seq, Seq], None],
+        *,
+        reads_max: int = FLIGHTS_MAX * QUERY_OPERATIONS,
     ) -> None:
         """`on_rolled_back` is called with the latest batch the client has seen and the batch that a quorum reports."""
         self._seen = seen
@@ -98,13 +109,14 @@ class FastReader:
         self._quorums = quorums
         self._connections = connections
         self._nonces = count(1)
-        self._waiting: deque[_Read] = deque()
+        self._reads_max = reads_max  # in flight
+        self._waiting = CallQueue[_Read]()
         self._flights: list[_Flight] = []
         self._attempts: dict[int, _Attempt] = {}  # for all flights, by nonce
         self._designated = secrets.randbelow(quorums.n)
         self._paused_until = -math.inf
         self._timer = DeadlineTimer(self._on_timeout)
-        self._earliest_until = math.inf  # no read is due before this time
+        self._earliest_until = math.inf  # no read in flight is due before this time
         self._is_flush_due = False
         self.accepted = 0
         self.fallbacks = 0  # reads that were ordered instead
@@ -113,19 +125,18 @@ class FastReader:
         """Start a fast read, and return a future for the agreed result.
 
         The future resolves to None if the read must be ordered instead. It is done by `until`, on the loop's clock.
-        It may also fail with ReplicasDisagree.
+        It may also fail with ReplicasDisagree. A read is not ordered merely because it has waited for its turn, since
+        that would add to an overload.
         """
         loop = asyncio.get_running_loop()
-        read = _Read(operation, until, loop.create_future())
+        read = _Read(operation, loop.time(), until, loop.create_future())
         if len(operation) > QUERY_BYTES:
             self._give_up([read])
-            return read.agreed
-        self._waiting.append(read)
-        if until < self._earliest_until:
-            self._earliest_until = until
-            self._timer.set(until, loop)
+            return read.waiter
+        self._waiting.add(read)
+        self._timer.set(until, loop)
         self._flush_soon()
-        return read.agreed
+        return read.waiter
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
         """Process an answer received on `replica`'s connection, if an attempt is waiting for it."""
@@ -143,8 +154,12 @@ class FastReader:
             return
         if floor is not None and decided:
             self._seen.on_accepted(floor)
+            now = asyncio.get_running_loop().time()
+            reads = [flight.reads[place] for place, _ in decided]
+            needed = 2 * (now - flight.sent_at)  # see `_take`
+            self._waiting.on_answer(reads, now, latency=needed, latency_before=flight.latency_before)
             for place, result in decided:
-                agreed = flight.reads[place].agreed
+                agreed = flight.reads[place].waiter
                 if not agreed.done():
                     agreed.set_result(Agreed(result, floor))
                     self.accepted += 1
@@ -170,7 +185,7 @@ class FastReader:
     def give_up_all(self) -> None:
         """Make every outstanding read fall back to being ordered. If the client is closed, the ordered call fails."""
         self._give_up(self._outstanding())
-        self._waiting.clear()
+        self._give_up(self._waiting.drain())
         self._flights.clear()
         self._attempts.clear()
         self._earliest_until = math.inf
@@ -186,17 +201,25 @@ class FastReader:
 
     def _flush(self) -> None:
         self._is_flush_due = False
-        waiting = self._waiting
-        while waiting and len(self._flights) < FLIGHTS_MAX:
-            reads: list[_Read] = []
-            size = 0
-            while waiting and len(reads) < QUERY_OPERATIONS and size + len(waiting[0].operation) <= QUERY_BYTES:
-                read = waiting.popleft()
-                if not read.agreed.done():
-                    reads.append(read)
-                    size += len(read.operation)
-            if reads:
-                self._begin(reads, floor=None, seen=self._seen.seq)
+        loop = asyncio.get_running_loop()
+        while len(self._flights) < FLIGHTS_MAX and (reads := self._take(loop.time())):
+            self._earliest_until = min(self._earliest_until, *[read.until for read in reads])
+            self._timer.set(self._earliest_until, loop)
+            self._begin(reads, floor=None, seen=self._seen.seq)
+
+    def _take(self, now: float) -> list[_Read]:
+        """Remove the reads for the next flight from the queue. Each keeps half of its time for being ordered."""
+        room = min(QUERY_OPERATIONS, self._reads_max - sum([len(flight.reads) for flight in self._flights]))
+        reads: list[_Read] = []
+        size = 0
+        while len(reads) < room and (read := self._waiting.pop(now)):
+            size += len(read.operation)
+            if size > QUERY_BYTES:
+                self._waiting.put_back([read])
+                break
+            read.until = (now + read.deadline) / 2
+            reads.append(read)
+        return reads
 
     def _begin(self, reads: list[_Read], *, floor: Seq | None, seen: Seq) -> None:
         now = asyncio.get_running_loop().time()
@@ -204,6 +227,7 @@ class FastReader:
             self._give_up(reads)
         else:
             flight = _Flight(reads, ReadCollector(self._quorums, len(reads), floor=floor), seen, now)
+            flight.latency_before = self._waiting.latest_latency
             self._flights.append(flight)
             self._ask(flight)
 
@@ -272,7 +296,7 @@ class FastReader:
         """Fail the reads that ordering would not decide either. A cluster whose states differ soon stops ordering."""
         for place in flight.collector.undecided:
             seq = flight.collector.disagreement_about(place, self._connections.may_answer)
-            agreed = flight.reads[place].agreed
+            agreed = flight.reads[place].waiter
             if seq is not None and not agreed.done():
                 agreed.set_exception(ReplicasDisagree(f"this query's result after batch {seq}"))
 
@@ -293,6 +317,7 @@ class FastReader:
     def _on_timeout(self) -> None:
         loop = asyncio.get_running_loop()
         now = loop.time()
+        self._give_up(self._waiting.expired(now))
         if self._earliest_until <= now:
             reads = self._outstanding()
             self._give_up([read for read in reads if read.until <= now])
@@ -302,15 +327,15 @@ class FastReader:
                 self._fail(flight)
             else:
                 self._ask_again(flight)
-        self._timer.set(min([self._earliest_until, *[flight.due for flight in self._flights]]), loop)
+        due = [flight.due for flight in self._flights]
+        self._timer.set(min(self._earliest_until, self._waiting.earliest_deadline, *due), loop)
 
     def _outstanding(self) -> list[_Read]:
-        """Return all unfinished reads, including those that their flight decided but whose result was not accepted."""
-        sent = [read for flight in self._flights for read in flight.reads if not read.agreed.done()]
-        return [*sent, *self._waiting]
+        """Return the unfinished reads in flight, including decided ones whose result was not accepted."""
+        return [read for flight in self._flights for read in flight.reads if not read.waiter.done()]
 
     def _give_up(self, reads: Iterable[_Read]) -> None:
         for read in reads:
-            if not read.agreed.done():
-                read.agreed.set_result(None)
+            if not read.waiter.done():
+                read.waiter.set_result(None)
                 self.fallbacks += 1

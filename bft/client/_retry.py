@@ -49,7 +49,7 @@ class RoundTrip:
         self._variation = 0.0
 
     def observe(self, sample: float) -> None:
-        """Record the round-trip time of a request that was sent only once, since other samples are ambiguous."""
+        """Record the round-trip time of a request."""
         if self.smoothed is None:
             self.smoothed = sample
             self._variation = sample / 2

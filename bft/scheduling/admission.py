@@ -13,12 +13,21 @@ from bft.scheduling.request_pool import RequestPool
 TENANTS: Final = 12  # a backup may relay small requests at the full pace for this many tenants
 
 
-def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Parameters) -> bool:
+def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Parameters, *, is_urgent: bool = False) -> bool:
     """Try to make room in the pool for ``size`` more bytes from a tenant, and return whether they fit.
 
     If the pool is full, the newest requests of the largest tenant are evicted, so a tenant can never crowd out one that
-    holds less.  A request that has left its queue is never evicted.
+    holds less.  A request that has left its queue is never evicted.  An urgent request may also evict the newest
+    requests of its own tenant.
     """
+    while not _evict_others(pool, tenant, size, limits):
+        if not is_urgent or tenant not in pool.queues:
+            return False
+        pool.remove(next(reversed(pool.queues[tenant])))
+    return True
+
+
+def _evict_others(pool: RequestPool, tenant: Tenant, size: int, limits: Parameters) -> bool:
     wanted = pool.bytes_of[tenant] + size
     if wanted > limits.pending_bytes_per_tenant_max:
         return False

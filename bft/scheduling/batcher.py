@@ -6,7 +6,7 @@ Only the first rule matters for the bound on delay.  Taking turns and throttling
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 from msgspec import Struct
@@ -15,6 +15,7 @@ from bft.protocol import footprint
 from bft.protocol.messages import Authenticated, ClientKey, Digest, ReplicaId, Request, RequestId
 from bft.protocol.parameters import Parameters
 from bft.scheduling.admission import RelayBudget, relayed_bytes_max
+from bft.scheduling.batch_budget import BatchBudget
 from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, batch_declared_max, declared
 from bft.scheduling.request_pool import RequestPool
 
@@ -125,13 +126,15 @@ class Batcher:
         """Return the requests for the next batch, each with its tenant and declared cost.
 
         The batch exceeds ``bytes_max`` only if it consists of a single request.  No more requests are taken from the
-        queues once those already taken from there are expected to write ``written_max`` bytes to disk.
+        queues once those already taken from there are expected to write ``written_max`` bytes to disk.  A request that
+        execution would probably leave out stays in its queue, because every copy of it would stay in the journal.
         """
         taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
         size = cost = 0
         cost_max = batch_declared_max(self._parameters)
-        for request, tenant in self._candidates(now_ns, written_max):
+        budget = BatchBudget(self._parameters.batch_cost_max)
+        for request, tenant in self._candidates(now_ns, written_max, budget):
             own = declared(request)
             size = size + len(request.payload)
             cost = cost + own
@@ -139,27 +142,33 @@ class Batcher:
             if taken and (is_full or size > bytes_max):
                 break
             taken.append((request, tenant, own))
+            budget.admit(tenant, own)
+            budget.spend(tenant, own, self._expected.usual_surplus(tenant))
             self.on_proposed((request.message.id,))
             if self._expected.is_expensive(tenant, now_ns):
                 expensive.add(request.message.id)
         self._expensive |= expensive
         return taken
 
-    def _candidates(self, now_ns: int, written_max: float) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
+    def _candidates(
+        self, now_ns: int, written_max: float, budget: BatchBudget
+    ) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
         """Yield requests in the order of proposal.  The caller must propose each one before asking for the next."""
         for relay in sorted(self._ready_relays(now_ns), key=lambda relay: (not relay.estimate.is_small, relay.paid_ns)):
             if relay.request.message.id not in self._in_flight:
                 yield relay.request, relay.estimate.tenant
         pool = self._pool
-        while tenants := self._ready_tenants(now_ns):
-            for tenant in tenants:
-                if written_max <= 0:
-                    return
-                pending = pool.head(tenant)
-                written_max -= pending.disk_estimate.written if pending.disk_estimate else 0
-                yield pending.request, tenant
-                if tenant in pool.queues:
-                    pool.queues.move_to_end(tenant)
+        tenants = deque(self._ready_tenants(now_ns))
+        while tenants and written_max > 0:
+            tenant = tenants.popleft()
+            pending = pool.head(tenant)
+            if not budget.has_room(tenant, declared(pending.request) + self._expected.usual_surplus(tenant)):
+                continue
+            written_max -= pending.disk_estimate.written if pending.disk_estimate else 0
+            yield pending.request, tenant
+            if tenant in pool.queues:
+                pool.queues.move_to_end(tenant)
+                tenants.append(tenant)
 
     def _ready_relays(self, now_ns: int) -> list[Relay]:
         if not self._relays:

@@ -7,7 +7,7 @@ read a megabyte.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, TypeAlias
 
 from bft.protocol.messages import Authenticated, Request, RequestKind
@@ -78,6 +78,7 @@ class ExpectedCosts:
         self.timeout_ns = timeout_ns
         self._tenant_of = tenant_of
         self._until_ns: dict[Tenant | None, dict[int, int]] = {}  # by surplus, rounded down to a power of two
+        self._usual: dict[Tenant | None, int] = {}  # for the same tenants
 
     def note(self, tenant: Tenant, found: int, now_ns: int) -> bool:
         """Record the surplus of a tenant's request, and return True if this makes the tenant expensive."""
@@ -88,7 +89,21 @@ class ExpectedCosts:
         least_recent = next(iter(self._until_ns))
         if not self._surplus(least_recent, now_ns - remembered_ns):
             del self._until_ns[least_recent]
+            self._usual.pop(least_recent, None)
         return found >= SMALL and not was_expensive
+
+    def note_batch(self, surpluses: Iterable[tuple[Tenant, int]]) -> None:
+        """Record the surpluses of a whole batch, after `note` has seen them."""
+        by_tenant: dict[Tenant, list[int]] = {}
+        for tenant, found in surpluses:
+            if tenant in self._until_ns:
+                by_tenant.setdefault(tenant, []).append(found)
+        for tenant, own in by_tenant.items():
+            self._usual[tenant] = sum(own) // len(own)
+
+    def usual_surplus(self, tenant: Tenant | None) -> int:
+        """Return the mean surplus in the tenant's latest batch.  It sizes batches, and no timer depends on it."""
+        return self._usual.get(tenant, 0)
 
     def is_expensive(self, tenant: Tenant | None, now_ns: int) -> bool:
         """Return whether the tenant's recent surplus is so high that none of its requests is expected to be small."""

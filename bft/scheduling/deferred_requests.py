@@ -15,7 +15,7 @@ from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
-from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
+from bft.scheduling.journal_guard import JournalGuard, accounts_of, owner_of
 from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _CHECKED_EVERY_NS: Final = 20 * MS
@@ -46,7 +46,7 @@ class DeferredRequests:
     def take_back(self, now_ns: int) -> None:
         """Defer the pool's queued requests of throttled accounts.  Running timers continue."""
         for account in self._guard.throttled(now_ns):
-            queue = self._pool.queues.get(account.removesuffix(OF_ADMINISTRATORS))
+            queue = self._pool.queues.get(owner_of(account))
             if queue is None:
                 continue
             taken = [pending for pending in queue.values() if pending.account == account]
@@ -71,9 +71,9 @@ class DeferredRequests:
             requests.remove(next(reversed(requests.queues[largest])))
 
     def drop_client(self, tenant: Tenant, client: ClientKey) -> None:
-        """Drop a client's requests from both accounts of its tenant."""
-        self.requests.drop_queued(tenant, client)
-        self.requests.drop_queued(tenant + OF_ADMINISTRATORS, client)
+        """Drop a client's requests from all accounts of its tenant."""
+        for account in accounts_of(tenant):
+            self.requests.drop_queued(account, client)
 
     def admit_due(self, now_ns: int, is_wanted: Callable[[PendingRequest], bool]) -> list[Authenticated[Request]]:
         """Move the oldest requests of each account that is no longer throttled to the pool, and return them.
@@ -83,7 +83,7 @@ class DeferredRequests:
         """
         admitted = []
         for account in list(self.requests.queues):
-            tenant = account.removesuffix(OF_ADMINISTRATORS)
+            tenant = owner_of(account)
             credit = self._guard.credit(account, now_ns)
             while credit >= 0 and account in self.requests.queues:
                 pending = self.requests.head(account)

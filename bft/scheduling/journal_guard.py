@@ -9,7 +9,7 @@ A 150-byte request can produce megabytes of results, and the journal keeps both.
 3. Requests from a tenant that owes more than `DEBT_BYTES_MAX` have to wait (see `DeferredRequests`).
 
 Each tenant has a second account for its administrators' commands, so that a hostile client cannot block its own
-revocation.
+revocation, and a third for lease renewals, so that its own writes cannot end its leases.
 
 Within the configured period, the tenants therefore add at most two thirds of the journal's size, plus each account's
 free bytes, debt and requests in flight.  Like `DiskGuard`, this guard only decides what enters the pool.  A primary
@@ -31,12 +31,21 @@ FREE_BYTES_PER_S: Final = 64 << 10
 DEBT_BYTES_MAX: Final = 4 << 20
 _RESERVE_PART: Final = 3
 OF_ADMINISTRATORS: Final = "+admin"  # appended to a tenant's name to form the name of its second account
+OF_RENEWALS: Final = "+renewals"
 RATION_BYTES_PER_S: Final = 512
 RATIONS_PER_TENANT: Final = 4  # because a member can issue any number of names
 _RATION_PART: Final = 1024  # an unused ration accumulates up to this part of the journal's size
 _RATION_BYTES_MIN: Final = 128 << 10  # enough to fill a checkpoint interval with no-ops, as `--fresh` does
 _LARGE_BYTES: Final = 4096
 _PRUNED_EVERY_NS: Final = 60 * SECOND
+
+
+def accounts_of(tenant: Tenant) -> tuple[Tenant, ...]:
+    return tenant, tenant + OF_ADMINISTRATORS, tenant + OF_RENEWALS
+
+
+def owner_of(account: Tenant) -> Tenant:
+    return account.removesuffix(OF_ADMINISTRATORS).removesuffix(OF_RENEWALS)
 
 
 class _Ration(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
+from itertools import islice, takewhile
 from typing import Final
 
 from msgspec import Struct
@@ -14,6 +15,7 @@ from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
 
 ENTRY_BYTES: Final = 4096  # the minimum size charged for a request, so that a limit on bytes also limits their number
+EXPEDITED_MAX: Final = 64
 _QUEUED_BYTES: Final = 1024  # the memory used by a request's entries in the pool and by its timer
 
 
@@ -94,6 +96,18 @@ class RequestPool:
             queue = self._queue_of(pending.tenant)
             queue[pending.id] = pending
             queue.move_to_end(pending.id, last=False)
+
+    def expedite(self, request_id: RequestId) -> None:
+        """Move a queued request ahead of the requests of its tenant's other accounts, but not of its own account's.
+
+        A request that is queued behind many of its own account stays where it is, so that a flood of them does not
+        take quadratic time.
+        """
+        pending = self._by_id[request_id]
+        front = islice(self.queues[pending.tenant].values(), EXPEDITED_MAX)
+        ahead = [each.id for each in takewhile(lambda each: each.account == pending.account, front)]
+        if len(ahead) < EXPEDITED_MAX:
+            self.put_back([*ahead, request_id])
 
     def remove(self, request_id: RequestId) -> None:
         """Remove a request from the pool, if it is present."""

@@ -152,7 +152,9 @@ class Program:
         calls = [Call(operation, on_done) for operation in operations]
         deadline = self._now_s + timeout_s
         for call in calls:
-            self.dispatcher.submit(PendingCall(call.operation, deadline, call, kind, goes_alone=goes_alone))
+            self.dispatcher.submit(
+                PendingCall(call.operation, deadline, call, kind, goes_alone=goes_alone, began=self._now_s)
+            )
         self._flush()
         return calls
 

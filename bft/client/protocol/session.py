@@ -1,6 +1,10 @@
 """The client's side of a session: which request numbers are in use, and which have an outcome."""
 
+from typing import Final
+
 from bft.protocol.messages import SessionId
+
+_RESERVED_PART: Final = 32
 
 
 class SessionWindow:
@@ -21,6 +25,11 @@ class SessionWindow:
     @property
     def is_open(self) -> bool:
         return self._next <= self.acked + self._size
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether only the numbers that are reserved for lease renewals are left."""
+        return self._next > self.acked + self._size - self._size // _RESERVED_PART
 
     def allocate(self) -> int:
         """Allocate the next number. The caller must send it, because the replicas need every number in a session."""

@@ -29,13 +29,14 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.rejections import Rejection
+from bft.protocol.renewals import has_only_renewals
 from bft.rules.prices import SMALL
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.scheduling.deferred_requests import DeferredRequests
 from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
-from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
+from bft.scheduling.journal_guard import OF_ADMINISTRATORS, OF_RENEWALS, JournalGuard
 from bft.scheduling.request_pool import PendingRequest, RequestPool, size_of
 from bft_crypto.names import tenant_of
 
@@ -99,7 +100,11 @@ class PendingRequests:
         context = self._context
         client = request.message.client
         is_command = is_administrator and request.message.kind not in SERVICE_KINDS
-        account = tenant + OF_ADMINISTRATORS if is_command else tenant
+        account = tenant
+        if is_command:
+            account += OF_ADMINISTRATORS
+        elif has_only_renewals(request.message):
+            account += OF_RENEWALS
         if is_command or not name or self._executor.has_any_right(name):
             reason = self.refusal(request) or self._admit(request, tenant, account)
         else:
@@ -163,9 +168,12 @@ class PendingRequests:
         if self.deferred.must_wait(account, self._context.now_ns):
             self.deferred.add(request, account, self._context.now_ns, disk_estimate)
             return Rejection.OVERLOADED
-        if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
+        is_renewal = account == tenant + OF_RENEWALS
+        if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters, is_urgent=is_renewal):
             return Rejection.OVERLOADED
         self.pool.add(request, tenant, self._context.now_ns, disk_estimate, account)
+        if is_renewal:
+            self.pool.expedite(request.message.id)
         if self.deferred.requests.queues:
             self.deferred.requests.remove(request.message.id)  # another account may have sent the same id
             self.deferred.evict()
@@ -281,6 +289,7 @@ class PendingRequests:
             if surplus and self._expected.note(tenant, surplus, now_ns):
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
+        self._expected.note_batch(executed.surpluses)
         self._drop_for_disk()
         self.deferred.take_back(now_ns)
 

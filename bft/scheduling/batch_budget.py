@@ -1,4 +1,7 @@
-"""The limit on the cost of one batch."""
+"""The limit on the cost of one batch.  Execution enforces it, and the primary plans its batches with it.
+
+Results depend on this module, so a change requires a new version of execution.
+"""
 
 from bft.rules.prices import SMALL
 from bft.scheduling.cost import Tenant
@@ -15,6 +18,10 @@ class BatchBudget:
         self._left = batch_cost_max
         self._claimed: dict[Tenant | None, int] = {}
         self.is_spent = batch_cost_max <= 0
+
+    def has_room(self, tenant: Tenant | None, cost: int) -> bool:
+        """Return whether a request with this total cost would be executed in full."""
+        return not self.is_spent or self._claimed.get(tenant, 0) + cost <= SMALL
 
     def admit(self, tenant: Tenant | None, declared: int) -> bool:
         """Return whether a request may be executed.  Its declared cost counts against its tenant either way."""

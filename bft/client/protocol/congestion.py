@@ -1,0 +1,71 @@
+"""Limits how much a client has in flight, so that an overload queues up in the client and not in the cluster.
+
+A request cannot be recalled once it is sent, and everything behind it has to wait, including a lease renewal.  The
+client therefore measures the *delay* of each request, which is its latency minus the lowest one ever seen, and scales
+its *window* so that the delay meets a target.
+
+The target is at most a second for a client with many calls in flight.  The fewer it has, the more delay it accepts, up
+to half of its callers' timeout for a single call (Kumar et al., "Swift", SIGCOMM 2020, §3.5).  That divides the
+capacity among competing clients, and keeps a delay that others have caused from reducing the window to nothing.
+"""
+
+import math
+from typing import Final, NamedTuple
+
+from bft.rules.prices import REQUEST_COST
+
+_TARGET_S: Final = 1.0
+_TARGET_PART: Final = 3  # of a timeout that is too short for that
+_TIMEOUT_MIN_S: Final = 1.0  # a few impatient callers must not slow down all others
+_TIMEOUT_MAX_S: Final = 30.0
+_NOISE_PART: Final = 4  # a delay below this part of the target never shrinks the window
+_DELAY_MIN_S: Final = 0.001
+_BUNDLES: Final = 4  # the window is divided, so that sending, ordering and execution overlap
+_BUNDLE_COST_MIN: Final = 2 * REQUEST_COST  # but not into bundles that are hardly worth their signature
+
+
+class Load(NamedTuple):
+    """Some calls, and their total declared cost."""
+
+    calls: int = 0
+    cost: int = 0
+
+
+class CongestionWindow:
+    """One client's window.  It is unlimited until a request has been noticeably delayed.  Times are in seconds."""
+
+    def __init__(self) -> None:
+        self._cost_max = math.inf
+        self._lowest_latency = math.inf
+        self._slack = _TIMEOUT_MAX_S  # the delay at which the callers give up
+
+    def room(self, in_flight: Load, *, silent_s: float) -> float:
+        """Return how much the next bundle may cost, or 0 if it has to wait.  A single call may exceed that cost.
+
+        `silent_s` is how long the client has been waiting without any outcome.
+        """
+        bundle_cost = min(self._cost_max, max(self._cost_max / _BUNDLES, _BUNDLE_COST_MIN))
+        if not in_flight.calls:
+            return bundle_cost
+        if silent_s - self._lowest_latency > max(self._target_min, self._slack / 2 / math.sqrt(in_flight.calls)):
+            return 0
+        next_cost = max(bundle_cost, in_flight.cost / in_flight.calls)
+        return bundle_cost if in_flight.cost + next_cost / 2 <= self._cost_max else 0
+
+    def on_outcome(self, latency: float, load: Load, *, timeout: float) -> None:
+        """Adapt the window to a request's latency.  `load` was in flight once that request had been sent."""
+        self._lowest_latency = min(self._lowest_latency, latency)
+        if not load.calls:
+            return
+        self._slack = min(max(timeout - self._lowest_latency, _TIMEOUT_MIN_S), _TIMEOUT_MAX_S)
+        delay = max(latency - self._lowest_latency, _DELAY_MIN_S)
+        rate = load.calls / delay
+        # The second term is the solution of: calls / rate = slack / 2 / sqrt(calls).
+        calls = max(rate * self._target_min, (rate * self._slack / 2) ** (2 / 3))
+        cost_max = load.cost * calls / load.calls
+        if cost_max > self._cost_max or delay > self._target_min / _NOISE_PART:
+            self._cost_max = cost_max
+
+    @property
+    def _target_min(self) -> float:
+        return min(_TARGET_S, self._slack / _TARGET_PART)

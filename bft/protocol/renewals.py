@@ -1,0 +1,20 @@
+"""Recognises lease renewals, which overtake the other calls of their own client and tenant in every queue.
+
+Only the order of concurrent calls depends on this, so it does no harm if another service has an operation that looks
+the same.
+"""
+
+from typing import Final
+
+from bft.protocol.messages import Request, RequestKind
+
+_PREFIX: Final = b"\x92\x0a"  # see `bft.kv.encode_lease_keep_alive`
+_BYTES_MAX: Final = len(_PREFIX) + 9  # with a 64-bit id
+
+
+def is_renewal(operation: bytes) -> bool:
+    return len(operation) <= _BYTES_MAX and operation.startswith(_PREFIX)
+
+
+def has_only_renewals(request: Request) -> bool:
+    return request.kind is RequestKind.APPLICATION and all(map(is_renewal, request.operations))

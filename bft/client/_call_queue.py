@@ -17,6 +17,7 @@ from typing import Final, Generic, Protocol, TypeVar
 _LATE_LATENCIES: Final = 2  # a call is late if it has less time left than this many latencies
 _HOPELESS_LATENCIES: Final = 1.25  # and with less than this many, it is not sent at all
 _NEW_PART: Final = 10  # no call is late in this first part of its timeout, so an outdated latency gets corrected
+_LATENCY_DECAY: Final = 0.9  # for each answer, so that one lucky request does not hide an overload
 _PATIENCE_LASTS: Final = 10  # times the patience itself
 _PRUNE_AT_MIN: Final = 1024
 _PRUNE_AFTER_BYTES: Final = 16 << 20  # so that a few large cancelled calls cannot fill the memory either
@@ -53,7 +54,7 @@ class CallQueue(Generic[C]):
         self._patience = math.inf
         self._patience_until = -math.inf
         self.latest_latency = 0.0
-        self._latency = 0.0
+        self.latency = 0.0  # that a call can expect
 
     def __len__(self) -> int:
         return len(self._timely) + len(self._late)
@@ -100,7 +101,7 @@ class CallQueue(Generic[C]):
             call, _ = self._late.popitem()
             if call.waiter.done():
                 continue
-            if call.deadline - now >= _HOPELESS_LATENCIES * self._latency:
+            if call.deadline - now >= _HOPELESS_LATENCIES * self.latency:
                 return call
             self._late[call] = None
             return None
@@ -108,12 +109,12 @@ class CallQueue(Generic[C]):
         return None
 
     def on_answer(self, calls: Sequence[C], now: float, *, latency: float, latency_before: float) -> None:
-        """Learn from an answer, before its callers get it.  `latency_before` is `latest_latency` when it was sent for.
+        """Learn from an answer, before its callers get it.  `latency_before` was known when they were sent.
 
         The lower of the two latencies counts, because a single pause, such as a view change, cannot be in both.
         """
         self.latest_latency = latency
-        self._latency = min(latency, latency_before)
+        self.latency = max(min(latency, latency_before), _LATENCY_DECAY * self.latency)
         cancelled = [call.began for call in calls if call.waiter.done() and call.deadline > now]
         if 2 * len(cancelled) > len(calls):
             self._patience = min(self.patience(now), now - max(cancelled))
@@ -143,7 +144,7 @@ class CallQueue(Generic[C]):
 
     def _is_late(self, call: C, now: float) -> bool:
         timeout = min(call.deadline - call.began, self.patience(now))
-        return now - call.began > max(timeout / _NEW_PART, timeout - _LATE_LATENCIES * self._latency)
+        return now - call.began > max(timeout / _NEW_PART, timeout - _LATE_LATENCIES * self.latency)
 
     def _prune(self) -> None:
         """Forget the calls that are sent or cancelled.  During an outage, callers may cancel and retry very often."""

@@ -12,10 +12,11 @@ from bft.client._bundler import Bundler, PendingCall
 from bft.client._exchange import Exchange
 from bft.client._settings import ClientSettings
 from bft.client.protocol.congestion import CongestionWindow, Load
-from bft.protocol.messages import Outcome
+from bft.protocol.messages import Outcome, Seq, View
 from bft.protocol.parameters import Parameters
 from bft.protocol.renewals import is_renewal
 
+_FEW: Final = 4  # calls
 _FULL: Final = 256  # so many calls gain nothing by waiting for more to share their signature
 
 
@@ -35,9 +36,11 @@ class Outbox:
         self._renewals = Bundler(operations_max=operations_max, bundle_bytes_max=bytes_max)
         self._settings = settings
         self._cached_bytes_max = parameters.session_reply_bytes_max
+        self._pipeline_depth = parameters.pipeline_depth
         self._window = CongestionWindow()
         self._full_bundles_max = settings.bundles_max  # the limit on requests while a full bundle is waiting
         self.answered_at = -math.inf
+        self._paused_until: float | None = None
         self._renewal_timeout = math.inf  # roughly the shortest recent one
         self._renewal_deadline = -math.inf  # that timeout counts until then
 
@@ -46,7 +49,9 @@ class Outbox:
 
     @property
     def earliest_deadline(self) -> float:
-        return min(self._ordinary.queue.earliest_deadline, self._renewals.queue.earliest_deadline)
+        """When to call `expired`, and then to look for a bundle."""
+        pause_ends = math.inf if self._paused_until is None else self._paused_until
+        return min(self._ordinary.queue.earliest_deadline, self._renewals.queue.earliest_deadline, pause_ends)
 
     @property
     def latest_latency(self) -> float:
@@ -69,7 +74,9 @@ class Outbox:
         self._bundler_of(exchange).put_back_singly(exchange.calls)
 
     def expired(self, now: float) -> list[PendingCall]:
-        """Remove and return the calls whose deadline has passed."""
+        """Remove and return the calls whose deadline has passed, and end a pause that is over."""
+        if self._paused_until is not None and self._paused_until <= now:
+            self._paused_until = None
         return self._renewals.queue.expired(now) + self._ordinary.queue.expired(now)
 
     def take_renewals(self, in_flight: Collection[Exchange], now: float) -> list[PendingCall]:
@@ -83,7 +90,7 @@ class Outbox:
         queued = len(self._ordinary.queue)
         ordinary = [each for each in in_flight if not each.is_renewal]
         bundles_max = self._full_bundles_max if queued >= _FULL else self._settings.bundles_max
-        if not queued or len(ordinary) >= bundles_max:
+        if not queued or len(ordinary) >= bundles_max or self._paused_until is not None:
             return []
         load = load_of(ordinary)
         silent_s = now - max(self.answered_at, ordinary[0].sent_at) if ordinary else 0.0
@@ -96,16 +103,25 @@ class Outbox:
         """Note the latency of a registration, which does not include any work of the service."""
         self._window.on_outcome(latency, Load(), timeout=math.inf)
 
-    def on_latency(self, exchange: Exchange, now: float, *, is_same_view: bool) -> None:
-        """Learn from a request that has just got an outcome, before its callers are told."""
+    def on_latency(self, exchange: Exchange, now: float, *, view: View, seq: Seq) -> None:
+        """Learn from a request that has just got an outcome, before its callers are told.
+
+        `view` and `seq` are the latest that the client knows.
+        """
         if exchange.is_renewal:
             return  # it has overtaken the other requests
         self.answered_at = now
-        if not is_same_view:
+        if view != exchange.view:
             return  # the pause says nothing about the load
         latency = now - exchange.sent_at
-        self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=exchange.latency_before)
+        # A client with few calls cannot wait for a second measurement.  If many batches have passed, it was no pause.
+        was_queued = exchange.load.calls <= _FEW and seq - exchange.after > self._pipeline_depth
+        latency_before = latency if was_queued else exchange.latency_before
+        self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=latency_before)
         self._window.on_outcome(latency, exchange.load, timeout=self._timeout(exchange.calls, now))
+        if exchange.load.calls <= _FEW and self._ordinary.queue:
+            pause = self._window.pause(self._ordinary.queue.latency)
+            self._paused_until = now + pause if pause else None
 
     def on_executed(self, exchange: Exchange, outcome: Outcome) -> None:
         """Requeue the calls that the replicas have left out, and learn how many fit into one request.

@@ -360,6 +360,7 @@ class Rounds:
                 self._charge(effect.costs)
             elif type(effect) is fx.Executed:
                 self._upkeep_ns = 0
+                self._core.note_execution(self._clock.monotonic_ns() - self._now.monotonic_ns)
                 outgoing.on_executed(effect.seq)
                 self._charge(effect.surpluses)
                 self.shares.on_executed(effect.commit_ns, self._now.monotonic_ns)

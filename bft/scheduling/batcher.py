@@ -8,16 +8,22 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from typing import Final
 
 from msgspec import Struct
 
 from bft.protocol import footprint
 from bft.protocol.messages import Authenticated, ClientKey, Digest, ReplicaId, Request, RequestId
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import MS, Parameters
+from bft.rules.prices import SMALL
 from bft.scheduling.admission import RelayBudget, relayed_bytes_max
 from bft.scheduling.batch_budget import BatchBudget
 from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, batch_declared_max, declared
-from bft.scheduling.request_pool import RequestPool
+from bft.scheduling.journal_guard import OF_RENEWALS
+from bft.scheduling.request_pool import PendingRequest, RequestPool
+
+_EARLY_TURNS: Final = 4
+_BATCH_MAX_NS: Final = 125 * MS  # twice what `batch_cost_max` allows by the cost model
 
 
 class Relay(Struct, gc=False):
@@ -28,6 +34,10 @@ class Relay(Struct, gc=False):
     arrived_ns: int
     paid_ns: int  # relays are proposed in this order, so that one backup's burst delays no other backup
     backups: tuple[ReplicaId, ...] = ()  # the backups that relayed the request; the first one pays for it
+
+
+def _is_short_renewal(pending: PendingRequest) -> bool:
+    return pending.account.endswith(OF_RENEWALS) and declared(pending.request) <= SMALL // 4
 
 
 class Batcher:
@@ -133,17 +143,20 @@ class Batcher:
         expensive: set[RequestId] = set()
         size = cost = 0
         cost_max = batch_declared_max(self._parameters)
+        affordable = self._expected.speed.cost_within(_BATCH_MAX_NS)
         budget = BatchBudget(self._parameters.batch_cost_max)
         for request, tenant in self._candidates(now_ns, written_max, budget):
             own = declared(request)
             size = size + len(request.payload)
             cost = cost + own
-            is_full = cost > cost_max or len(taken) == self._parameters.batch_requests_max
+            is_full = cost > cost_max or affordable <= 0 or len(taken) == self._parameters.batch_requests_max
             if taken and (is_full or size > bytes_max):
                 break
             taken.append((request, tenant, own))
             budget.admit(tenant, own)
-            budget.spend(tenant, own, self._expected.usual_surplus(tenant))
+            surplus = self._expected.usual_surplus(tenant)
+            budget.spend(tenant, own, surplus)
+            affordable -= own + surplus
             self.on_proposed((request.message.id,))
             if self._expected.is_expensive(tenant, now_ns):
                 expensive.add(request.message.id)
@@ -158,7 +171,7 @@ class Batcher:
             if relay.request.message.id not in self._in_flight:
                 yield relay.request, relay.estimate.tenant
         pool = self._pool
-        tenants = deque(self._ready_tenants(now_ns))
+        tenants = self._renewals_first(self._ready_tenants(now_ns))
         while tenants and written_max > 0:
             tenant = tenants.popleft()
             pending = pool.head(tenant)
@@ -169,6 +182,11 @@ class Batcher:
             if tenant in pool.queues:
                 pool.queues.move_to_end(tenant)
                 tenants.append(tenant)
+
+    def _renewals_first(self, tenants: list[Tenant]) -> deque[Tenant]:
+        """Let a few tenants take their turn early to renew leases.  They cannot fill a batch that way."""
+        renewing = [tenant for tenant in tenants if _is_short_renewal(self._pool.head(tenant))][:_EARLY_TURNS]
+        return deque(dict.fromkeys([*renewing, *tenants]))
 
     def _ready_relays(self, now_ns: int) -> list[Relay]:
         if not self._relays:

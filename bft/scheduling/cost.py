@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.rules.prices import CERTIFICATE_COST, OPERATION_COST, REQUEST_BYTE_COST, REQUEST_COST, RESULT_BYTE_COST, SMALL
+from bft.scheduling.execution_speed import ExecutionSpeed
 
 Tenant: TypeAlias = str  # see `bft_crypto.names.tenant_of`: more keys or names give a member no more shares
 
@@ -76,6 +77,7 @@ class ExpectedCosts:
 
     def __init__(self, timeout_ns: int, tenant_of: Callable[[Request], Tenant | None]) -> None:
         self.timeout_ns = timeout_ns
+        self.speed: Final = ExecutionSpeed()
         self._tenant_of = tenant_of
         self._until_ns: dict[Tenant | None, dict[int, int]] = {}  # by surplus, rounded down to a power of two
         self._usual: dict[Tenant | None, int] = {}  # for the same tenants

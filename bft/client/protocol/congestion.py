@@ -5,7 +5,7 @@ client therefore measures the *delay* of each request, which is its latency minu
 its *window* so that the delay meets a target.
 
 The target is at most a second for a client with many calls in flight.  The fewer it has, the more delay it accepts, up
-to half of its callers' timeout for a single call (Kumar et al., "Swift", SIGCOMM 2020, §3.5).  That divides the
+to a third of its callers' timeout for a single call (Kumar et al., "Swift", SIGCOMM 2020, §3.5).  That divides the
 capacity among competing clients, and keeps a delay that others have caused from reducing the window to nothing.
 """
 
@@ -15,13 +15,14 @@ from typing import Final, NamedTuple
 from bft.rules.prices import REQUEST_COST
 
 _TARGET_S: Final = 1.0
-_TARGET_PART: Final = 3  # of a timeout that is too short for that
+_TARGET_PART: Final = 3  # of the timeout
 _TIMEOUT_MIN_S: Final = 1.0  # a few impatient callers must not slow down all others
 _TIMEOUT_MAX_S: Final = 30.0
 _NOISE_PART: Final = 4  # a delay below this part of the target never shrinks the window
+_SILENCE_PART: Final = 10  # after this part of the timeout without any outcome, nothing more is sent
 _DELAY_MIN_S: Final = 0.001
 _BUNDLES: Final = 4  # the window is divided, so that sending, ordering and execution overlap
-_BUNDLE_COST_MIN: Final = 2 * REQUEST_COST  # but not into bundles that are hardly worth their signature
+_BUNDLE_COST_MIN: Final = REQUEST_COST  # a small window is only halved, because each bundle costs a signature
 
 
 class Load(NamedTuple):
@@ -44,10 +45,10 @@ class CongestionWindow:
 
         `silent_s` is how long the client has been waiting without any outcome.
         """
-        bundle_cost = min(self._cost_max, max(self._cost_max / _BUNDLES, _BUNDLE_COST_MIN))
+        bundle_cost = max(self._cost_max / _BUNDLES, min(self._cost_max / 2, _BUNDLE_COST_MIN))
         if not in_flight.calls:
             return bundle_cost
-        if silent_s - self._lowest_latency > max(self._target_min, self._slack / 2 / math.sqrt(in_flight.calls)):
+        if silent_s - self._lowest_latency > self._slack / _SILENCE_PART:
             return 0
         next_cost = max(bundle_cost, in_flight.cost / in_flight.calls)
         return bundle_cost if in_flight.cost + next_cost / 2 <= self._cost_max else 0
@@ -60,11 +61,18 @@ class CongestionWindow:
         self._slack = min(max(timeout - self._lowest_latency, _TIMEOUT_MIN_S), _TIMEOUT_MAX_S)
         delay = max(latency - self._lowest_latency, _DELAY_MIN_S)
         rate = load.calls / delay
-        # The second term is the solution of: calls / rate = slack / 2 / sqrt(calls).
-        calls = max(rate * self._target_min, (rate * self._slack / 2) ** (2 / 3))
-        cost_max = load.cost * calls / load.calls
-        if cost_max > self._cost_max or delay > self._target_min / _NOISE_PART:
-            self._cost_max = cost_max
+        # The second term is the solution of: calls / rate = slack / 3 / sqrt(calls).
+        calls = max(rate * self._target_min, (rate * self._slack / _TARGET_PART) ** (2 / 3))
+        factor = calls / load.calls
+        if delay > self._target_min / _NOISE_PART:
+            self._cost_max = load.cost * min(factor, math.sqrt(factor))  # damped, because other clients grow too
+        else:
+            self._cost_max = max(self._cost_max, load.cost * factor)
+
+    def pause(self, latency: float) -> float:
+        """Return how long to send nothing after a few calls, since even one call for each client can be too many."""
+        excess = latency - self._lowest_latency - self._slack / 2
+        return min(max(0.0, excess), self._slack)
 
     @property
     def _target_min(self) -> float:

@@ -58,6 +58,7 @@ class PendingRequests:
         self._executor = executor
         self._replacement = replacement
         self._expected = ExpectedCosts(context.parameters.request_timeout_ns, executor.tenant_of)
+        self.speed: Final = self._expected.speed
         self.pool = RequestPool()
         self._throttled: set[Tenant] = set()
         self.disk = DiskGuard(quorum=context.quorums.quorum, silence_max_ns=context.parameters.silence_max_ns)
@@ -290,6 +291,8 @@ class PendingRequests:
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
         self._expected.note_batch(executed.surpluses)
+        surpluses = sum([surplus for _, surplus in executed.surpluses])
+        self.speed.on_executed(sum(map(declared, executed.requests)) + surpluses)
         self._drop_for_disk()
         self.deferred.take_back(now_ns)
 

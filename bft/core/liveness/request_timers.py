@@ -6,12 +6,18 @@ have been executed.  Small requests from all tenants are timed concurrently, and
 of a timer depends on the request and its tenant, never on anything that the primary chooses.  The resulting bound on
 delay is derived in ``docs/consensus.md``.
 
+An overloaded cluster may execute less than that budget, and the timers would then end one view after another.  A backup
+therefore times no more of a tenant's requests than the bound covers, and no more in all than it could execute itself in
+a fraction of the timeout (`ExecutionSpeed`).  While `TENANTS` timers are running, a further request also waits a
+little for each tenant beyond that number, since the primary gives each of them a turn.
+
 Deviation (§4.4): the paper has a single timer, which restarts whenever a request is executed.  A faulty primary with
 hostile clients could then keep a request waiting for as many timeouts as there are requests ahead of it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Container, Iterable
 
 from msgspec import Struct
@@ -25,6 +31,7 @@ from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _BYTES_A_TIMEOUT = 1 << 20  # the slowest link is assumed to carry at least this much per timeout
 _FEW_TENANTS = 4  # while relays pile up, a tenant gets at most this part of the budget
+_EXECUTED_IN_PART = 5  # of a timeout: the backup could execute all the small requests that it times in that
 _SENDS = 4  # how often a request is sent while its timer runs, in case a copy is lost
 
 
@@ -37,6 +44,7 @@ class RequestTimer(Struct, gc=False):
     length_ns: int
     due_ns: int
     check_ns: int  # when to send the request next
+    payer: Tenant = ""  # the tenant in whose queue the request waited
     was_paused: bool = False  # a pause of the replica has moved ``due_ns``
 
 
@@ -97,7 +105,18 @@ class RequestTimers:
         }
         is_large_timed = not all(timer.estimate.is_small for timer in self.running.values())
         next_ns = []
+        crowded_ns = (len(pool.bytes_of) - TENANTS) * self._timeout_ns // (4 * TENANTS)
+        timed = self._small_costs()
+        affordable = self._expected.speed.cost_within(timeout_ns // _EXECUTED_IN_PART) - timed.total()
         for pending in sorted(map(pool.head, pool.queues), key=self._ready_ns):
+            # In both cases, the end of a running timer is the next occasion to start one.
+            if affordable <= 0:
+                break
+            if timed[pending.tenant] >= SMALL:
+                continue
+            if len(self.running) >= TENANTS and now_ns < pending.arrived_ns + crowded_ns:
+                next_ns.append(pending.arrived_ns + crowded_ns)
+                continue
             # Use the estimate from a while ago.  The primary executes slightly earlier, and must not expect a higher
             # cost than this backup does.
             estimate = self._expected.estimate(pending.request, now_ns - self._timeout_ns // 2)
@@ -106,11 +125,21 @@ class RequestTimers:
                 continue
             if start_ns <= now_ns:
                 start_ns = self._start(pending, estimate, timeout_ns)
-                if not estimate.is_small:
+                if estimate.is_small:
+                    affordable -= estimate.declared + estimate.surplus
+                else:
                     is_large_timed = True
             if pending.tenant in pool.queues:
                 next_ns.append(start_ns)
         return next_ns
+
+    def _small_costs(self) -> Counter[Tenant]:
+        """Return the expected cost of the small requests that are being timed, by tenant."""
+        costs: Counter[Tenant] = Counter()
+        for timer in self.running.values():
+            if timer.estimate.is_small:
+                costs[timer.payer] += timer.estimate.declared + timer.estimate.surplus
+        return costs
 
     def _ready_ns(self, pending: PendingRequest) -> int:
         return max(pending.arrived_ns, self._paced_until_ns.get(pending.tenant, 0))
@@ -127,7 +156,9 @@ class RequestTimers:
         work_ns = 2 * pace_ns(estimate.surplus // 4, self._timeout_ns) if estimate.surplus >= SMALL else 0
         sent_ns = now_ns + transfer_ns + work_ns
         length_ns = timeout_ns + transfer_ns
-        timer = RequestTimer(pending.request, estimate, sent_ns, length_ns, sent_ns + length_ns, sent_ns)
+        timer = RequestTimer(
+            pending.request, estimate, sent_ns, length_ns, sent_ns + length_ns, sent_ns, pending.tenant
+        )
         self.running[pending.id] = timer
         self._pool.dequeue(pending)
         self._budget.charge(estimate, sent_ns)

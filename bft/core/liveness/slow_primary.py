@@ -45,6 +45,7 @@ _REPORTED_FOR_NS: Final = 60 * SECOND
 FORGIVEN_PART: Final = 100  # lost time shrinks by this part of the time that passes
 _BYTE_NS: Final = 80  # on a link of 100 Mbit/s
 _SLOWEST_BYTE_NS: Final = 2000  # on the slowest link that the request timers allow for by default
+_UNQUEUED_BYTES: Final = 16 << 10  # more than this ahead of a relay may be waiting for a saturated link
 
 # These are relative to the request timeout.
 TOLERATED_MIN_PART: Final = 250
@@ -125,6 +126,7 @@ class _ExecutedBatch(NamedTuple):
     proposed_ns: int  # when it and all earlier batches had arrived, and were fit for a vote
     voted_ns: int  # when this backup had voted for all of them
     transfer_ns: int
+    size: int
     timers: list[RequestTimer]  # of its small requests
 
 
@@ -132,6 +134,7 @@ class _CommitTime(NamedTuple):
     ended_ns: int
     took_ns: int
     transfer_ns: int  # the part of that for crossing a link
+    size: int
 
 
 class _Measurement(NamedTuple):
@@ -154,7 +157,7 @@ class SlowPrimaryDetector:
         self.round_trip_ns = 0  # see `Tick.round_trip_ns`
         self.rounds: deque[Round] = deque(maxlen=_ROUNDS_REMEMBERED)
         self._arrivals: dict[Seq, _Arrival] = {}  # of the accepted batches that are not executed yet
-        self._latest = _ExecutedBatch(0, 0, 0, [])
+        self._latest = _ExecutedBatch(0, 0, 0, 0, [])
         self._unjudged: list[_ExecutedBatch] = []  # executed in this round
         self._commits: deque[_CommitTime] = deque(maxlen=self._thresholds.commits_measured)
         self._from_ns = 0  # a request that was relayed before this time is not judged
@@ -235,6 +238,7 @@ class SlowPrimaryDetector:
             proposed_ns=max(self._latest.proposed_ns, slot.accepted_ns - arrival.queued_ns),
             voted_ns=max(self._latest.voted_ns, slot.accepted_ns),
             transfer_ns=max(size * _BYTE_NS, min(arrival.receiving_ns, size * _SLOWEST_BYTE_NS)),
+            size=size,
             timers=[timer for timer in timers if timer is not None and self._pending.is_owed_promptly(timer)],
         )
         self._unjudged.append(self._latest)
@@ -253,7 +257,7 @@ class SlowPrimaryDetector:
         for batch in self._unjudged:
             withheld_ns = self._withheld_ns(batch) if is_disputed() else 0
             took_ns = now_ns - batch.voted_ns - withheld_ns + batch.transfer_ns
-            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns))
+            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns, batch.size))
             for timer in batch.timers:
                 if timer.started_ns >= self._from_ns:
                     self._judge_request(timer, max(0, self._waited_ns(timer, batch) + withheld_ns))
@@ -296,6 +300,9 @@ class SlowPrimaryDetector:
 
         A client can put an expensive batch just ahead of its request, and the primary may execute more slowly than this
         backup.  So the longest batch counts that could still have kept the primary busy, if it exceeds the usual one.
+
+        On a saturated link, the proposal also queues behind earlier ones and behind their copies for the other backups.
+        A faulty primary gains nothing from that allowance, because it could get as much by sending one batch slowly.
         """
         usual_ns = median_low([commit.took_ns for commit in self._commits])
         ahead_ns = [commit.took_ns for commit in self._commits if commit.ended_ns + commit.took_ns >= relayed_ns]
@@ -303,7 +310,8 @@ class SlowPrimaryDetector:
         least_ns = self._timeout_ns // TOLERATED_MIN_PART
         network_ns = min(commit_ns, least_ns + _COMMIT_ROUND_TRIPS * self.round_trip_ns)
         needed_ns = 3 * self.round_trip_ns // 2 + network_ns + _SLOWER * (commit_ns - network_ns)
-        return max(needed_ns, least_ns) << self._relaxed
+        queued_bytes = sum([commit.size for commit in self._commits if commit.ended_ns >= relayed_ns]) - _UNQUEUED_BYTES
+        return max(needed_ns, least_ns, _SLOWER * _SLOWEST_BYTE_NS * queued_bytes) << self._relaxed
 
     def _lost_of(self, tenant: Tenant | None) -> LostTime:
         """Return a tenant's sum, and drop the oldest ones that have shrunk to nothing."""

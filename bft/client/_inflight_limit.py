@@ -1,4 +1,4 @@
-"""Limits the number of calls that a client has in flight."""
+"""Limits the number of proofs that a client asks for at the same time."""
 
 import asyncio
 from collections import OrderedDict

@@ -11,8 +11,10 @@ class ClientSettings:
     """A client's limits and timeouts. Times are in seconds, and invalid values raise ValueError."""
 
     timeout_s: float = 30.0  #: The timeout for opening the client, and the default timeout for calls.
-    calls_max: int = 8_192  #: The maximum number of calls in flight. Further calls wait.
-    bundles_max: int = 4  #: The maximum number of requests in flight. Further calls are queued for the next request.
+    calls_max: int = 8_192  #: The maximum number of calls in flight, and of fast reads. Further ones wait.
+    #: With this many requests in flight, further calls are queued to share the next request. Once 256 cheap calls are
+    #: queued, the limit is the square of this number. Lease renewals are counted separately.
+    bundles_max: int = 4
     bundle_operations_max: int = 256  #: The maximum number of operations that share one signed request.
     bundle_bytes_max: int = 256 << 10  #: The maximum total size of the operations that share one signed request.
     retry: RetryPolicy = field(default_factory=RetryPolicy)

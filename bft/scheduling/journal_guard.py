@@ -121,6 +121,10 @@ class JournalGuard:
         self._refill(now_ns)
         return [tenant for tenant, debt in self._debts.items() if debt > DEBT_BYTES_MAX]
 
+    def reported(self, now_ns: int) -> list[Tenant]:
+        """Like `throttled`, but without the suffix for renewals, because the tools of 0.3 would reject the status."""
+        return list(dict.fromkeys([account.removesuffix(OF_RENEWALS) for account in self.throttled(now_ns)]))
+
     def _refill(self, now_ns: int) -> None:
         passed_ns = max(0, now_ns - self._refilled_ns)
         self._refilled_ns += passed_ns

@@ -82,7 +82,7 @@ def test_wrongly_reporting_a_call_as_executed_is_detected(monkeypatch):
 def test_a_client_that_repeats_its_calls_in_a_new_session_is_detected(monkeypatch):
     def repeat_calls(dispatcher, text):
         for exchange in dispatcher._exchanges.values():
-            dispatcher._bundler.put_back(exchange.calls, executed=0)
+            dispatcher._outbox.put_back(exchange)
         dispatcher._exchanges = {}
         dispatcher._window = None
 

@@ -96,6 +96,15 @@ def test_a_tenant_cannot_depose_the_primary_by_timing_its_requests_behind_heavy_
 
 
 @pytest.mark.slow
+def test_a_saturated_uplink_is_not_blamed_on_the_primary():
+    load = RequestStream(to="primary", every_ms=140, size=60_000)
+    timed = RequestStream(to="backups", every_ms=300)
+    cluster = Cluster(tenants=((load,), (timed,)), link_mbit_per_s=10, shared_uplink=True)
+    cluster.wait(20_000)
+    cluster.require_no_drift()
+
+
+@pytest.mark.slow
 def test_pauses_of_the_primary_do_not_add_up():
     cluster = Cluster()
     for _ in range(6):

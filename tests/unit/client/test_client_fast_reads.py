@@ -242,3 +242,24 @@ async def test_four_different_answers_from_one_batch_fail_the_read_without_order
     replicas = Replicas(*[echoing(suffix=bytes([replica])) for replica in range(4)])
     with pytest.raises(ReplicasDisagree, match="after batch 5"):
         await replicas.read(b"a")
+
+
+async def test_an_overload_of_reads_keeps_the_goodput_and_is_not_ordered():
+    replicas = Replicas()
+    replicas.reader = FastReader(Quorums.of(4), replicas, replicas.seen, lambda *_: None, reads_max=2)
+    replicas.delays_s = [0.2] * 4  # ten reads a second
+    loop = asyncio.get_running_loop()
+
+    async def outcome() -> str:
+        until = loop.time() + 2
+        if await replicas.read(b"a", until):
+            return "answered"
+        return "ordered" if loop.time() < until - 0.01 else "unsent"
+
+    tasks = []
+    for _ in range(600):
+        tasks.append(asyncio.create_task(outcome()))
+        await asyncio.sleep(1 / 30)
+    outcomes = await asyncio.gather(*tasks)
+    assert outcomes.count("answered") > 0.8 * 200
+    assert "ordered" not in outcomes

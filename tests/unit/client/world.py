@@ -134,7 +134,7 @@ class ScriptedClient:
     def submit(self, *operations: bytes, timeout: float = 10.0, flush: bool = True) -> list[Waiter]:
         waiters = [Waiter() for _ in operations]
         for operation, waiter in zip(operations, waiters, strict=True):
-            self.dispatcher.submit(PendingCall(operation, self.now + timeout, waiter))
+            self.dispatcher.submit(PendingCall(operation, self.now + timeout, waiter, began=self.now))
         if flush:
             self.dispatcher.flush(self.now)
         return waiters

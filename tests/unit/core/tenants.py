@@ -3,6 +3,7 @@
 from typing import Any
 
 from bft.core.events import ClientRequest
+from bft.kv import encode_lease_keep_alive
 from bft.protocol.messages import Authenticated, Proposal, Request
 from bft.service import Context, StateMachine
 from bft.sim.signatures.symbolic import symbolic_name
@@ -30,15 +31,19 @@ def request_of(tenant: int, number: int, *, size: int = 4, result: int = 0) -> A
     return operation(number, command, client=key_of(tenant), session=SESSION + tenant)
 
 
-def with_tenants(me: int, **overrides: Any) -> Stage:
+def renewal_of(tenant: int, number: int) -> Authenticated[Request]:
+    return operation(number, encode_lease_keep_alive(1), client=key_of(tenant), session=SESSION + tenant)
+
+
+def with_tenants(me: int, *, tenants: int = TENANT_COUNT, **overrides: Any) -> Stage:
     """Return replica ``me`` of 4 in view 0, after a first batch has opened a session for each tenant."""
     stage = Stage(n=4, me=me, checkpoint_interval=1024, service=Inflater(), **overrides)
-    registrations = [register(client=key_of(tenant)) for tenant in range(TENANT_COUNT)]
+    registrations = [register(client=key_of(tenant)) for tenant in range(tenants)]
     if me:
         stage.order(1, *registrations)
     else:
         commit(stage, ask(stage, *registrations))
-    assert stage.executor.session_count == TENANT_COUNT
+    assert stage.executor.session_count == tenants
     return stage
 
 

@@ -12,13 +12,13 @@ from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rejections import Rejection
 from bft.scheduling.disk_guard import DiskUse
-from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, OF_ADMINISTRATORS
+from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, OF_ADMINISTRATORS, OF_RENEWALS, JournalGuard
 from bft.sim.signatures.symbolic import symbolic_name
 from bft_crypto.names import tenant_of
 from tests.paper.stage import Stage, sent
 from tests.unit.core.refusals import refusals
 from tests.unit.core.requests import operation, register
-from tests.unit.core.tenants import ask, commit, key_of, proposed, request_of, with_tenants
+from tests.unit.core.tenants import ask, commit, key_of, proposed, renewal_of, request_of, with_tenants
 
 SMALL_JOURNAL: dict[str, Any] = {"journal_bytes_max": 3 << 20, "journal_lasts_ns": 300 * SECOND}
 
@@ -56,6 +56,16 @@ def test_a_faulty_primary_cannot_throttle_a_tenant_by_repeatedly_postponing_its_
 def test_the_name_of_every_account_fits_into_a_status(client: str):
     for account in (tenant_of(client), tenant_of(client) + OF_ADMINISTRATORS):
         assert msgspec.convert(account, AccountName) == account
+
+
+def test_a_throttled_tenant_can_still_renew_its_leases(primary: Stage):
+    assert proposed(ask(primary, request_of(1, 8), renewal_of(1, 9))) == [renewal_of(1, 9)]
+
+
+def test_a_flood_of_renewals_is_throttled_and_reported_under_the_name_of_its_tenant():
+    guard = JournalGuard(size_bytes=3, lasts_ns=SECOND)
+    guard.on_executed(5 << 20, lambda: [("ada" + OF_RENEWALS, 5 << 20)], 0)
+    assert guard.reported(0) == ["ada"]
 
 
 # --- deferred requests

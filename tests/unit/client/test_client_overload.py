@@ -1,0 +1,127 @@
+"""An overload queues up in the client, wastes little of the cluster's time, and ends when its cause ends."""
+
+import pytest
+
+from bft import kv
+from bft.errors import Timeout
+from bft.protocol.renewals import is_renewal
+from bft.service.results import encode_ok
+from tests.unit.client.queueing import Queueing
+from tests.unit.client.world import ScriptedClient
+
+RENEWAL = kv.encode_lease_keep_alive(7)
+
+
+@pytest.mark.parametrize("callers", [{"timeout": 5}, {"timeout": 30, "cancel_after": 5}], ids=["time out", "cancel"])
+@pytest.mark.parametrize("clients", [1, 20])
+def test_three_times_the_capacity_keeps_the_goodput_and_leaves_no_backlog(clients: int, callers: dict[str, float]):
+    cluster = Queueing(capacity=10, clients=clients)
+    assert cluster.goodput(3, 60, **callers) > 0.8
+    cluster.offer(0.5, 10, **callers)
+    waiters = cluster.offer(0.5, 5, **callers)
+    cluster.wait(5)
+    assert all(waiter.result for waiter in waiters)
+
+
+def test_clients_pause_if_even_one_call_each_is_too_many():
+    cluster = Queueing(capacity=3, clients=24)
+    cluster.offer(3, 30)
+    assert cluster.goodput(3, 60) > 0.8
+
+
+def test_a_call_that_cannot_finish_in_time_fails_as_not_executed():
+    cluster = Queueing(capacity=10)
+    cluster.offer(3, 10)
+    waiters = cluster.offer(3, 10)
+    cluster.wait(5)
+    errors = [waiter.error for waiter in waiters if waiter.error]
+    assert errors
+    assert all(isinstance(error, Timeout) and error.executed == "no" for error in errors)
+    assert "calls arrive faster" in str(errors[0])
+
+
+@pytest.mark.parametrize("view", [0, 1], ids=["a pause", "a view change"])
+def test_a_pause_of_most_of_the_timeout_fails_no_call(view: int):
+    cluster = Queueing(capacity=1000)
+    cluster.offer(0.02, 1)
+    cluster.wait(1)
+    cluster.busy_until = cluster.now + 4
+    cluster.view = view
+    waiters = cluster.offer(0.05, 3)
+    cluster.wait(5)
+    assert all(waiter.result for waiter in waiters)
+
+
+def test_a_caller_whose_every_call_takes_most_of_its_timeout_is_not_held_back():
+    cluster = Queueing(capacity=1 / 4.5)
+    for _ in range(5):
+        waiter = cluster.call(timeout=5)
+        cluster.wait(4.6)
+        assert waiter.result
+
+
+def test_a_patient_caller_is_served_although_the_others_cancel():
+    cluster = Queueing(capacity=10)
+    cluster.offer(3, 10, timeout=30, cancel_after=2)
+    patient = cluster.call(timeout=30)
+    cluster.offer(3, 5, timeout=30, cancel_after=2)
+    cluster.wait(10)
+    assert patient.result
+
+
+def test_the_primary_gets_no_second_copy_of_a_request_that_is_no_slower_than_the_last():
+    world = ScriptedClient.registered()
+    world.submit(b"first")
+    world.pass_time(1)
+    world.answer(world.take()[0], replicas=(1, 2))
+    world.submit(b"second")
+    world.pass_time(1.9)
+    assert world.receivers() == [0, 1, 2, 3]
+    world.pass_time(2)
+    assert world.receivers() == [0, 1, 2, 3]
+
+
+# --- renewals
+
+
+@pytest.mark.parametrize("lease", [1, 300, 2**63 - 1])
+def test_a_renewal_is_recognised(lease: int):
+    assert is_renewal(kv.encode_lease_keep_alive(lease))
+    assert not is_renewal(kv.encode_lease_revoke(lease))
+
+
+@pytest.mark.parametrize("limit", [{"bundles_max": 1}, {"calls_max": 1}, {"bundles_max": 1000}], ids=str)
+def test_a_renewal_goes_to_all_replicas_at_once_whichever_limit_other_calls_have_reached(limit: dict[str, int]):
+    world = ScriptedClient.registered(4, bundle_operations_max=1, **limit)
+    world.submit(*[b"put"] * 200)
+    world.take()
+    world.submit(RENEWAL)
+    assert [request.message.operations for _, request in world.connections.sent] == [(RENEWAL,)] * 4
+
+
+def test_a_renewal_does_not_wait_for_the_calls_that_delay_a_change_of_certificate():
+    world = ScriptedClient.registered()
+    world.submit(b"slow")
+    world.take()
+    world.dispatcher.drain()
+    world.submit(b"put", RENEWAL)
+    assert [request.message.operations for request in world.take()] == [(RENEWAL,)]
+
+
+def test_a_flood_of_renewals_is_limited_and_leaves_room_for_other_calls():
+    world = ScriptedClient.registered(bundles_max=2, bundle_operations_max=1)
+    world.submit(*[RENEWAL] * 10, b"put")
+    assert [request.message.operations[0] for request in world.take()] == [RENEWAL, RENEWAL, b"put"]
+
+
+# --- bulk loads
+
+
+@pytest.mark.parametrize(("bundles_max", "result_bytes", "in_flight"), [(4, 1, 16), (4, 4000, 4), (1, 1, 1)])
+def test_more_full_bundles_are_in_flight_if_their_results_are_short(
+    bundles_max: int, result_bytes: int, in_flight: int
+):
+    world = ScriptedClient.registered(bundles_max=bundles_max)
+    world.submit(*[b"put"] * 5000)
+    world.answer(world.take()[0], replicas=(1, 2), results=(encode_ok(bytes(result_bytes)),) * 256)
+    assert world.dispatcher.in_flight == in_flight

@@ -19,12 +19,13 @@ from bft.service.canonical import (
     checking_work_of,
     dumps,
     dumps_in_order,
+    has_long_number,
     loads,
     malformed_call,
     strings_in,
 )
 from bft.service.marks import require_version
-from bft.service.newer_values import as_json, holds_newer
+from bft.service.newer_values import as_json, has_received_newer, holds_newer
 from bft.service.python_values import require_python_type
 from bft.service.scalars import with_scalars
 from bft.service.schema import Mismatch, Schema, summary_of, without_later_fields
@@ -32,6 +33,10 @@ from bft.service.state_machine import ReadContext
 from bft.service.values import Codec
 
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+
+
+def _unchecked_call(name: str, arguments: object, _: Schema) -> bytes:
+    return dumps_in_order([name, arguments])
 
 
 class Method:
@@ -82,6 +87,7 @@ class Method:
         ]
         self._record = arguments = defstruct(name, fields, kw_only=True, forbid_unknown_fields=True)
         as_sent = defstruct(name, [(*each[:2], UNSET)[: len(each)] for each in fields], kw_only=True)  # no defaults
+        self._as_sent = as_sent
         self.name = name
         self.head = b'["%s"' % name.encode()
         self.arguments: Codec[Any] = Codec(arguments, where, from_callers=self.has_callers)
@@ -121,13 +127,39 @@ class Method:
         refuse them.
         """
         given = dict(self._signature.bind(*arguments, **named).arguments)
+        valid = self._evidently_valid(given)
+        if valid is None:
+            return self._checked_call(given)
+        # msgspec knows neither what is retired nor the choices of earlier versions.
+        needs_check = self.arguments.has_retired or self.arguments.has_later_choices
+        if self.arguments.newest == 1 and not needs_check:
+            return b"%s,%s]" % (self.head, valid)
+        return self._earliest_call(msgspec.json.decode(valid), encode_call if needs_check else _unchecked_call)
+
+    def _evidently_valid(self, given: dict[str, Any]) -> bytes | None:
+        """Encode arguments that msgspec accepts unchanged, or return None if our own validation has to decide."""
+        if has_received_newer() or self.arguments.reorders_fields:
+            return None
+        try:
+            typed = require_python_type(given, self._as_sent)
+            record = self._as_sent(**given)
+            if dumps(typed) != dumps(record):  # msgspec converted a value, or dropped, added or moved a field
+                return None
+            encoded = self.arguments.dumps_typed(record)
+        except Exception:  # noqa: BLE001 - e.g. from a record's `__post_init__`; validation must come first
+            return None
+        # msgspec does not limit digits, and lets the `$` of a pattern match before a final newline.
+        return None if has_long_number(encoded) or b'\\n"' in encoded else encoded
+
+    def _checked_call(self, given: dict[str, Any]) -> bytes:
+        """Encode a call with our own validation, which is authoritative and words every error."""
         try:
             encoded = self._as_json(given)
         except ValueError:
             raise TypedRefusal.ARGUMENT_NOT_ENCODABLE.error(name=self.name, digits_max=DIGITS_MAX) from None
         if holds_newer(given):  # only the replicas can validate what this class does not declare
             return dumps_in_order([self.name, {name: encoded[name] for name in given}])
-        call = self._earliest_call(encoded)
+        call = self._earliest_call(encoded, encode_call)
         try:
             require_python_type(given, self._record)
         except ValueError as error:
@@ -144,7 +176,7 @@ class Method:
         except TypeError as error:
             raise TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE.error(name=self.name, error=str(error)) from None
 
-    def _earliest_call(self, given: object) -> bytes:
+    def _earliest_call(self, given: object, encode: Callable[[str, object, Schema], bytes]) -> bytes:
         """Encode a call for the earliest version that accepts the arguments.
 
         If no version does, raises the ApplicationError that the newest version would.
@@ -153,10 +185,10 @@ class Method:
         for version in range(1, newest):
             schema = self.arguments.schema(version)
             with suppress(ApplicationError, Mismatch):
-                earlier = encode_call(self.name, without_later_fields(given, schema), schema)
+                earlier = encode(self.name, without_later_fields(given, schema), schema)
                 if dumps(self._decoded(earlier)) == dumps(self._decoded(dumps_in_order([self.name, given]))):
                     return earlier
-        return encode_call(self.name, given, self.arguments.schema(newest))
+        return encode(self.name, given, self.arguments.schema(newest))
 
     def arguments_of(self, ctx: ReadContext, call: bytes) -> Struct:
         """Decode the arguments of a call, which may be any bytes that begin with `head`.  Raises ApplicationError.

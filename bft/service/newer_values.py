@@ -162,6 +162,11 @@ def _subclass_of(declared: Any) -> Any:
     )
 
 
+def has_received_newer() -> bool:
+    """Return whether this process has received any data from a newer version."""
+    return bool(_outgrown)
+
+
 def holds_newer(value: Any) -> bool:
     """Return whether the value contains data from a newer version that `from_newer` has preserved."""
     if not _outgrown:

@@ -25,15 +25,15 @@ _PYTHON_TYPES: Final = {
 }
 
 
-def require_python_type(value: object, declared: Any) -> None:
+def require_python_type(value: object, declared: Any) -> Any:
     """Raise ValueError if any part of `value` has the wrong Python type, even though its JSON form is valid.
 
     JSON represents a str, bytes, a date and a UUID all as strings.  Without this check, a hex digest passed where
     bytes are expected would be decoded as base64 and silently turn into different bytes.  A tuple is accepted in place
-    of a list, and a dict in place of a record.
+    of a list, and a dict in place of a record.  Returns the value as the declared type.
     """
     plain = msgspec.to_builtins(value, builtin_types=_WRITTEN_AS_STRINGS)
-    msgspec.convert(plain, declared, builtin_types=_WRITTEN_AS_STRINGS)
+    return msgspec.convert(plain, declared, builtin_types=_WRITTEN_AS_STRINGS)
 
 
 def predicate_for(schema: Schema) -> Predicate:

@@ -1,6 +1,6 @@
 """FROZEN: dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
 
-msgspec is used only to read the canonical texts.  It neither writes them nor parses client input, because it rounds
+A replica uses msgspec only to read the canonical texts, not to write them or to parse client input, because it rounds
 nanoseconds up, shifts an instant whose UTC offset includes seconds, and formats small decimals with an exponent.
 """
 
@@ -23,6 +23,7 @@ from bft.rules.refusals import FORMAT_WORDS, TypedRefusal
 
 _Schema: TypeAlias = dict[str, Any]
 Writer: TypeAlias = Callable[[Any], Any]
+_WriterFactory: TypeAlias = Callable[[_Schema], Writer | None]
 
 SCALARS: Final = (datetime, date, timedelta, UUID, Decimal)
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -262,29 +263,6 @@ def with_scalars(value: object) -> Any:
     return msgspec.to_builtins(value, builtin_types=SCALARS, order="deterministic")
 
 
-def writer_for(schema: _Schema) -> Writer | None:
-    """Return a function that replaces the scalars in the output of `with_scalars` with their canonical texts.
-
-    Returns None if the schema contains no scalars.  The function raises TypeError for a scalar that does not match the
-    schema, and leaves all other mismatches for the decoder to report.
-    """
-    if is_scalar(schema):
-        return scalar_writer(schema)
-    if "anyOf" in schema:
-        return _of_union(schema["anyOf"])
-    if "properties" in schema:
-        return _of_record(schema["properties"])
-    if "prefixItems" in schema:
-        return _of_tuple(schema["prefixItems"])
-    part = schema.get("items") or schema.get("additionalProperties")
-    write = None if part is None else writer_for(part)
-    if write is None:
-        return None
-    if "items" in schema:
-        return lambda items: [write(item) for item in items] if isinstance(items, list | tuple) else items
-    return lambda items: {key: write(item) for key, item in items.items()} if isinstance(items, dict) else items
-
-
 def scalar_writer(schema: _Schema) -> Writer:
     """Return a function that gives a scalar's canonical text, or raises TypeError if it does not match the schema."""
     text_of = _FORMATS[schema["format"]].write
@@ -296,8 +274,61 @@ def scalar_writer(schema: _Schema) -> Writer:
     return write
 
 
-def _of_record(properties: dict[str, _Schema]) -> Writer | None:
-    candidates = [(name, writer_for(field)) for name, field in properties.items()]
+def corrector(schema: _Schema) -> Writer | None:
+    """Return a client's writer for a scalar of the right Python type, or None if msgspec always writes it canonically.
+
+    The writer skips the conversion of a value that needs none, and passes any other to `scalar_writer`.
+    """
+    write = scalar_writer(schema)
+    match schema["format"]:
+        case "date" | "uuid":
+            return None
+        case "date-time":
+            return lambda moment: moment if moment.tzinfo is UTC else write(moment)
+        case "decimal":
+            return _decimal_corrector(schema, write)
+    return write
+
+
+def _decimal_corrector(schema: _Schema, write: Writer) -> Writer:
+    unit = unscaled(1, schema["x-places"])
+    end = unscaled(10**DECIMAL_DIGITS_MAX, schema["x-places"])
+    low = max(Decimal(schema.get(keyword, end.copy_negate())) for keyword in ("x-gt", "x-ge"))
+    high = min(Decimal(schema.get(keyword, end)) for keyword in ("x-lt", "x-le"))
+
+    def correct(number: Decimal) -> Any:
+        if number.same_quantum(unit) and low < number < high and number:  # a zero may have a sign
+            return f"{number:f}"
+        return write(number)
+
+    return correct
+
+
+def writer_for(schema: _Schema, of_scalar: _WriterFactory = scalar_writer) -> Writer | None:
+    """Return a function that replaces the scalars in the output of `with_scalars` with their canonical texts.
+
+    Returns None if the schema contains no scalars.  The function raises TypeError for a scalar that does not match the
+    schema, and leaves all other mismatches for the decoder to report.
+    """
+    if is_scalar(schema):
+        return of_scalar(schema)
+    if "anyOf" in schema:
+        return _of_union(schema["anyOf"], of_scalar)
+    if "properties" in schema:
+        return _of_record(schema["properties"], of_scalar)
+    if "prefixItems" in schema:
+        return _of_tuple(schema["prefixItems"], of_scalar)
+    part = schema.get("items") or schema.get("additionalProperties")
+    write = None if part is None else writer_for(part, of_scalar)
+    if write is None:
+        return None
+    if "items" in schema:
+        return lambda items: [write(item) for item in items] if isinstance(items, list | tuple) else items
+    return lambda items: {key: write(item) for key, item in items.items()} if isinstance(items, dict) else items
+
+
+def _of_record(properties: dict[str, _Schema], of_scalar: _WriterFactory) -> Writer | None:
+    candidates = [(name, writer_for(field, of_scalar)) for name, field in properties.items()]
     writers = [(name, write) for name, write in candidates if write is not None]
 
     def write_fields(record: Any) -> Any:
@@ -315,8 +346,8 @@ def _of_record(properties: dict[str, _Schema]) -> Writer | None:
     return write_fields if writers else None
 
 
-def _of_tuple(parts: list[_Schema]) -> Writer | None:
-    writers = [writer_for(part) for part in parts]
+def _of_tuple(parts: list[_Schema], of_scalar: _WriterFactory) -> Writer | None:
+    writers = [writer_for(part, of_scalar) for part in parts]
 
     def write_parts(items: Any) -> Any:
         if not isinstance(items, list | tuple) or len(items) != len(writers):
@@ -326,8 +357,8 @@ def _of_tuple(parts: list[_Schema]) -> Writer | None:
     return write_parts if any(writers) else None
 
 
-def _of_union(members: list[_Schema]) -> Writer | None:
-    candidates = [(member, writer_for(member)) for member in members]
+def _of_union(members: list[_Schema], of_scalar: _WriterFactory) -> Writer | None:
+    candidates = [(member, writer_for(member, of_scalar)) for member in members]
     writers = [(member, write) for member, write in candidates if write is not None]
 
     def write_member(value: Any) -> Any:

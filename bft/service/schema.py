@@ -4,6 +4,7 @@ We write the schemas and the validation messages ourselves because they are retu
 must agree on them regardless of their versions of msgspec and Python.
 """
 
+import dataclasses
 import operator
 import re
 from base64 import b64decode, b64encode
@@ -94,6 +95,7 @@ class SchemaWriter:
         self.has_later_choices = False  # some version adds a value or a member, or widens a bound
         self.has_retired = False
         self.has_post_init = False  # decoding runs code of the service
+        self.reorders_fields = False  # the canonical order of some fields is not the one in which msgspec writes them
         self.computed_defaults: list[str] = []  # the fields whose default each replica would compute separately
 
     def of(self, declared: object, where: str) -> Schema:
@@ -207,6 +209,9 @@ class SchemaWriter:
     def _of_record(self, kind: kinds.StructType | kinds.DataclassType, where: str, level: int) -> Schema:
         _require_one_encoding(kind, where)
         self.has_post_init |= hasattr(get_origin(kind.cls) or kind.cls, "__post_init__")
+        if isinstance(kind, kinds.DataclassType):  # its required fields come first, however they were declared
+            declared = [field.name for field in dataclasses.fields(get_origin(kind.cls) or kind.cls)]
+            self.reorders_fields |= declared != [field.name for field in kind.fields]
         properties: Schema = {}
         if isinstance(kind, kinds.StructType) and kind.tag_field is not None:
             properties[kind.tag_field] = _choice(kind.tag)

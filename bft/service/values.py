@@ -18,7 +18,7 @@ from bft.service.encoder import Encoder
 from bft.service.newer_values import from_newer
 from bft.service.old_encoder import OldEncoder
 from bft.service.python_values import require_python_type
-from bft.service.scalars import with_scalars, writer_for
+from bft.service.scalars import corrector, with_scalars, writer_for
 from bft.service.schema import Schema, SchemaWriter
 from bft.service.state_machine import ReadContext
 
@@ -45,6 +45,7 @@ class Codec(Generic[T]):
         self.has_later_choices: Final = writer.has_later_choices
         self.newest: int = writer.newest  # the latest version that has changed the declaration
         self.has_retired: Final = writer.has_retired
+        self.reorders_fields: Final = writer.reorders_fields
         self.computed_defaults: Final = writer.computed_defaults
         try:
             decoder = msgspec.json.Decoder(declared)
@@ -52,6 +53,7 @@ class Codec(Generic[T]):
         except (LookupError, TypeError, ValueError) as error:
             raise TypeError(f"{where}: {error}") from None
         self.write_scalars: Final = writer_for(self.schema(self.newest))
+        self._correct_scalars: Final = writer_for(self.schema(self.newest), corrector)
         self.dumps: Callable[[Any], bytes] = dumps if self.write_scalars is None else self._dumps_with_scalars
         versions = range(1, self.newest + 1)
         # The first version that is charged for scalars.  The code of an earlier version may not have declared any.
@@ -126,6 +128,12 @@ class Codec(Generic[T]):
         except TypeError as error:
             raise TypeError(f"{self.where} has another type than declared: {error}") from None
 
+    def dumps_typed(self, value: T) -> bytes:
+        """Encode on a client a value whose types msgspec has checked.  Raises TypeError or ApplicationError."""
+        if self._correct_scalars is None:
+            return dumps(value)
+        return dumps_in_order(self._correct_scalars(with_scalars(value)))
+
     def require_type(self, value: object) -> None:
         """Check the Python types within a value whose JSON form is valid.  Raises TypeError if one is wrong."""
         try:
@@ -137,7 +145,9 @@ class Codec(Generic[T]):
         """Decode a value on a client whose class may be older than the service.  Raises ValueError or TypeError."""
         with suppress(ApplicationError, TypeError, ValueError):
             value = self.decode(data)
-            if self.dumps(value) == data:
+            # If any encoding reproduces the data, no field was skipped.  msgspec's own does, except for some durations
+            # and very small decimals.
+            if dumps(value) == data or self.dumps_typed(value) == data:
                 return value
         converted: T = from_newer(msgspec.json.decode(data), self._kind)
         return converted

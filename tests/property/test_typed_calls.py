@@ -42,7 +42,7 @@ def operation_with(declared: Any) -> Any:
     def take(self: Any, ctx: ReadContext, value: Any, more: int = 0) -> None: ...
 
     take.__annotations__["value"] = declared
-    return vars(type("Taker", (Service,), {"take": query(take)}))["take"]
+    return vars(type("Taker", (Service,), {"take": query(take), "version": 2}))["take"]
 
 
 OPERATIONS = [(operation_with(declared), values) for declared, values in TYPES]

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from enum import StrEnum, unique
 from typing import Any, Final, NamedTuple
 
@@ -59,7 +60,8 @@ async def checks(options: BenchOptions, system: System, prefix: str, record: Loa
     """
     found = []
     if isinstance(system, PbftSystem):
-        found = of_replicas(options, await _settled(options, system, record), record)
+        since_start = replace(record, acknowledged=record.acknowledged + system.startup_operations)
+        found = of_replicas(options, await _settled(options, system, since_start), since_start)
     return [await _linearizable(options, system, prefix, record), *found]
 
 

@@ -81,6 +81,7 @@ class PbftSystem(ManagedSystem):
     """A cluster created for the run.  Status checks and fault injection are only available for such a cluster."""
 
     can_be_slowed = True
+    startup_operations = 0  # executed before any load, because `bft cluster up` publishes a custom service's release
     _reader: StatusReader  # while the cluster is running
 
     @contextlib.asynccontextmanager
@@ -98,6 +99,8 @@ class PbftSystem(ManagedSystem):
             await self._up(*behaviours)
             self._reader = await asyncio.to_thread(StatusReader, self.directory)
             stack.push_async_callback(self._reader.aclose)
+            counts = [status["executed_operations"] for status in await self.statuses() if status is not None]
+            self.startup_operations = max(counts, default=0)
             yield
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:

@@ -11,6 +11,7 @@ from bft_bench.faults import Fault
 from bft_bench.load import LoadRecord
 from bft_bench.operations import OperationLog, Row, judge, name_of, value_of
 from bft_bench.options import BenchOptions
+from bft_bench.systems.pbft import PbftSystem
 from bft_bench.verdict import Verdict, checks, is_settled, of_replicas, verdict_of
 
 SIZE = 32
@@ -152,3 +153,11 @@ async def test_a_failed_read_back_does_not_hide_a_lost_write():
     session = Mock(get=AsyncMock(side_effect=[None, NoQuorum("down")]))
     system = Mock(unmeasured_session=lambda: nullcontext(session))
     assert verdict_of(await checks(BenchOptions(), system, "", record)) is Verdict.VIOLATED
+
+
+@pytest.mark.parametrize(("executed", "is_violated"), [(106, False), (107, True)])
+async def test_publishing_a_services_release_is_not_mistaken_for_a_duplicate_execution(executed, is_violated):
+    record = LoadRecord(acknowledged=100, fast_reads=0, failed=0, keys=0, rows=[])
+    system = Mock(PbftSystem, startup_operations=2, statuses=AsyncMock(return_value=[status(executed=executed)] * 4))
+    found = await checks(BenchOptions(clients=4), system, "", record)
+    assert (verdict_of(found) is Verdict.VIOLATED) == is_violated

@@ -307,6 +307,8 @@ class Delays(Struct, frozen=True):
     cpu_wait_percent: int = 0  # the share of the time in which the replica could have run, but had no CPU
     loop_lag_ms: int = 0  # how late its timers fire
     slow_operation: SlowOperation | None = None
+    # The share of the time in which each tenant was throttled in favour of a lighter one; since 0.4.
+    throttled_percent: Annotated[dict[AccountName, int], Meta(max_length=THROTTLED_MAX)] = {}
 
 
 class TurnAroundStatus(Struct, frozen=True):

@@ -84,6 +84,7 @@ class Account:
         self.used: Final = [0] * len(Resource)
         self.total: Final = total  # the usage of all accounts that share a limit with this one
         self.charged_ns = 0  # the time charged to this party so far
+        self.throttled_ns = 0  # how long `FairShare` has throttled this tenant so far
         self.allowance: Final = Allowance()  # only used for peers; tenants are throttled by `FairShare`
         self.connections: Final[dict[AccountedConnection, None]] = {}  # oldest first
         self.ready: Final[OrderedDict[AccountedConnection, None]] = OrderedDict()  # may have work, in serving order

@@ -70,6 +70,7 @@ class Rounds:
         self._is_lost = False  # blocks of the saved state are missing
         self._now = Instant(0, 0)  # when the round began, handled its latest frame, or began to settle
         self._throttled: frozenset[Tenant] = frozenset()  # as last reported to the core
+        self._throttled_at_ns = 0  # monotonic: when that set was last known to be current
         self._sweep_ns = 0  # monotonic
         self._upkeep_ns = 0  # monotonic: when `_keep_up` is due; 0 after anything that may have given it work
         self.count = 0  # the number of rounds so far
@@ -197,6 +198,10 @@ class Rounds:
         core = self._core
         now = self._now
         began_ns = now.monotonic_ns
+        for tenant in self._throttled:
+            if account := self.accounts.tenants.get(tenant):
+                account.throttled_ns += began_ns - self._throttled_at_ns
+        self._throttled_at_ns = began_ns
         throttled = self.shares.throttled(began_ns)
         if (throttled or self._throttled) and throttled.keys() != self._throttled:
             self._throttled = frozenset(throttled)

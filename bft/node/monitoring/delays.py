@@ -1,16 +1,17 @@
-"""Measuring the common causes of a slow replica: its disk, its CPU, its links and its service.
+"""Measuring the common causes of a slow replica: its disk, its CPU, its links, its service, and throttling.
 
 Each figure is the median of a few recent samples, so it follows a change within seconds but ignores a single hiccup.
 """
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bft.config.status import Delays, SlowOperation
+from bft.config.status import THROTTLED_MAX, Delays, SlowOperation
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
+from bft.scheduling.cost import Tenant
 
 _SAMPLES_MAX: Final = 7
 _SAMPLES_MIN: Final = 3
@@ -62,11 +63,22 @@ class DelayMeter:
         self._times_charge = _RecentMedian()  # only of the intervals in which the service was undercharged
         self._slow_operation = ""
         self._round_trips_ns: defaultdict[ReplicaId, _RecentMedian] = defaultdict(_RecentMedian)
+        self._throttled_ns: Mapping[Tenant, int] = {}  # the totals at the previous sample
+        self._throttled_percent: dict[Tenant, _RecentMedian] = {}
 
     def sample(
-        self, totals: Totals, *, interval_ns: int, longest_operation: str, round_trips_ns: Mapping[ReplicaId, int]
+        self,
+        totals: Totals,
+        *,
+        interval_ns: int,
+        longest_operation: str,
+        round_trips_ns: Mapping[ReplicaId, int],
+        throttled_ns: Mapping[Tenant, int],
     ) -> None:
-        """Add a sample that was due `interval_ns` after the previous one."""
+        """Add a sample that was due `interval_ns` after the previous one.
+
+        `throttled_ns` contains the running total of each connected tenant.
+        """
         before = self._before
         self._before = totals
         if before is None:
@@ -86,15 +98,28 @@ class DelayMeter:
             self._slow_operation = longest_operation
         for peer, round_trip_ns in round_trips_ns.items():
             self._round_trips_ns[peer].add(now_ns, round_trip_ns)
+        self._sample_throttling(throttled_ns, now_ns, elapsed_ns)
+
+    def _sample_throttling(self, totals_ns: Mapping[Tenant, int], now_ns: int, elapsed_ns: int) -> None:
+        medians = {}
+        for tenant, total_ns in totals_ns.items():
+            if total_ns:
+                added_ns = max(0, total_ns - self._throttled_ns.get(tenant, 0))  # reconnecting resets the total
+                medians[tenant] = self._throttled_percent.get(tenant) or _RecentMedian()
+                medians[tenant].add(now_ns, min(100, 100 * added_ns // elapsed_ns))
+        self._throttled_ns = totals_ns
+        self._throttled_percent = medians
 
     def round_trip_ms(self, peer: ReplicaId, now_ns: int) -> int:
         return self._round_trips_ns[peer].at(now_ns) // MS
 
     def delays(self, now_ns: int) -> Delays:
         times_charge = self._times_charge.at(now_ns)
+        throttled = Counter({tenant: median.at(now_ns) for tenant, median in self._throttled_percent.items()})
         return Delays(
             sync_ms=self._sync_ns.at(now_ns) // MS,
             cpu_wait_percent=self._cpu_wait_percent.at(now_ns),
             loop_lag_ms=self._late_ns.at(now_ns) // MS,
             slow_operation=SlowOperation(self._slow_operation, times_charge) if times_charge else None,
+            throttled_percent={tenant: percent for tenant, percent in throttled.most_common(THROTTLED_MAX) if percent},
         )

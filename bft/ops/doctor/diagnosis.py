@@ -27,7 +27,7 @@ from bft.ops.status.health import Verdict, judge_with_markers
 from bft.ops.status.observation import Observation, administrator_of, answers, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_notes
 from bft.ops.status.service import migration_notes, service_report
-from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes
+from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, throttling_notes
 from bft.ops.status.versions import NotYet, older_bft_advice
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
@@ -68,6 +68,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     notes = [*_newer_version(cluster, observations, quorums), *(_slow_python() if cluster.local else ())]
     notes += [*_raised_timeouts(observations), *journal_notes(observations), *release_notes(observations, quorums)]
     notes += slow_primary_notes(answers(observations), verdict.primary, quorums)
+    notes += throttling_notes(answers(observations), verdict.primary, quorums)
     notes += migration_notes(service_report(observations, quorums))
     return replace(verdict, findings=tuple(dict.fromkeys(findings))), notes
 

@@ -1,10 +1,10 @@
-"""Names the causes of a slow cluster that the replicas can measure: disks, CPUs, links and the service.
+"""Names the causes of a slow cluster that the replicas can measure: disks, CPUs, links, the service, and throttling.
 
 A faulty replica can blame only its own machine.  A link is named only if both ends agree, and the service only if
 f + 1 replicas do.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final
@@ -17,6 +17,7 @@ from bft.ops.status.finding import Finding, Kind, quoted
 _SLOW_SYNC_MS: Final = 100  # a spinning disk takes about 10 ms; BftSlowDisk in alerts.yml has the same limit
 _SLOW_ROUND_TRIP_MS: Final = 200
 _STARVED_PERCENT: Final = 60
+_THROTTLED_PERCENT: Final = 20
 _LOOP_LAG_MS: Final = 250
 _SLOW_PRIMARY_SHARE: Final = 0.6  # of the tolerated turn-around; BftSlowPrimary in alerts.yml has the same limit
 _OR_WAIT_LONGER: Final = "or raise the timeouts with `bft settings set` to avoid view changes"
@@ -42,6 +43,34 @@ def slow_primary_notes(statuses: Sequence[ReplicaStatus], primary: int | None, q
         f"{tolerated_ms} ms; if that lasts, restart it so that another replica leads"
     )
     return [note]
+
+
+def throttling_notes(statuses: Sequence[ReplicaStatus], primary: int | None, quorums: Quorums) -> list[str]:
+    """Return a note for each tenant that f + 1 replicas or the primary throttle for a noticeable share of the time.
+
+    Clients send their writes to the primary, so often no backup can confirm its report.  The note then names it as the
+    source.  A faulty primary can only claim a delay that it could also cause.
+    """
+    shares: defaultdict[str, dict[int, int]] = defaultdict(dict)  # by tenant and replica
+    for status in statuses:
+        for tenant, percent in status.delays.throttled_percent.items():
+            if percent >= _THROTTLED_PERCENT:
+                shares[tenant][status.id] = min(100, percent)
+    notes = []
+    for tenant, percents in sorted(shares.items()):
+        if len(percents) >= quorums.weak:
+            source = "the replicas report"
+            percent = quorums.vouched(percents.values())
+        elif primary in percents:
+            source = f"the primary, replica {primary}, reports"
+            percent = percents[primary]
+        else:
+            continue
+        notes.append(
+            f"{source} that the tenant {tenant} is throttled {percent}% of the time because a lighter tenant is "
+            "active; if their programs trust each other, let them use the same identity"
+        )
+    return notes
 
 
 def _disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:

@@ -10,7 +10,7 @@ from bft.node.monitoring.delays import DelayMeter, Totals
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, answers
-from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes
+from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, throttling_notes
 from bft.protocol.parameters import MS, SECOND
 from tests.unit.ops.reports import PARAMETERS, up
 
@@ -28,7 +28,9 @@ def after(replica: int, *steps: Totals, round_trip_ms: int = 1, idle_ns: int = 0
     round_trips_ns = {peer: round_trip_ms * MS for peer in range(4) if peer != replica}
     for step in (*[HEALTHY] * 10, *steps):
         totals = Totals(*map(sum, zip(totals, step, strict=True)))
-        meter.sample(totals, interval_ns=SECOND, longest_operation="settle", round_trips_ns=round_trips_ns)
+        meter.sample(
+            totals, interval_ns=SECOND, longest_operation="settle", round_trips_ns=round_trips_ns, throttled_ns={}
+        )
     now_ns = totals.now_ns + idle_ns
     peers = [
         {"id": peer, "connected": True, "error": "", "round_trip_ms": meter.round_trip_ms(peer, now_ns)}
@@ -95,3 +97,39 @@ def test_one_backup_cannot_blame_the_primary():
 
 def test_a_few_late_proposals_do_not_name_the_primary():
     assert not notes_for(50, 50, 50, requests=3)
+
+
+def throttling(replica: int, *percents: int, tenants: tuple[str, ...] = ("north/",)) -> Observation:
+    """A replica that throttled the tenants for one of the `percents` of each second."""
+    meter = DelayMeter()
+    for second in range(len(percents) + 1):
+        totals_ns = dict.fromkeys(tenants, sum(percents[:second]) * SECOND // 100)
+        meter.sample(
+            Totals(second * SECOND), interval_ns=SECOND, longest_operation="", round_trips_ns={}, throttled_ns=totals_ns
+        )
+    return up(replica, delays=to_builtins(meter.delays(len(percents) * SECOND)))
+
+
+def throttled(*observations: Observation) -> list[str]:
+    return throttling_notes(answers(observations), 0, Quorums.of(4))
+
+
+def test_throttling_that_only_the_primary_reports_is_attributed_to_it():
+    [note] = throttled(throttling(0, 60, 60, 60), up(1), up(2))
+    assert "the primary, replica 0, reports that the tenant north/ is throttled 60% of the time" in note
+
+
+def test_one_backup_can_neither_invent_nor_inflate_throttling():
+    liar = throttling(3, 99, 99, 99)
+    assert not throttled(up(0), up(1), liar)
+    [note] = throttled(up(0), throttling(1, 60, 60, 60), liar)
+    assert "throttled 60%" in note
+
+
+@pytest.mark.parametrize("percents", [[90] * 60 + [0] * 4, [0, 0, 0, 100], [5] * 7], ids=["past", "brief", "slight"])
+def test_past_brief_or_slight_throttling_is_not_reported(percents):
+    assert not throttled(*[throttling(replica, *percents) for replica in range(4)])
+
+
+def test_the_status_stays_readable_however_many_tenants_are_throttled():
+    assert throttled(throttling(0, 60, 60, 60, tenants=tuple(map(str, range(100)))))

@@ -9,6 +9,7 @@ from bft.protocol.messages import FetchBatches, Prepare, Proposal, Status
 from bft.protocol.parameters import MS, SECOND
 from bft.rounds import turns
 from bft.rounds.allowance import SAVED_NS, THROTTLE_MAX_NS
+from bft.rounds.fair_share import QUIET_NS
 from tests.unit.rounds.machine import Machine, Pipe
 
 QUERY = Query(1, (encode_get(b"key"),))
@@ -53,6 +54,16 @@ def test_a_lone_tenant_is_not_throttled():
     flood(machine.client("mallory"))
     machine.run(SECOND)
     assert machine.account("mallory").charged_ns >= SECOND
+    assert machine.account("mallory").throttled_ns == 0
+
+
+def test_a_tenants_throttled_time_grows_only_while_a_lighter_tenant_is_active():
+    machine = Machine()
+    flood(machine.client("heavy"), count=1000)
+    answers_in(machine, machine.client("light"), SECOND // 2)
+    machine.run(SECOND)
+    assert SECOND // 4 < machine.account("heavy").throttled_ns < SECOND // 2 + 2 * QUIET_NS
+    assert machine.account("light").throttled_ns == 0
 
 
 def test_a_round_reads_for_a_bounded_time_however_much_has_arrived():

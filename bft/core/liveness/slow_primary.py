@@ -45,6 +45,8 @@ _REPORTED_FOR_NS: Final = 60 * SECOND
 FORGIVEN_PART: Final = 100  # lost time shrinks by this part of the time that passes
 _BYTE_NS: Final = 80  # on a link of 100 Mbit/s
 _SLOWEST_BYTE_NS: Final = 2000  # on the slowest link that the request timers allow for by default
+_BURST_BYTES: Final = 64 << 10  # this much may arrive at once, however long it has waited for the link
+_LINK_MARGIN: Final = 2
 _UNQUEUED_BYTES: Final = 16 << 10  # more than this ahead of a relay may be waiting for a saturated link
 
 # These are relative to the request timeout.
@@ -126,7 +128,7 @@ class _ExecutedBatch(NamedTuple):
     proposed_ns: int  # when it and all earlier batches had arrived, and were fit for a vote
     voted_ns: int  # when this backup had voted for all of them
     transfer_ns: int
-    size: int
+    link_ns: int  # how long it may have occupied a saturated link
     timers: list[RequestTimer]  # of its small requests
 
 
@@ -134,7 +136,7 @@ class _CommitTime(NamedTuple):
     ended_ns: int
     took_ns: int
     transfer_ns: int  # the part of that for crossing a link
-    size: int
+    link_ns: int
 
 
 class _Measurement(NamedTuple):
@@ -238,7 +240,7 @@ class SlowPrimaryDetector:
             proposed_ns=max(self._latest.proposed_ns, slot.accepted_ns - arrival.queued_ns),
             voted_ns=max(self._latest.voted_ns, slot.accepted_ns),
             transfer_ns=max(size * _BYTE_NS, min(arrival.receiving_ns, size * _SLOWEST_BYTE_NS)),
-            size=size,
+            link_ns=min(size * _SLOWEST_BYTE_NS, arrival.receiving_ns + _BURST_BYTES * _SLOWEST_BYTE_NS),
             timers=[timer for timer in timers if timer is not None and self._pending.is_owed_promptly(timer)],
         )
         self._unjudged.append(self._latest)
@@ -257,7 +259,7 @@ class SlowPrimaryDetector:
         for batch in self._unjudged:
             withheld_ns = self._withheld_ns(batch) if is_disputed() else 0
             took_ns = now_ns - batch.voted_ns - withheld_ns + batch.transfer_ns
-            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns, batch.size))
+            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns, batch.link_ns))
             for timer in batch.timers:
                 if timer.started_ns >= self._from_ns:
                     self._judge_request(timer, max(0, self._waited_ns(timer, batch) + withheld_ns))
@@ -310,8 +312,9 @@ class SlowPrimaryDetector:
         least_ns = self._timeout_ns // TOLERATED_MIN_PART
         network_ns = min(commit_ns, least_ns + _COMMIT_ROUND_TRIPS * self.round_trip_ns)
         needed_ns = 3 * self.round_trip_ns // 2 + network_ns + _SLOWER * (commit_ns - network_ns)
-        queued_bytes = sum([commit.size for commit in self._commits if commit.ended_ns >= relayed_ns]) - _UNQUEUED_BYTES
-        return max(needed_ns, least_ns, _SLOWER * _SLOWEST_BYTE_NS * queued_bytes) << self._relaxed
+        link_ns = sum([commit.link_ns for commit in self._commits if commit.ended_ns >= relayed_ns])
+        queued_ns = _LINK_MARGIN * (link_ns - _UNQUEUED_BYTES * _SLOWEST_BYTE_NS)
+        return max(needed_ns, least_ns, queued_ns) << self._relaxed
 
     def _lost_of(self, tenant: Tenant | None) -> LostTime:
         """Return a tenant's sum, and drop the oldest ones that have shrunk to nothing."""

@@ -36,7 +36,7 @@ def test_a_primary_does_not_propose_requests_that_execution_would_leave_out():
 
 
 def test_a_light_tenant_still_gets_into_a_batch_that_an_expensive_one_has_filled():
-    primary = with_tenants(0, batch_cost_max=1 << 20)
+    primary = with_tenants(0, tenants=2, batch_cost_max=1 << 20)
     commit(primary, ask(primary, request_of(0, 1, result=400_000)))
     (proposal,) = sent(ask(primary, request_of(0, 2), request_of(0, 3), request_of(1, 1)), Proposal)
     assert proposal.batch.requests == (request_of(0, 2), request_of(1, 1))
@@ -78,7 +78,7 @@ def test_a_backup_that_executes_slowly_times_few_requests_but_still_times_out():
     backup = slow_replica(1)
     ask(backup, *[request_of(tenant, 1) for tenant in range(12)])
     assert left(backup.wait(2 * SECOND)) == [1]
-    assert len(relayed(backup)) == 9
+    assert len(relayed(backup)) == 400 // 50
 
 
 def test_the_requests_of_a_crowd_of_tenants_are_timed_later_but_all_of_them():

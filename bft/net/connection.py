@@ -39,6 +39,7 @@ TICK_S: Final = 1.0
 SILENT_TICKS_MAX: Final = 5
 GREETING_TICKS_MAX: Final = 10
 SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end or a proxy in between is not responding"
+_HUNG_UP: Final = "the other end closed the connection during the TLS handshake"
 GREETING_BYTES_MAX: Final = 16 << 10  # the handshake and a HELLO need 4 KiB, plus up to 8 KiB for initial settings
 RECORD_BYTES: Final = 16 << 10  # the maximum size of a TLS record
 _RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
@@ -215,11 +216,13 @@ class TlsConnection:
 
     def _shake_hands(self) -> None:
         self._receive()
+        if not self._written_bytes and self._socket.is_at_end():  # spare the key exchange and the signature
+            raise ConnectionRefused(_HUNG_UP)
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             if self._socket.has_ended:
-                raise ConnectionRefused("the other end closed the connection during the TLS handshake") from None
+                raise ConnectionRefused(_HUNG_UP) from None
             self._write_encrypted()
             return
         self.has_shaken_hands = True
@@ -270,6 +273,8 @@ class TlsConnection:
             else:
                 raise ConnectionRefused(greeting.refusal or f"unexpected frame of type {kind} during the greeting")
         if greeting.stage is Stage.OPEN:
+            if self._strangers is not None:
+                self._strangers.on_identified(self, self.remote.replica, is_dialled=self.dialled is not None)
             self._leave_strangers()
             self.was_open = self.is_open = True
             _finish(self.begun)

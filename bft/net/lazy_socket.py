@@ -52,6 +52,15 @@ class LazySocket:
                 self._loop.add_reader(self._descriptor, self._notice_input)
         return data
 
+    def is_at_end(self) -> bool:
+        """Return whether the other end has closed the connection, and all of its input has been read."""
+        try:
+            return not self.socket.recv(1, socket.MSG_PEEK)
+        except BlockingIOError:
+            return False
+        except OSError:
+            return True
+
     def end_input(self) -> None:
         """Treat the input as ended.  Anything else that the other end sends stays in the kernel until `close`."""
         self.has_ended = True

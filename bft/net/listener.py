@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import time
 from collections import Counter
 from collections.abc import Callable
 from typing import Final
@@ -10,6 +11,7 @@ from typing import Final
 from bft.net.tcp import no_delay
 
 _ACCEPTS_MAX: Final = 8  # per callback, because everything else has to wait meanwhile
+_ACCEPTING_S: Final = 0.001  # of CPU time per callback, so that a slow machine does not wait longer
 _OUT_OF_DESCRIPTORS_PAUSE_S: Final = 0.1
 
 
@@ -35,6 +37,7 @@ class Listener:
             self.socket.close()
 
     def _on_arrival(self) -> None:
+        until_s = time.thread_time() + _ACCEPTING_S
         for _ in range(_ACCEPTS_MAX):
             try:
                 sock, place = self.socket.accept()
@@ -48,3 +51,5 @@ class Listener:
             sock.setblocking(False)
             no_delay(sock)
             self._accept(sock, "" if sock.family == socket.AF_UNIX else str(place[0]))
+            if time.thread_time() >= until_s:
+                return

@@ -22,7 +22,7 @@ from bft.net.warning_log import WarningLog
 from bft.protocol.rejections import Rejection
 from bft.rounds import connections, strangers
 from bft.rounds.remote import Remote
-from bft.rounds.strangers import Strangers, network_of
+from bft.rounds.strangers import OtherWork, Strangers, network_of
 from bft_crypto.certificates import Subject
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import tenant_of
@@ -61,6 +61,7 @@ class Network:
         on_dial_refused: Callable[[int], None] = lambda _: None,
         peer_bounds: Mapping[int, int] | None = None,
         clients_of: ClusterConfig | None = None,
+        other_work: OtherWork | None = None,
     ) -> None:
         """See `ConnectionSettings` and `Dialer` for the callbacks.
 
@@ -74,7 +75,7 @@ class Network:
         self._handler = handler
         self._warning_log = WarningLog()
         self._schedule = Schedule(lambda: self.strangers.serve())  # noqa: PLW0108 (each needs the other)
-        self.strangers: Final[Strangers] = Strangers(time, self._schedule.wake)
+        self.strangers: Final[Strangers] = Strangers(time, self._schedule.wake, other_work=other_work)
         common = partial(
             ConnectionSettings,
             cluster,

@@ -20,6 +20,6 @@ class Allowance:
         self.throttled_until_ns = -SAVED_NS  # monotonic; the further in the past, the larger the allowed burst
 
     def charge(self, took_ns: int, *, part: int, now_ns: int) -> None:
-        """Charge `took_ns` of work to a party whose share of the time is 1 / `part`."""
+        """Charge `took_ns` of work to a party whose share of the time is 1 / `part`.  A refund is negative."""
         until_ns = max(self.throttled_until_ns, now_ns - SAVED_NS) + part * min(took_ns, THROTTLE_MAX_NS)
         self.throttled_until_ns = min(until_ns, now_ns + THROTTLE_MAX_NS)

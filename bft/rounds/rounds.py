@@ -39,6 +39,7 @@ from bft.rounds.readiness import Readiness
 from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
 from bft.rounds.shedding import LARGE_BYTES
+from bft.rounds.spare_time import SpareTime
 from bft.rounds.turns import ASKED, USEFUL, WASTED, WATCHED, Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
@@ -100,6 +101,7 @@ class Rounds:
         )
         self._turns = Turns(core, self.accounts, self.shares, self.outgoing, ports.clock, self)
         self._shedding = self._turns.shedding
+        self.spare_time: Final = SpareTime(core.note_round)
 
     # --- start and stop
 
@@ -181,7 +183,9 @@ class Rounds:
         if self._upkeep_ns <= self._now.monotonic_ns:
             self._keep_up()
         self._submit()
-        return self._plan_next(self._clock.monotonic_ns())
+        ended_ns = self._clock.monotonic_ns()
+        self.spare_time.on_round(began_ns, ended_ns, self._core.proposed_relays, timeout_ns)
+        return self._plan_next(ended_ns)
 
     def _keep_up(self) -> None:
         """Do the work that depends on the state, on time or on rare messages, but not on requests and votes."""

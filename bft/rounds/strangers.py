@@ -4,14 +4,20 @@ Every connection starts as a stranger, so this account cannot refuse connections
 memory limit it evicts connections, and when it exceeds its share of the time it only slows down their turns.  Both are
 done by network and address, so an attacker mostly evicts and delays its own connections, no matter how many addresses
 its network has.
+
+When hundreds of clients connect at once, equal turns would let all their handshakes time out half done.  A handshake
+that has begun therefore goes first, and one that succeeds is paid for with idle time instead of the share.
 """
 
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
 from ipaddress import IPv6Address
 from typing import Final, Protocol
 
-from bft.protocol.parameters import MS
+from bft.protocol.messages import ReplicaId
+from bft.protocol.parameters import MS, SECOND
 from bft.rounds.allowance import Allowance
 from bft.rounds.clock import Clock
 
@@ -20,6 +26,8 @@ STRANGERS_BYTES_MAX: Final = 256 * STRANGER_BYTES
 EVICTED: Final = "evicted for another stranger"
 _PART: Final = 8  # all strangers together get an eighth of the time
 _TURNS_NS: Final = MS // 2  # per call to `serve`, because the replica's rounds have to wait meanwhile
+_HANDSHAKE_TURNS: Final = 4  # enough for any correct handshake, so a stranger that trickles bytes loses its priority
+_STALE_NS: Final = 4 * SECOND  # a caller gives up after five to six, and the answer must still reach it
 
 
 class Stranger(Protocol):
@@ -45,17 +53,82 @@ class Stranger(Protocol):
     def close(self, reason: str = "") -> None: ...
 
 
+class OtherWork(Protocol):
+    """The work of the process that has to wait during the strangers' turns.  Times are monotonic."""
+
+    def wait_ns(self, now_ns: int) -> int:
+        """Return 0 if a turn may begin, and otherwise how long to wait before asking again."""
+        ...
+
+    def on_interrupted(self, began_ns: int, ended_ns: int) -> None: ...
+
+    def take_idle(self, wanted_ns: int) -> int:
+        """Use up to `wanted_ns` of the time for which the process was recently idle, and return the amount."""
+        ...
+
+
+class _NoOtherWork:
+    """For a process without rounds."""
+
+    def wait_ns(self, now_ns: int) -> int:
+        return 0
+
+    def on_interrupted(self, began_ns: int, ended_ns: int) -> None:
+        pass
+
+    def take_idle(self, wanted_ns: int) -> int:
+        return wanted_ns
+
+
+class _Order(Enum):
+    """Which stranger comes first."""
+
+    SMALLEST_NETWORK = auto()  # after the peers' hosts; neither waits for every attacking network
+    UNDER_WAY = auto()
+    NEXT_NETWORK = auto()  # so that no network starves
+
+
+_ORDERS: Final = tuple(_Order)
+_SMALLEST_NETWORK, _UNDER_WAY, _ = _ORDERS
+
+
+@dataclass(slots=True)
+class _Place:
+    """Where a stranger comes from, and what it has used."""
+
+    host: str
+    network: str  # with the local port
+    address: str  # the host with the local port
+    turns: int = 0
+    took_ns: int = 0
+    is_identified: bool = False
+
+    @property
+    def is_under_way(self) -> bool:
+        return 0 < self.turns < _HANDSHAKE_TURNS
+
+
 class Strangers:
     """Bounds the memory and time used by unidentified connections.  `wake` must schedule a call to `serve`."""
 
-    def __init__(self, clock: Clock, wake: Callable[[], None], bytes_max: int = STRANGERS_BYTES_MAX) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        wake: Callable[[], None],
+        bytes_max: int = STRANGERS_BYTES_MAX,
+        other_work: OtherWork | None = None,
+    ) -> None:
         self._clock = clock
         self._wake = wake
         self._bytes_max = bytes_max
-        self._places: dict[Stranger, tuple[str, str]] = {}  # network and address, the oldest first
+        self._other_work = other_work or _NoOtherWork()
+        self._places: dict[Stranger, _Place] = {}  # the oldest first
         self._counts: Counter[str] = Counter()  # by network, and by address
         self._buffered: dict[Stranger, int] = {}  # in bytes, as last reported
-        self._ready: OrderedDict[str, dict[Stranger, None]] = OrderedDict()  # by network, in serving order
+        self._ready: dict[Stranger, int] = {}  # since when each has been waiting for a turn, the longest first
+        self._turns = 0  # so far
+        self._last_turns: dict[str, int] = {}  # by network: the value of `_turns` when it was last served, or appeared
+        self._peer_hosts: dict[tuple[ReplicaId, bool], str] = {}  # the latest, by peer and whether it was dialled
         self._allowance = Allowance()
 
     def __len__(self) -> int:
@@ -68,8 +141,16 @@ class Strangers:
         probes and the peers.
         """
         self._make_room(STRANGER_BYTES)
-        place = self._places[stranger] = f"{network_of(address)} {port}", f"{address} {port}"
-        self._counts.update(place)
+        place = self._places[stranger] = _Place(address, f"{network_of(address)} {port}", f"{address} {port}")
+        self._counts.update((place.network, place.address))
+        self._last_turns.setdefault(place.network, self._turns)
+
+    def on_identified(self, stranger: Stranger, peer: ReplicaId | None = None, *, is_dialled: bool = False) -> None:
+        """Note that the stranger has shown a valid certificate and HELLO in this turn.  Call this before `remove`."""
+        place = self._places[stranger]
+        place.is_identified = True
+        if peer is not None:
+            self._peer_hosts[peer, is_dialled] = place.host
 
     def remove(self, stranger: Stranger) -> None:
         """Forget a stranger whose connection has opened or closed.  It is safe to call this more than once."""
@@ -77,15 +158,13 @@ class Strangers:
         if place is None:
             return
         self._buffered.pop(stranger, None)
-        for counted in place:
+        self._ready.pop(stranger, None)
+        for counted in (place.network, place.address):
             self._counts[counted] -= 1
             if not self._counts[counted]:
                 del self._counts[counted]
-        ready = self._ready.get(place[0])
-        if ready is not None:
-            ready.pop(stranger, None)
-            if not ready:
-                del self._ready[place[0]]
+        if place.network not in self._counts:
+            del self._last_turns[place.network]
 
     def close(self) -> None:
         """Close every connection."""
@@ -95,8 +174,7 @@ class Strangers:
     def on_readable(self, stranger: Stranger) -> None:
         """Queue a stranger for a turn, unless it has left.  A connection can report input while it is closing."""
         if stranger in self._places:
-            network, _ = self._places[stranger]
-            self._ready.setdefault(network, {})[stranger] = None
+            self._ready.setdefault(stranger, self._clock.monotonic_ns())
             self._wake()
 
     def on_buffered(self, stranger: Stranger) -> None:
@@ -111,21 +189,55 @@ class Strangers:
         A result of 0 means immediately, and None means not until `wake` is called.
         """
         began_ns = now_ns = self._clock.monotonic_ns()
-        while self._ready and self._allowance.throttled_until_ns <= now_ns < began_ns + _TURNS_NS:
-            network, ready = self._ready.popitem(last=False)
-            stranger = next(iter(ready))
-            del ready[stranger]
-            if ready:
-                self._ready[network] = ready
-            stranger.advance()
-            self.on_buffered(stranger)
-            before_ns = now_ns
-            now_ns = self._clock.monotonic_ns()
-            self._allowance.charge(now_ns - before_ns, part=_PART, now_ns=now_ns)
+        while self._ready and self._due_ns(now_ns) <= now_ns < began_ns + _TURNS_NS:
+            now_ns = self._run_turn(now_ns)
+        if now_ns > began_ns:
+            self._other_work.on_interrupted(began_ns, now_ns)
         if not self._ready:
             return None
-        until_ns = self._allowance.throttled_until_ns
-        return until_ns if until_ns > now_ns else 0
+        due_ns = self._due_ns(now_ns)
+        return due_ns if due_ns > now_ns else 0
+
+    def _due_ns(self, now_ns: int) -> int:
+        return max(self._allowance.throttled_until_ns, now_ns + self._other_work.wait_ns(now_ns))
+
+    def _run_turn(self, began_ns: int) -> int:
+        """Give one stranger a turn, charge for it, and return when it ended."""
+        stranger = self._next_to_serve(began_ns)
+        place = self._places[stranger]
+        del self._ready[stranger]
+        self._turns += 1
+        self._last_turns[place.network] = self._turns
+        place.turns += 1
+        stranger.advance()
+        self.on_buffered(stranger)
+        now_ns = self._clock.monotonic_ns()
+        place.took_ns += now_ns - began_ns
+        refund_ns = self._other_work.take_idle(place.took_ns) if place.is_identified else 0
+        self._allowance.charge(now_ns - began_ns - refund_ns, part=_PART, now_ns=now_ns)
+        return now_ns
+
+    def _next_to_serve(self, now_ns: int) -> Stranger:
+        """Choose by three orders in rotation, so that an attacker that exploits one of them still leaves the others.
+
+        A stale caller is about to give up, and comes after its equals.  Otherwise a long queue would serve only those.
+        """
+        order = _ORDERS[self._turns % len(_ORDERS)]
+        peer_hosts = set(self._peer_hosts.values())
+
+        def rank(stranger: Stranger) -> tuple[int, ...]:
+            place = self._places[stranger]
+            is_unknown = place.host not in peer_hosts
+            size = self._counts[place.network]
+            last_turn = self._last_turns[place.network]
+            is_stale = now_ns - self._ready[stranger] >= _STALE_NS
+            if order is _SMALLEST_NETWORK:
+                return is_unknown, size, not place.is_under_way, is_stale, last_turn
+            if order is _UNDER_WAY:
+                return not place.is_under_way, is_unknown, size, is_stale, last_turn
+            return is_stale, last_turn, not place.is_under_way
+
+        return min(self._ready, key=rank)
 
     def _make_room(self, size: int) -> None:
         """Evict strangers until `size` more bytes fit."""
@@ -140,19 +252,25 @@ class Strangers:
     def _next_to_evict(self) -> Stranger:
         """Choose from the network with the most strangers, and from the address with the most in that network.
 
-        Silent connections go first, and then the oldest.  During a flood this runs for every new connection and is not
-        charged to anyone, so it narrows down the candidates by their counts before it asks any of them a question.
+        Silent connections go first.  Otherwise the oldest goes, either of those that have had a turn or of those that
+        have not, whichever are more.  So a crowd does not evict the handshakes that have begun, and stalled handshakes
+        leave room for new ones.
+
+        During a flood this runs for every new connection and is not charged to anyone, so it narrows down the
+        candidates by their counts before it asks any of them a question.
         """
         counts = self._counts
         most_in_a_network = max(counts.values())  # an address never has more than its network
         by_network = [
-            (each, counts[address])
-            for each, (network, address) in self._places.items()
-            if counts[network] == most_in_a_network
+            (each, counts[place.address])
+            for each, place in self._places.items()
+            if counts[place.network] == most_in_a_network
         ]
         most_at_an_address = max([count for _, count in by_network])
         candidates = [each for each, count in by_network if count == most_at_an_address]
-        return next((each for each in candidates if each.is_silent), candidates[0])
+        waiting = [each for each in candidates if not self._places[each].turns]
+        begun = [each for each in candidates if self._places[each].turns]
+        return next((each for each in waiting if each.is_silent), max(waiting, begun, key=len)[0])
 
 
 def network_of(address: str) -> str:

@@ -1,12 +1,15 @@
 """Replicas that are stopped on purpose, while clients write all the time."""
 
 import asyncio
+from contextlib import AsyncExitStack
+from itertools import cycle
 
 import pytest
 
 from bft.client import connect
 from bft.core.effects import ViewChangeCause
 from bft.errors import ExitCode
+from bft.net.tcp import allow_open_files
 from bft.ops import launcher
 from tests.e2e.harness import ProcessCluster, causes_of_view_changes, load, make_patient, read_back, wait_until
 
@@ -62,6 +65,26 @@ async def test_a_rolling_restart_ends_with_the_primary_and_fails_no_call(cluster
     assert {key: held.get(key) for key in work.done} == work.done
     assert [line.split()[1] for line in told.splitlines()] == ["1", "1", "2", "2", "3", "3", "0", "0"]
     assert not set(before) & set(pids(cluster))
+
+
+@pytest.mark.slow
+async def test_a_rolling_restart_with_500_connected_clients_fails_no_call(cluster: ProcessCluster) -> None:
+    """The clients call in turn with their default timeout, and each calls once more after the restart."""
+    allow_open_files(4096)
+    make_patient(cluster)
+    names = [f"app{number}" for number in range(10)]  # one certificate has at most 64 sessions
+    for name in names:
+        cluster.bft("ca", "issue", cluster.directory, name)
+    cluster.up()
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connect(cluster.directory, identity=name)) for name in names * 50]
+        async with asyncio.TaskGroup() as tasks:
+            restart = tasks.create_task(asyncio.to_thread(cluster.bft, "cluster", "restart", cluster.directory))
+            callers = cycle(clients)
+            while not restart.done():
+                tasks.create_task(next(callers).put(b"key", b"during"))
+                await asyncio.wait([restart], timeout=0.2)
+        await asyncio.gather(*[client.put(b"key", b"after") for client in clients])
 
 
 @pytest.mark.slow

@@ -22,6 +22,7 @@ from bft.kv import encode_get
 from bft.net import connection as connections
 from bft.net.connection import RECORD_BYTES, ConnectionSettings, TlsConnection
 from bft.net.lazy_socket import LazySocket
+from bft.net.listener import Listener
 from bft.node import Node
 from bft.protocol.messages import Batch, Bodies, FetchBatches, Refusal
 from bft.protocol.rejections import Rejection
@@ -369,6 +370,38 @@ async def test_an_unauthenticated_connection_can_be_evicted_right_after_a_reset(
     strangers.add(Mock(), "127.0.0.2")
     assert connection.reason == EVICTED
     assert connection.lost.done()
+
+
+@pytest.mark.parametrize("has_given_up", [False, True])
+async def test_a_handshake_is_answered_only_if_its_caller_is_still_waiting(directory, node, has_given_up):
+    client_hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        client_context(directory).wrap_bio(ssl.MemoryBIO(), client_hello).do_handshake()
+    with socket.create_connection((node.config.listen_client.host, node.config.listen_client.port), 30) as sock:
+        sock.sendall(client_hello.read())
+        if has_given_up:
+            sock.shutdown(socket.SHUT_WR)
+        answer = await asyncio.to_thread(sock.recv, 1)
+    assert bool(answer) != has_given_up
+
+
+async def test_other_work_runs_between_connections_that_are_slow_to_accept(monkeypatch):
+    events: list[str] = []
+    monkeypatch.setattr(time, "thread_time", lambda: 0.002 * len(events))
+
+    def accept(sock: socket.socket, host: str) -> None:
+        sock.close()
+        events.append("accept")
+        asyncio.get_running_loop().call_soon(events.append, "round")
+
+    listener = Listener(socket.create_server(("127.0.0.1", 0)), accept)
+    listener.socket.setblocking(False)
+    for _ in range(2):
+        socket.create_connection(listener.socket.getsockname()).close()
+    listener.start()
+    await until(lambda: len(events) == 4)
+    listener.close()
+    assert events == ["accept", "round"] * 2
 
 
 async def test_a_port_conflict_error_mentions_the_setting_to_change(directory):

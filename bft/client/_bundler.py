@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 # MessagePack overhead for each operation, and for the rest of a request's payload.
 OPERATION_OVERHEAD_BYTES: Final = 5
 REQUEST_OVERHEAD_BYTES: Final = 128
+_SORTED_PER_BUNDLE: Final = 1024  # calls on average, so that a long queue does not take quadratic time
 _CHEAP_TO_RESEND: Final = 16  # operations
 
 
@@ -63,6 +64,7 @@ class Bundler:
         self._growth = 1  # the next increase of that limit
         self._bytes_max = bundle_bytes_max
         self._has_singles = False  # the queue may contain calls that must be sent alone
+        self._takes_until_sort = 0
 
     def on_executed(self, bundle: Sequence[PendingCall], executed: int) -> None:
         """Requeue the calls that were too much work for one request, and adapt the size of the following bundles.
@@ -96,7 +98,9 @@ class Bundler:
         request with the first one are skipped and keep their place in the queue. Otherwise, writes that alternate with
         ordered reads would each need a separate request.
         """
-        if self._has_singles:
+        self._takes_until_sort -= 1
+        if self._has_singles and self._takes_until_sort < 0:
+            self._takes_until_sort = len(self.queue) // _SORTED_PER_BUNDLE
             calls = self.queue.sort(lambda call: len(call.operation))
             self._has_singles = any(call.goes_alone for call in calls)
         calls_max = min(calls_max, self._next_operations_max)

@@ -18,6 +18,7 @@ _LATE_LATENCIES: Final = 2  # a call is late if it has less time left than this 
 _HOPELESS_LATENCIES: Final = 1.25  # and with less than this many, it is not sent at all
 _NEW_PART: Final = 10  # no call is late in this first part of its timeout, so an outdated latency gets corrected
 _LATENCY_DECAY: Final = 0.9  # for each answer, so that one lucky request does not hide an overload
+_LUCK_MAX: Final = 4  # an answer that is this many times faster shows that the overload is over
 _PATIENCE_LASTS: Final = 10  # times the patience itself
 _PRUNE_AT_MIN: Final = 1024
 _PRUNE_AFTER_BYTES: Final = 16 << 20  # so that a few large cancelled calls cannot fill the memory either
@@ -111,10 +112,11 @@ class CallQueue(Generic[C]):
     def on_answer(self, calls: Sequence[C], now: float, *, latency: float, latency_before: float) -> None:
         """Learn from an answer, before its callers get it.  `latency_before` was known when they were sent.
 
-        The lower of the two latencies counts, because a single pause, such as a view change, cannot be in both.
+        Only the lower of the two can make a call hopeless, because a single pause of the cluster cannot be in both.
         """
         self.latest_latency = latency
-        self.latency = max(min(latency, latency_before), _LATENCY_DECAY * self.latency)
+        remembered = min(_LATENCY_DECAY * self.latency, _LUCK_MAX * latency)
+        self.latency = max(min(latency, latency_before), remembered)
         cancelled = [call.began for call in calls if call.waiter.done() and call.deadline > now]
         if 2 * len(cancelled) > len(calls):
             self._patience = min(self.patience(now), now - max(cancelled))
@@ -144,7 +146,8 @@ class CallQueue(Generic[C]):
 
     def _is_late(self, call: C, now: float) -> bool:
         timeout = min(call.deadline - call.began, self.patience(now))
-        return now - call.began > max(timeout / _NEW_PART, timeout - _LATE_LATENCIES * self.latency)
+        latency = max(self.latency, self.latest_latency)
+        return now - call.began > max(timeout / _NEW_PART, timeout - _LATE_LATENCIES * latency)
 
     def _prune(self) -> None:
         """Forget the calls that are sent or cancelled.  During an outage, callers may cancel and retry very often."""

@@ -42,9 +42,9 @@ class Exchange:
     # The replicas that refused the latest transmission, and why.
     refused_by: dict[ReplicaId, str] = field(default_factory=dict)
     refusal: str = ""  # why f+1 replicas, and so at least one correct replica, had no capacity
-    view: int = 0  # at the first transmission, as are the next two
+    was_interrupted: bool = False  # by a new view or epoch, or by losing the connection to the primary
     load: Load = field(default_factory=Load)  # the ordinary calls in flight, up to this request
-    latency_before: float = 0.0  # of the latest outcome
+    latency_before: float = 0.0  # of the latest outcome before the first transmission
     cost: int = field(init=False)  # of the calls
     is_renewal: bool = field(init=False)
     number: int = field(init=False)
@@ -78,6 +78,7 @@ class Exchange:
         self.collector = collector
         self.refused_by = {}
         self.refusal = ""
+        self.was_interrupted = True
         self.attempts += 1  # so that the request goes to all replicas
 
     def expired(self, now: float) -> list[PendingCall]:

@@ -318,6 +318,7 @@ class FastReader:
         loop = asyncio.get_running_loop()
         now = loop.time()
         self._give_up(self._waiting.expired(now))
+        self._flush_soon()  # a read may have been waiting behind those
         if self._earliest_until <= now:
             reads = self._outstanding()
             self._give_up([read for read in reads if read.until <= now])

@@ -12,7 +12,7 @@ from bft.client._bundler import Bundler, PendingCall
 from bft.client._exchange import Exchange
 from bft.client._settings import ClientSettings
 from bft.client.protocol.congestion import CongestionWindow, Load
-from bft.protocol.messages import Outcome, Seq, View
+from bft.protocol.messages import Outcome
 from bft.protocol.parameters import Parameters
 from bft.protocol.renewals import is_renewal
 
@@ -36,7 +36,6 @@ class Outbox:
         self._renewals = Bundler(operations_max=operations_max, bundle_bytes_max=bytes_max)
         self._settings = settings
         self._cached_bytes_max = parameters.session_reply_bytes_max
-        self._pipeline_depth = parameters.pipeline_depth
         self._window = CongestionWindow()
         self._full_bundles_max = settings.bundles_max  # the limit on requests while a full bundle is waiting
         self.answered_at = -math.inf
@@ -103,24 +102,18 @@ class Outbox:
         """Note the latency of a registration, which does not include any work of the service."""
         self._window.on_outcome(latency, Load(), timeout=math.inf)
 
-    def on_latency(self, exchange: Exchange, now: float, *, view: View, seq: Seq) -> None:
-        """Learn from a request that has just got an outcome, before its callers are told.
-
-        `view` and `seq` are the latest that the client knows.
-        """
+    def on_latency(self, exchange: Exchange, now: float) -> None:
+        """Learn from a request that has just got an outcome, before its callers are told."""
         if exchange.is_renewal:
             return  # it has overtaken the other requests
         self.answered_at = now
-        if view != exchange.view:
+        if exchange.was_interrupted:
             return  # the pause says nothing about the load
         latency = now - exchange.sent_at
-        # A client with few calls cannot wait for a second measurement.  If many batches have passed, it was no pause.
-        was_queued = exchange.load.calls <= _FEW and seq - exchange.after > self._pipeline_depth
-        latency_before = latency if was_queued else exchange.latency_before
-        self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=latency_before)
+        self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=exchange.latency_before)
         self._window.on_outcome(latency, exchange.load, timeout=self._timeout(exchange.calls, now))
         if exchange.load.calls <= _FEW and self._ordinary.queue:
-            pause = self._window.pause(self._ordinary.queue.latency)
+            pause = self._window.pause(min(latency, exchange.latency_before))
             self._paused_until = now + pause if pause else None
 
     def on_executed(self, exchange: Exchange, outcome: Outcome) -> None:

@@ -31,6 +31,7 @@ from bft.rounds.connections import Connections
 from bft.rounds.epoch_end import EpochEnd
 from bft.rounds.fair_share import FairShare
 from bft.rounds.gate import Gate, JournalFrame, ProbeFrame
+from bft.rounds.interruptions import Interruptions
 from bft.rounds.journal import JournalKeeper
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Ports
@@ -39,7 +40,6 @@ from bft.rounds.readiness import Readiness
 from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
 from bft.rounds.shedding import LARGE_BYTES
-from bft.rounds.spare_time import SpareTime
 from bft.rounds.turns import ASKED, USEFUL, WASTED, WATCHED, Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
@@ -101,7 +101,7 @@ class Rounds:
         )
         self._turns = Turns(core, self.accounts, self.shares, self.outgoing, ports.clock, self)
         self._shedding = self._turns.shedding
-        self.spare_time: Final = SpareTime(core.note_round)
+        self.interruptions: Final = Interruptions(core.note_round)
 
     # --- start and stop
 
@@ -184,7 +184,7 @@ class Rounds:
             self._keep_up()
         self._submit()
         ended_ns = self._clock.monotonic_ns()
-        self.spare_time.on_round(began_ns, ended_ns, self._core.proposed_relays, timeout_ns)
+        self.interruptions.on_round(began_ns, ended_ns, self._core.proposed_relays, timeout_ns)
         return self._plan_next(ended_ns)
 
     def _keep_up(self) -> None:

@@ -18,12 +18,15 @@ def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Paramete
 
     If the pool is full, the newest requests of the largest tenant are evicted, so a tenant can never crowd out one that
     holds less.  A request that has left its queue is never evicted.  An urgent request may also evict the newest
-    requests of its own tenant.
+    ordinary requests of its own tenant.
     """
     while not _evict_others(pool, tenant, size, limits):
         if not is_urgent or tenant not in pool.queues:
             return False
-        pool.remove(next(reversed(pool.queues[tenant])))
+        newest = next(reversed(pool.queues[tenant].values()))
+        if newest.account != tenant:
+            return False
+        pool.remove(newest.id)
     return True
 
 

@@ -6,11 +6,13 @@ execute before their deadlines.  The measurement is local, so a peer can only in
 """
 
 import math
+from collections import deque
 from typing import Final
 
 from bft.protocol.parameters import MS
 
 _BATCH_NS: Final = 3 * MS  # the part of a batch's time that is not due to its requests
+_COMPARED: Final = 4  # a measurement counts for at most twice the longest of this many earlier ones
 _MEASURED_NS: Final = 500 * MS  # the speed is averaged over about this much execution
 
 
@@ -20,15 +22,19 @@ class ExecutionSpeed:
     def __init__(self) -> None:
         self._cost = 0
         self._took_ns = 0
+        self._earlier_ns = deque([0], maxlen=_COMPARED)
         self._unmeasured_cost = 0
 
     def on_executed(self, cost: int) -> None:
         self._unmeasured_cost += cost
 
     def on_measured(self, took_ns: int) -> None:
-        """Record how long the batches since the previous measurement took."""
+        """Record how long the batches since the previous measurement took.  A single stall hardly counts."""
         if not self._unmeasured_cost:
             return
+        credible_ns = _BATCH_NS + 2 * max(self._earlier_ns)
+        self._earlier_ns.append(took_ns)
+        took_ns = min(took_ns, credible_ns)
         kept = max(0.0, 1 - max(took_ns, _BATCH_NS) / _MEASURED_NS)
         self._cost = int(kept * self._cost) + self._unmeasured_cost
         self._took_ns = int(kept * self._took_ns) + max(0, took_ns - _BATCH_NS)

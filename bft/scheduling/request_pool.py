@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
@@ -35,6 +35,7 @@ class PendingRequest(Struct, gc=False):
     disk_estimate: DiskCost | None = None  # the dry run's result, if the request was admitted while disk space was low
     account: Tenant = ""  # the account that is charged for the request's part of the journal
     was_left_out: bool = False  # whether the account was already charged for a batch that left the request out
+    overtaken: int = 0  # see `RequestPool.expedite`
 
 
 class RequestPool:
@@ -98,16 +99,16 @@ class RequestPool:
             queue.move_to_end(pending.id, last=False)
 
     def expedite(self, request_id: RequestId) -> None:
-        """Move a queued request ahead of the requests of its tenant's other accounts, but not of its own account's.
-
-        A request that is queued behind many of its own account stays where it is, so that a flood of them does not
-        take quadratic time.
-        """
-        pending = self._by_id[request_id]
-        front = islice(self.queues[pending.tenant].values(), EXPEDITED_MAX)
-        ahead = [each.id for each in takewhile(lambda each: each.account == pending.account, front)]
-        if len(ahead) < EXPEDITED_MAX:
-            self.put_back([*ahead, request_id])
+        """Move a queued request ahead of its tenant's ordinary requests, unless the first was overtaken too often."""
+        tenant = self._by_id[request_id].tenant
+        ahead = []
+        for pending in islice(self.queues[tenant].values(), EXPEDITED_MAX):
+            if pending.account == tenant:
+                if pending.overtaken < EXPEDITED_MAX:
+                    pending.overtaken += 1
+                    self.put_back([*ahead, request_id])
+                return
+            ahead.append(pending.id)
 
     def remove(self, request_id: RequestId) -> None:
         """Remove a request from the pool, if it is present."""

@@ -173,7 +173,8 @@ class PendingRequests:
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters, is_urgent=is_renewal):
             return Rejection.OVERLOADED
         self.pool.add(request, tenant, self._context.now_ns, disk_estimate, account)
-        if is_renewal:
+        # A backup relays in the order of arrival, on which the bound on delay depends.
+        if is_renewal and self._context.quorums.primary(self._current.view) == self._context.id:
             self.pool.expedite(request.message.id)
         if self.deferred.requests.queues:
             self.deferred.requests.remove(request.message.id)  # another account may have sent the same id

@@ -109,11 +109,10 @@ class RequestTimers:
         timed = self._small_costs()
         affordable = self._expected.speed.cost_within(timeout_ns // _EXECUTED_IN_PART) - timed.total()
         for pending in sorted(map(pool.head, pool.queues), key=self._ready_ns):
-            # In both cases, the end of a running timer is the next occasion to start one.
-            if affordable <= 0:
-                break
-            if timed[pending.tenant] >= SMALL:
-                continue
+            # A wrong measurement must not keep the first `TENANTS` tenants from having one timer each.
+            is_entitled = pending.tenant not in timed and len(timed) < TENANTS
+            if timed[pending.tenant] >= SMALL or not (affordable > 0 or is_entitled):
+                continue  # until a running timer ends
             if len(self.running) >= TENANTS and now_ns < pending.arrived_ns + crowded_ns:
                 next_ns.append(pending.arrived_ns + crowded_ns)
                 continue
@@ -126,6 +125,7 @@ class RequestTimers:
             if start_ns <= now_ns:
                 start_ns = self._start(pending, estimate, timeout_ns)
                 if estimate.is_small:
+                    timed[pending.tenant] += estimate.declared + estimate.surplus
                     affordable -= estimate.declared + estimate.surplus
                 else:
                     is_large_timed = True

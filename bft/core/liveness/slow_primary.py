@@ -31,7 +31,7 @@ from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.request_timers import RequestTimer
 from bft.core.message_log import MessageLog
 from bft.core.ports import BatchOutcomes
-from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.messages import ReplicaId, ReplyStatus, Seq
 from bft.protocol.parameters import SECOND
 from bft.scheduling.cost import Tenant
 
@@ -45,8 +45,6 @@ _REPORTED_FOR_NS: Final = 60 * SECOND
 FORGIVEN_PART: Final = 100  # lost time shrinks by this part of the time that passes
 _BYTE_NS: Final = 80  # on a link of 100 Mbit/s
 _SLOWEST_BYTE_NS: Final = 2000  # on the slowest link that the request timers allow for by default
-_BURST_BYTES: Final = 64 << 10  # this much may arrive at once, however long it has waited for the link
-_LINK_MARGIN: Final = 2
 _UNQUEUED_BYTES: Final = 16 << 10  # more than this ahead of a relay may be waiting for a saturated link
 
 # These are relative to the request timeout.
@@ -93,6 +91,15 @@ def _overlap_ns(began_ns: int, ended_ns: int, from_ns: int, until_ns: int) -> in
     return max(0, min(ended_ns, until_ns) - max(began_ns, from_ns))
 
 
+def _load_bytes(seq: Seq, executed: BatchOutcomes) -> int:
+    sizes = {
+        request.digest: len(request.payload)
+        for request, outcome in zip(executed.requests, executed.outcomes, strict=True)
+        if outcome.seq == seq and outcome.status is ReplyStatus.EXECUTED
+    }
+    return sum(sizes.values())
+
+
 class LostTime:
     """The sum of some turn-arounds minus their tolerances.  It is never negative, and it shrinks as time passes."""
 
@@ -128,7 +135,7 @@ class _ExecutedBatch(NamedTuple):
     proposed_ns: int  # when it and all earlier batches had arrived, and were fit for a vote
     voted_ns: int  # when this backup had voted for all of them
     transfer_ns: int
-    link_ns: int  # how long it may have occupied a saturated link
+    load_bytes: int  # without replays and requests under made-up keys
     timers: list[RequestTimer]  # of its small requests
 
 
@@ -136,7 +143,7 @@ class _CommitTime(NamedTuple):
     ended_ns: int
     took_ns: int
     transfer_ns: int  # the part of that for crossing a link
-    link_ns: int
+    load_bytes: int
 
 
 class _Measurement(NamedTuple):
@@ -240,7 +247,7 @@ class SlowPrimaryDetector:
             proposed_ns=max(self._latest.proposed_ns, slot.accepted_ns - arrival.queued_ns),
             voted_ns=max(self._latest.voted_ns, slot.accepted_ns),
             transfer_ns=max(size * _BYTE_NS, min(arrival.receiving_ns, size * _SLOWEST_BYTE_NS)),
-            link_ns=min(size * _SLOWEST_BYTE_NS, arrival.receiving_ns + _BURST_BYTES * _SLOWEST_BYTE_NS),
+            load_bytes=_load_bytes(seq, executed),
             timers=[timer for timer in timers if timer is not None and self._pending.is_owed_promptly(timer)],
         )
         self._unjudged.append(self._latest)
@@ -259,7 +266,7 @@ class SlowPrimaryDetector:
         for batch in self._unjudged:
             withheld_ns = self._withheld_ns(batch) if is_disputed() else 0
             took_ns = now_ns - batch.voted_ns - withheld_ns + batch.transfer_ns
-            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns, batch.link_ns))
+            self._commits.append(_CommitTime(now_ns, took_ns, batch.transfer_ns, batch.load_bytes))
             for timer in batch.timers:
                 if timer.started_ns >= self._from_ns:
                     self._judge_request(timer, max(0, self._waited_ns(timer, batch) + withheld_ns))
@@ -304,7 +311,7 @@ class SlowPrimaryDetector:
         backup.  So the longest batch counts that could still have kept the primary busy, if it exceeds the usual one.
 
         On a saturated link, the proposal also queues behind earlier ones and behind their copies for the other backups.
-        A faulty primary gains nothing from that allowance, because it could get as much by sending one batch slowly.
+        Only tenants' fresh requests count for that, so a faulty primary cannot raise the allowance on its own.
         """
         usual_ns = median_low([commit.took_ns for commit in self._commits])
         ahead_ns = [commit.took_ns for commit in self._commits if commit.ended_ns + commit.took_ns >= relayed_ns]
@@ -312,8 +319,10 @@ class SlowPrimaryDetector:
         least_ns = self._timeout_ns // TOLERATED_MIN_PART
         network_ns = min(commit_ns, least_ns + _COMMIT_ROUND_TRIPS * self.round_trip_ns)
         needed_ns = 3 * self.round_trip_ns // 2 + network_ns + _SLOWER * (commit_ns - network_ns)
-        link_ns = sum([commit.link_ns for commit in self._commits if commit.ended_ns >= relayed_ns])
-        queued_ns = _LINK_MARGIN * (link_ns - _UNQUEUED_BYTES * _SLOWEST_BYTE_NS)
+        *earlier, _ = self._commits
+        sizes = [commit.load_bytes for commit in earlier if commit.ended_ns >= relayed_ns]
+        queued_bytes = sum(sizes[: self._context.parameters.pipeline_depth])  # no more can have been in flight
+        queued_ns = _SLOWER * _SLOWEST_BYTE_NS * (queued_bytes - _UNQUEUED_BYTES)
         return max(needed_ns, least_ns, queued_ns) << self._relaxed
 
     def _lost_of(self, tenant: Tenant | None) -> LostTime:

@@ -52,6 +52,27 @@ def test_a_pause_of_most_of_the_timeout_fails_no_call(view: int):
     assert all(waiter.result for waiter in waiters)
 
 
+def test_after_an_outage_every_call_that_has_time_left_succeeds():
+    cluster = Queueing(capacity=1000)
+    cluster.busy_until = cluster.now + 60
+    cluster.call(timeout=30)
+    cluster.wait(35)
+    waiters = cluster.offer(0.001, 50, timeout=30)
+    cluster.wait(1)
+    assert all(waiter.result for waiter in waiters)
+
+
+def test_slow_calls_in_the_past_do_not_hold_back_a_burst_of_quick_ones():
+    cluster = Queueing(capacity=1 / 3)
+    for _ in range(2):
+        cluster.call()
+        cluster.wait(20)
+    cluster.capacity = 1000
+    waiters = [cluster.call(timeout=2) for _ in range(1000)]
+    cluster.wait(2)
+    assert all(waiter.result for waiter in waiters)
+
+
 def test_a_caller_whose_every_call_takes_most_of_its_timeout_is_not_held_back():
     cluster = Queueing(capacity=1 / 4.5)
     for _ in range(5):

@@ -4,7 +4,7 @@ from bft.protocol.messages import Proposal, Request
 from bft.protocol.parameters import MS, SECOND
 from bft.rules.prices import SMALL
 from bft.scheduling.cost import declared
-from bft.scheduling.request_pool import ENTRY_BYTES
+from bft.scheduling.request_pool import ENTRY_BYTES, EXPEDITED_MAX
 from tests.paper.stage import Stage, left, sent
 from tests.unit.core.tenants import ask, commit, proposed, renewal_of, request_of, with_tenants
 
@@ -15,8 +15,10 @@ def relayed(backup: Stage) -> set[Request]:
 
 def slow_replica(me: int) -> Stage:
     """Return a replica that has needed about 50 ms for the cost of each short request."""
-    stage = with_tenants(me)
-    stage.replica.note_execution(1600 * MS)
+    stage = with_tenants(me, tenants=20)
+    for _ in range(3):
+        stage.replica._pending.speed.on_executed(10 * declared(request_of(0, 1)))
+        stage.replica.note_execution(510 * MS)
     return stage
 
 
@@ -64,7 +66,32 @@ def test_only_a_few_tenants_can_take_their_turn_early_with_renewals():
     assert proposed(ask(with_tenants(0), request_of(0, 1), *renewals)).index(request_of(0, 1)) == 4
 
 
+def test_a_stream_of_renewals_cannot_overtake_a_request_for_ever():
+    primary = with_tenants(0)
+    ask(primary, *[request_of(1, number) for number in range(1, 100)])  # further requests wait for this batch
+    ask(primary, request_of(0, 1))
+    pool = primary.replica._pending.pool
+    for number in range(2, 3 + EXPEDITED_MAX):
+        ask(primary, renewal_of(0, number))
+        head = pool.head(next(iter(pool.queues)))
+        pool.remove(head.id)
+    assert head.request == request_of(0, 1)
+
+
 # --- a backup
+
+
+def test_renewals_do_not_postpone_the_timer_of_an_earlier_request():
+    happened = ask(with_tenants(1), request_of(0, 1), renewal_of(0, 2))
+    assert sent(happened, Request) == [request_of(0, 1).message]
+
+
+def test_a_single_stall_does_not_make_a_backup_time_fewer_requests():
+    backup = with_tenants(1)
+    backup.replica.note_execution(5 * SECOND)
+    ask(backup, *[request_of(0, number) for number in range(1, 7)])
+    backup.wait(SECOND // 2)
+    assert len(relayed(backup)) == 6
 
 
 def test_a_backup_times_as_much_of_a_tenant_as_the_bound_on_delay_covers():
@@ -76,9 +103,9 @@ def test_a_backup_times_as_much_of_a_tenant_as_the_bound_on_delay_covers():
 
 def test_a_backup_that_executes_slowly_times_few_requests_but_still_times_out():
     backup = slow_replica(1)
-    ask(backup, *[request_of(tenant, 1) for tenant in range(12)])
+    ask(backup, *[request_of(tenant, 1) for tenant in range(20)])
     assert left(backup.wait(2 * SECOND)) == [1]
-    assert len(relayed(backup)) == 400 // 50
+    assert len(relayed(backup)) == 12
 
 
 def test_the_requests_of_a_crowd_of_tenants_are_timed_later_but_all_of_them():

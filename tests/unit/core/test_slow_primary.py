@@ -342,6 +342,18 @@ def test_padding_a_batch_excuses_only_what_its_transfer_may_take(backup):
     assert backup.has_complained
 
 
+@pytest.mark.parametrize("is_fresh", [True, False])
+def test_only_fresh_requests_in_earlier_batches_count_as_a_saturated_link(backup, is_fresh):
+    large = backup.request(BOB, size=200_000)
+    if not is_fresh:
+        backup.commit(backup.propose(large))
+    request = backup.relay()
+    backup.wait(600)
+    backup.commit(backup.propose(large))
+    backup.commit(backup.propose(request))
+    assert (backup.measured.lost_ns == 0) == is_fresh
+
+
 def test_keeping_the_backup_busy_does_not_raise_the_tolerance(backup):
     backup.calls(3, took_ms=1200, queued_ms=400)
     assert backup.has_complained

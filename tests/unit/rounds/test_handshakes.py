@@ -9,7 +9,7 @@ import pytest
 
 from bft.core.liveness.slow_primary import TOLERATED_MIN_PART, LostTime
 from bft.protocol.parameters import MS, SECOND
-from bft.rounds.spare_time import SpareTime
+from bft.rounds.interruptions import Interruptions
 from bft.rounds.strangers import Strangers
 from tests.unit.rounds.machine import Machine
 from tests.unit.rounds.test_shedding import Primary
@@ -28,8 +28,8 @@ class Process:
     def __init__(self) -> None:
         self.now_ns = 100 * SECOND
         self.random = Random(0)
-        self.spare_time = SpareTime(lambda _: None)
-        self.strangers = Strangers(self, lambda: None, other_work=self.spare_time)
+        self.interruptions = Interruptions(lambda _: None)
+        self.strangers = Strangers(self, lambda: None, other_work=self.interruptions)
         self.handshakes_ns = 0
         self.on_turn: Callable[[], None] = lambda: None
         self.most_lost_ns = 0
@@ -57,7 +57,7 @@ class Process:
 
     def keep_busy(self) -> None:
         self.now_ns += 10 * MS
-        self.spare_time.on_round(self.now_ns - 10 * MS, self.now_ns, {}, TIMEOUT_NS)
+        self.interruptions.on_round(self.now_ns - 10 * MS, self.now_ns, {}, TIMEOUT_NS)
         self.after(0, self.keep_busy)
 
     def relay(self, tenant: str, after_ns: int = 0) -> None:
@@ -65,7 +65,7 @@ class Process:
         relayed_ns = self.now_ns + after_ns - 3 * MS
 
         def propose() -> None:
-            self.spare_time.on_round(self.now_ns, self.now_ns, {b"%d" % next(self._numbers): tenant}, TIMEOUT_NS)
+            self.interruptions.on_round(self.now_ns, self.now_ns, {b"%d" % next(self._numbers): tenant}, TIMEOUT_NS)
             excess_ns = self.now_ns - relayed_ns - TIMEOUT_NS // TOLERATED_MIN_PART
             lost_ns = self._lost[tenant].add(excess_ns, now_ns=self.now_ns, timeout_ns=TIMEOUT_NS)
             self.most_lost_ns = max(self.most_lost_ns, lost_ns)
@@ -223,7 +223,7 @@ def test_handshakes_just_ahead_of_relays_neither_make_the_primary_look_slow_nor_
 
 def shake_hands(machine: Machine) -> None:
     machine.work(16 * MS)
-    machine.rounds.spare_time.on_interrupted(machine.now_ns - 16 * MS, machine.now_ns)
+    machine.rounds.interruptions.on_interrupted(machine.now_ns - 16 * MS, machine.now_ns)
 
 
 @pytest.mark.parametrize("timing", ["ahead of the relay", "during the sync", "unrelated"])
@@ -239,7 +239,7 @@ def test_a_primary_pauses_the_strangers_only_if_they_delay_its_relays(timing):
         if timing == "during the sync":
             shake_hands(primary)
         primary.run(100 * MS)
-    assert bool(primary.rounds.spare_time.wait_ns(primary.now_ns)) == (timing != "unrelated")
+    assert bool(primary.rounds.interruptions.wait_ns(primary.now_ns)) == (timing != "unrelated")
 
 
 def test_a_backup_does_not_blame_the_primary_for_its_own_handshakes():

@@ -19,7 +19,7 @@ _OWN_LIMIT = frozenset(
         *("EarlyMessages._votes", "EarlyMessages._proposals", "ExecutedBatches._batches", "RequestTimers.running"),
         *("AccountedConnection.frames", "Connections._open", "Connections._clients", "Accounts.tenants"),
         *("Answers.waiting", "Accounts.ready_tenants", "FairShare._took_ns", "RequestTimers._paced_until_ns"),
-        "SpareTime._relays",
+        "Interruptions._relays",
         # These have an entry for each kind of message, or a constant limit.
         *("Replica._handlers", "Gate.received", "Gate.invalid", "LargeMessageBackoff._waits", "HashFetch._ranges"),
         *("SlowPrimaryDetector._commits", "SlowPrimaryDetector._recent", "SlowPrimaryDetector._spare_ns"),
@@ -30,7 +30,7 @@ _OWN_LIMIT = frozenset(
             "Prober._round_trips_ns",
         ),
         # The relay budget bounds how many tenants can lose time before the oldest sum has shrunk to nothing.
-        *("SlowPrimaryDetector._lost_by_tenant", "SpareTime._delay_by_tenant"),
+        *("SlowPrimaryDetector._lost_by_tenant", "Interruptions._delay_by_tenant"),
         # These are emptied by each round, by a sync, or by a save.
         *("Rounds._local", "Outgoing._records", "Outgoing._waiting", "Outgoing._unflushed"),
         "SlowPrimaryDetector._unjudged",

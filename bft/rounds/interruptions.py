@@ -39,7 +39,7 @@ class _Delay:
         self.forgiven_ns = max(self.forgiven_ns, now_ns) + _FORGIVEN_PART * delay_ns
 
 
-class SpareTime:
+class Interruptions:
     """A replica's `bft.rounds.strangers.OtherWork`.  All times are nanoseconds on the monotonic clock."""
 
     def __init__(self, note_round: Callable[[Round], None]) -> None:

@@ -8,6 +8,7 @@ import asyncio
 import errno
 import logging
 import os
+import resource
 import socket
 import ssl
 import time
@@ -16,7 +17,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
@@ -26,11 +27,12 @@ from bft.gateways.connections import Served
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.limits import Holdings, Limits
 from bft.net.listener import Listener
-from bft.net.tcp import BACKLOG, is_expired, listen
+from bft.net.tcp import BACKLOG, is_expired, listen, listen_on_each
 from bft.rounds.strangers import STRANGER_BYTES, Strangers
 
 HANDSHAKES_MAX: Final = 512  # concurrent TLS handshakes: half of a process's default limit on file descriptors
 HANDSHAKE_TIMEOUT_S: Final = 5.0
+_RESERVED_FILES: Final = 64  # for connections to the replicas, certificates and probes
 _LISTEN_FDS_START: Final = 3  # the file descriptor of the first socket that systemd passes
 _UNIX: Final = "unix:"
 _log: Final = logging.getLogger(__name__)
@@ -52,12 +54,9 @@ class GatewayListener:
         """
         address = self._address
         credentials = self._credentials
-        loop = asyncio.get_running_loop()
-        options: dict[str, Any] = {"backlog": BACKLOG}
         kept = _activated_socket()
         is_tcp = not address.startswith(_UNIX) if kept is None else kept.family != socket.AF_UNIX
         self._is_plain_tcp = is_tcp and credentials is None
-        local = partial(Served, accept, Holdings("a client", limits))
         try:
             if credentials is not None:
                 sock = kept or (listen(Address.parse(address)) if is_tcp else _bind_unix(address.removeprefix(_UNIX)))
@@ -65,19 +64,18 @@ class GatewayListener:
             if kept is not None:
                 if is_tcp:
                     _require_loopback(kept)
-                server = await loop.create_server(local, sock=kept, **options)
+                sockets = [kept]
             elif is_tcp:
-                place = Address.parse(address)
-                server = await loop.create_server(local, place.host, place.port, **options)
+                sockets = listen_on_each(Address.parse(address))
             else:
-                server = await loop.create_unix_server(local, address.removeprefix(_UNIX), **options)
+                sockets = [_bind_unix(address.removeprefix(_UNIX))]
+            return _accept_local(sockets, partial(Served, accept, Holdings("a client", limits)))
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise EnvironmentFailure(
                     f"{address} is in use: stop the program that is listening there, or choose another --listen"
                 ) from error
             raise EnvironmentFailure(f"could not listen on {address}: choose another --listen") from error
-        return server.close
 
     def refusal(self, headers: Mapping[bytes, bytes]) -> str | None:
         """Return the reason to refuse a request that may come from a web page, or None if it may be served.
@@ -131,6 +129,57 @@ def _bind_unix(path: str) -> socket.socket:
     return sock
 
 
+def _start_listener(listening: socket.socket, accept: Callable[[socket.socket, str], object]) -> Listener:
+    """Accept connections as long as they leave the gateway enough file descriptors to reach the cluster."""
+
+    def on_accepted(sock: socket.socket, host: str) -> None:
+        files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        reserved = min(_RESERVED_FILES, files_max // 4)
+        # A new descriptor has the lowest free number, so all lower ones are in use.
+        if files_max == resource.RLIM_INFINITY or sock.fileno() < files_max - reserved:
+            accept(sock, host)
+            return
+        sock.close()
+        _log.warning(
+            "refused a connection because the gateway is near its limit of %d open files: raise the limit "
+            "(`ulimit -n`, LimitNOFILE), or close leaked connections",
+            files_max,
+        )
+
+    listening.setblocking(False)
+    listening.listen(BACKLOG)
+    listener = Listener(listening, on_accepted)
+    listener.start()
+    return listener
+
+
+def _accept_local(sockets: list[socket.socket], serve: Callable[[], asyncio.Protocol]) -> Callable[[], object]:
+    """Accept connections without TLS, and return a function that stops accepting them.
+
+    We cannot use uvloop's server, which silently drops connections when it runs out of file descriptors.
+    """
+    loop = asyncio.get_running_loop()
+    starting: set[asyncio.Task[None]] = set()
+
+    async def start(sock: socket.socket) -> None:
+        try:
+            await loop.connect_accepted_socket(serve, sock)
+        except OSError:  # the client has already hung up
+            sock.close()
+
+    def on_accepted(sock: socket.socket, _: str) -> None:
+        task = loop.create_task(start(sock))
+        starting.add(task)
+        task.add_done_callback(starting.discard)
+
+    def close() -> None:
+        for listener in listeners:
+            listener.close()
+
+    listeners = [_start_listener(listening, on_accepted) for listening in sockets]
+    return close
+
+
 def _accept_strangers(
     listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: GatewayCredentials, limits: Limits
 ) -> Callable[[], object]:
@@ -170,11 +219,8 @@ def _accept_strangers(
         listener.close()
         strangers.close()
 
-    listening.setblocking(False)
-    listening.listen(BACKLOG)
     strangers = Strangers(time, lambda: None, HANDSHAKES_MAX * STRANGER_BYTES)
-    listener = Listener(listening, lambda sock, host: _Handshake(sock, host, shake_hands(sock, host), strangers))
-    listener.start()
+    listener = _start_listener(listening, lambda sock, host: _Handshake(sock, host, shake_hands(sock, host), strangers))
     return close
 
 

@@ -120,6 +120,22 @@ def listen(address: Address) -> socket.socket:
     return _listen(last, address.port)
 
 
+def listen_on_each(address: Address) -> list[socket.socket]:
+    """Like `listen`, but with a socket for each usable IP address of a name such as `localhost`."""
+    sockets: list[socket.socket] = []
+    for host in dict.fromkeys(resolve_blocking(address)):
+        try:
+            sockets.append(_listen(host, address.port))
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                for sock in sockets:
+                    sock.close()
+                raise
+    if not sockets:
+        raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
+    return sockets
+
+
 def _listen(host: str, port: int) -> socket.socket:
     family, kind, protocol, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     listening = socket.socket(family, kind, protocol)

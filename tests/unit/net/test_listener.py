@@ -14,16 +14,17 @@ from bft.net.tcp import explain, listen
 from bft.node.monitoring.server import MonitoringServer
 
 
-async def test_a_listener_recovers_after_running_out_of_file_descriptors():
+async def test_a_listener_without_file_descriptors_warns_once_and_recovers(caplog):
     accepted: asyncio.Queue[socket.socket] = asyncio.Queue()
     with listen(Address("127.0.0.1", 0)) as listening, socket.create_connection(listening.getsockname()):
-        outcomes = iter([Mock(side_effect=OSError(errno.EMFILE, ""))])
+        outcomes = iter([Mock(side_effect=OSError(errno.EMFILE, ""))] * 2)
         failing = Mock(wraps=listening, accept=lambda: next(outcomes, listening.accept)())  # noqa: PLW0108
         listener = Listener(failing, lambda sock, _: accepted.put_nowait(sock))
         listener.start()
         (await accepted.get()).close()
         listener.close()
-    assert listener.refused == {"Too many open files": 1}
+    assert listener.refused == {"Too many open files": 2}
+    assert caplog.text.count("ulimit -n") == 1
 
 
 async def test_an_unresolvable_host_is_reported_with_the_resolver_error_message():

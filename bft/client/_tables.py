@@ -17,7 +17,7 @@ from bft.errors import ApplicationError, tables_need_upgrade
 from bft.rules.refusals import DENIED, RefusalKind, TypedRefusal
 from bft.service.call_encoding import encode_call
 from bft.service.scalars import scalar_writer
-from bft.service.table_calls import ARGUMENTS, LIST
+from bft.service.table_calls import ARGUMENTS, LIST, bounded
 
 _NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
@@ -62,7 +62,7 @@ class _Client(Protocol):
 def encode_query(query: str, **arguments: object) -> bytes:
     """Encode one of the queries in `bft.service.table_queries`. Raises ApplicationError."""
     given = {name: value for name, value in arguments.items() if value is not None}
-    return encode_call(query, given, ARGUMENTS[query])
+    return bounded(encode_call(query, given, ARGUMENTS[query]))
 
 
 def as_part(value: object) -> object:

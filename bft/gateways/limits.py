@@ -3,6 +3,8 @@
 A *client* is the holder of one admitted certificate.  Without TLS, all programs together count as one client.  Every
 resource that a client has open is represented by a `Hold`.  Holds form a tree: a connection contains its calls, and a
 call contains its watches.  Closing a hold also closes its children.
+
+A client's lease renewals have a separate account with the same kinds of limit, so other calls cannot crowd them out.
 """
 
 import asyncio
@@ -11,12 +13,14 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextvars import ContextVar, Token
 from enum import StrEnum
+from functools import cached_property
 from typing import Final, Self
 
 IDLE_S: Final = 120.0  # an idle connection or an unread response is closed after one to two times this interval
 # The limit on a client's requests and responses.  Its largest hold is exempt, so that it can read a whole store.
 BYTES_MAX: Final = 512 << 20
-OWN_BYTES: Final = 8192  # always granted to a hold, so that renewals and unlocks proceed while large responses wait
+RENEWAL_BYTES_MAX: Final = 32 << 20
+OWN_BYTES: Final = 8192  # always granted to a hold, so that unlocks proceed while large responses wait
 _ROOM_SHARE: Final = 3  # streams continue to send while the client holds less than `BYTES_MAX` divided by this
 _LARGE_BYTES: Final = 4 << 20  # a smaller hold is never considered the largest
 _log: Final = logging.getLogger(__name__)
@@ -28,6 +32,8 @@ class Limited(StrEnum):
     CONNECTION = "connections"
     CALL = "calls in progress"
     STREAM = "streams and waiting calls"
+    HTTP1_CALL = "calls in progress over HTTP/1.1"
+    LOCK = "requests for locks"
     WATCH = "watches"
     SUBSCRIPTION = "subscriptions"
     RECEIPT = "requests for past receipts"
@@ -57,6 +63,11 @@ class Holdings:
     @property
     def bytes_max(self) -> int:
         return BYTES_MAX
+
+    @cached_property
+    def renewals(self) -> "Holdings":
+        """The account for the client's lease renewals."""
+        return _Renewals(f"the lease renewals of {self.name}", self.limits)
 
     def exceeds(self, limit: int, *, besides: int = 0) -> bool:
         """Return whether the usage exceeds `limit`, ignoring the largest hold, which has at least `besides` bytes."""
@@ -94,6 +105,16 @@ class Holdings:
         return Exhausted(f"the gateway limits each {self.holder} to {held}")
 
 
+class _Renewals(Holdings):
+    """The resources that one client's lease renewals are using."""
+
+    holder = "client's lease renewals"
+
+    @property
+    def bytes_max(self) -> int:
+        return RENEWAL_BYTES_MAX
+
+
 class Hold:
     """A resource that a client has open, and the memory that it uses.
 
@@ -119,9 +140,16 @@ class Hold:
                 parent.children.add(self)
                 parent.begun += 1
 
-    def child(self, kind: Limited | None = None, size: int = 0) -> "Hold":
-        """Open a child hold with `size` bytes.  If `kind` is None, only its bytes are counted.  Raises Exhausted."""
-        child = Hold(self.account, self, kind)
+    def detached(self, kind: Limited) -> "Hold":
+        """Open a hold for work that may continue after this one is closed.  Raises Exhausted."""
+        return self.account.hold(kind) if self.is_open else self.child(kind)
+
+    def child(self, kind: Limited | None = None, size: int = 0, *, is_renewal: bool = False) -> "Hold":
+        """Open a child hold with `size` bytes.  If `kind` is None, only its bytes are counted.  Raises Exhausted.
+
+        If `is_renewal` is true, the child and its own children are charged to the account for lease renewals.
+        """
+        child = Hold(self.account.renewals if is_renewal else self.account, self, kind)
         try:
             child.add(size)
         except Exhausted:

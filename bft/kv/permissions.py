@@ -5,7 +5,7 @@ from typing import Final
 from bft.kv import operations as op
 from bft.kv.table import KeyTable
 from bft.rules.refusals import RefusalKind
-from bft.service import ROOT, Access, Grants
+from bft.service import ROOT, Access, ApplicationError, Grants
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)
@@ -24,6 +24,24 @@ def permit(table: KeyTable, asked: op.Operation | op.Compare) -> None:
     for need in _needs(grants, asked):
         grants.permit(*need)
     _permit_lease(table, grants, asked)
+
+
+def permit_keys(operation: bytes, grants: Grants | None) -> None:
+    """Make those checks of `permit` that do not depend on the state, for a gateway.  Raises ApplicationError."""
+    if grants is None:
+        return
+    try:
+        asked = op.decode(operation)
+    except ApplicationError:  # the replicas may run a later release
+        return
+    parts: list[op.Operation | op.Compare | op.Nested] = [asked]
+    if isinstance(asked, op.Txn):
+        for compares, then, otherwise in ((asked.compares, asked.then, asked.otherwise), *asked.nested):
+            parts += [*compares, *then, *otherwise]
+    for part in parts:
+        if not isinstance(part, op.Nested):
+            for need in _needs(grants, part):
+                grants.permit(*need)
 
 
 def _needs(grants: Grants, asked: op.Operation | op.Compare) -> list[_Need]:

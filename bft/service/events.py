@@ -111,7 +111,7 @@ class Subscription(NamedTuple):
         return cls(first, since, encoded[_OFFSETS.size :])
 
 
-def may_subscribe_query(topic_prefix: bytes, roles: Roles) -> bytes:
+def may_subscribe_query(topic_prefix: bytes, roles: Roles | None) -> bytes:
     """Encode the query whether the client may subscribe with these roles.  It exists from version 3 of execution on."""
     return MAY_SUBSCRIBE + Subscription(0, 0, topic_prefix, roles).encode()
 

@@ -175,7 +175,7 @@ async def test_fetching_a_receipt_requires_the_ticket_of_that_call(client, tmp_p
 async def test_the_gateway_serves_no_receipt_for_a_call_bundled_with_others(client, tmp_path, monkeypatch):
     call: Callable[[bytes], Awaitable[bft.Result]] = client.call
 
-    async def with_another(operation: bytes) -> bft.Result:
+    async def with_another(operation: bytes, **_: object) -> bft.Result:
         return (await asyncio.gather(call(operation), call(register("secret"))))[0]
 
     monkeypatch.setattr(client, "call", with_another)

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
@@ -16,6 +17,7 @@ from bft.gateways.listener import GatewayListener
 from bft.governance.policy import Policy
 from bft.governance.versions import Versions
 from bft.ops.free_addresses import free_base_port
+from bft.ops.interface import interface_of
 from tests.golden.executions.user_roles import POLICY, Office
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
 from tests.integration.identity_provider import AUDIENCE, Issuer
@@ -60,6 +62,56 @@ async def test_calls_subscriptions_and_event_receipts_require_the_right_group(tm
                 async with http.request(*line.split(), headers=issuer.bearer(groups=groups)) as response:
                     statuses.append(response.status)
             assert statuses == [200, 403, 403], line
+
+
+async def test_nothing_is_ordered_for_a_user_without_the_required_role(tmp_path, issuer):
+    page = {"table": "seen", "leading": ["x" * 8000] * 32}
+    async with portal(tmp_path, 3) as client, gateway(client, issuer) as http:
+        before = client.status()
+        for line, body, groups, status in (
+            ("POST /pay", {}, ["staff"], 403),
+            ("POST /pay/receipt", {}, None, 403),
+            ("GET /subscribe?prefix=payments/", None, ["staff"], 403),
+            ("GET /subscribe?prefix=other/", None, FINANCE, 403),
+            ("POST /tables/page", page, None, 403),
+            ("POST /tables/page", page, ["staff"], 422),
+        ):
+            async with http.request(*line.split(), json=body, headers=issuer.bearer(groups=groups)) as response:
+                assert response.status == status, line
+        with pytest.raises(bft.ApplicationError, match="must be at most"):
+            await client.table_page("seen", cursor="0" * 100_000)
+        after = client.status()
+    assert after.last_seq - before.last_seq <= after.fast_read_fallbacks - before.fast_read_fallbacks
+
+
+async def test_the_gateway_follows_a_release_that_changes_the_required_role(tmp_path, issuer, monkeypatch):
+    async with portal(tmp_path, 3) as client:
+        earlier = await interface_of(client)
+        assert earlier is not None
+        earlier.operations["plan"].role = "pay:out"
+        earlier.operations["pay"].role = None
+        describe = AsyncMock()
+        monkeypatch.setattr("bft.gateways.http.interface.interface_of", describe)
+        async with gateway(client, issuer) as http:
+            for path, statuses in (("/plan", [200]), ("/pay", [403, 403])):
+                describe.return_value = earlier
+                await http.get("/openapi.json")
+                describe.return_value = await interface_of(client)
+                before = client.status().last_seq
+                assert [(await http.post(path, headers=issuer.bearer())).status for _ in statuses] == statuses
+                assert client.status().last_seq == before + 1
+
+
+async def test_a_gateway_without_the_role_for_users_orders_only_its_first_large_call(tmp_path, issuer, monkeypatch):
+    policy = Policy(set(POLICY) - {("grant", "ada", "act-for-users")})
+    async with portal(tmp_path, 3, policy) as client, gateway(client, issuer) as http:
+        call = AsyncMock(side_effect=client.call)
+        monkeypatch.setattr(bft.Client, "call", call)
+        first, second = [
+            await (await http.post("/forward", json={"call": "x" * 5000}, headers=issuer.bearer())).json()
+            for _ in range(2)
+        ]
+    assert (second, call.call_count) == (first, 1)
 
 
 async def test_a_leaked_ticket_is_useless_to_another_user(tmp_path, issuer):

@@ -224,3 +224,22 @@ async def test_a_login_that_waits_for_the_provider_keeps_no_parsed_header(gatewa
     kept = bytes_from("json/decoder.py")
     await asyncio.gather(login, return_exceptions=True)
     assert kept < 50_000
+
+
+@pytest.mark.parametrize(("gives_up", "order"), [(False, [0, 1, 2]), (True, [2, 1])])
+async def test_the_window_prefers_new_operations_once_a_caller_has_given_up(gives_up, order):
+    share = shares.Shares().of_user("alice")
+    sent = []
+
+    async def send(number: int) -> None:
+        async with share.sending(shares.WINDOW_BYTES):
+            sent.append(number)
+
+    async with share.sending(shares.WINDOW_BYTES):
+        tasks = [asyncio.create_task(send(number)) for number in range(3)]
+        await asyncio.sleep(0)
+        if gives_up:
+            tasks[0].cancel()
+            await asyncio.sleep(0)
+    await asyncio.wait(tasks)
+    assert sent == order

@@ -2,14 +2,16 @@
 
 import asyncio
 import logging
+import re
 from collections import Counter
-from collections.abc import AsyncIterator
-from typing import Final, Self
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, Final, Self
 
-from bft.errors import BftError
+from bft.errors import BftError, Timeout
+from bft.gateways.deadlines import caller_waits, is_overdue
 from bft.gateways.etcd import health
 from bft.gateways.etcd.descriptors import Message
-from bft.gateways.etcd.errors import STOPPED, GrpcStatus, Refused, refusal_of
+from bft.gateways.etcd.errors import DEADLINE_EXCEEDED, STOPPED, GrpcStatus, Refused, refusal_of
 from bft.gateways.etcd.gateway import Send
 from bft.gateways.etcd.routes import BidiStream, Blocking, Route, ServerStream, Unary
 from bft.gateways.limits import Exhausted, Limited, current
@@ -18,7 +20,15 @@ from bft.gateways.limits import Exhausted, Limited, current
 REQUEST_BYTES_MAX: Final = (3 << 19) - 17
 _REQUESTS_IN_A_TURN_MAX: Final = 256  # from one stream, in one iteration of the event loop
 _NO_REQUEST: Final = Refused(GrpcStatus.INTERNAL, "the call ended without a request message")
+_TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_UNITS_S: Final = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _log: Final = logging.getLogger(__name__)
+
+
+def timeout_in(headers: Mapping[bytes, bytes]) -> float | None:
+    """Return the seconds in the header `grpc-timeout`, or None if it is missing or invalid."""
+    stated = _TIMEOUT.fullmatch(headers.get(b"grpc-timeout", b""))
+    return None if stated is None else int(stated[1]) * _UNITS_S[stated[2]]
 
 
 class Calls:
@@ -34,19 +44,24 @@ class Calls:
         self._is_stopping = False
 
     async def run(
-        self, route: Route, requests: AsyncIterator[Message], send: Send, *, needs_leader: bool
+        self,
+        route: Route,
+        requests: AsyncIterator[Message],
+        send: Send,
+        *,
+        needs_leader: bool,
+        timeout_s: float | None = None,
     ) -> Refused | None:
         """Run a call to completion, and return the error for the client, or None if it succeeded.
 
         `requests` may raise Refused.  If `needs_leader` is true, a stream is interrupted when the cluster stops
-        responding, so that its client tries another gateway.
+        responding, so that its client tries another gateway.  `timeout_s` is how long the client waits for a unary
+        call.  A stream shares work with other streams, so it runs until its client cancels it.
         """
         refused = None
         try:
             if isinstance(route, Unary):
-                request = await _only(requests)
-                with current.get().child():  # accounts for the pages of a range until they become a response
-                    response = await route.handler(request)
+                response = await _answer(route, requests, timeout_s)
                 await send(response)
             else:
                 # Streams have a lower limit than calls, so that waiting locks cannot block an unlock.
@@ -125,6 +140,18 @@ class _Paced:
         if self._taken % _REQUESTS_IN_A_TURN_MAX == 0:
             await asyncio.sleep(0)
         return await anext(self._requests)
+
+
+async def _answer(route: Unary[Any], requests: AsyncIterator[Message], timeout_s: float | None) -> Message:
+    with caller_waits(timeout_s):
+        request = await _only(requests)
+        try:
+            with current.get().child():  # accounts for the pages of a range until they become a response
+                return await route.handler(request)
+        except Timeout:
+            if is_overdue():
+                raise DEADLINE_EXCEEDED from None
+            raise
 
 
 async def _only(requests: AsyncIterator[Message]) -> Message:

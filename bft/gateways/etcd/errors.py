@@ -19,6 +19,7 @@ class GrpcStatus(IntEnum):
     OK = 0
     UNKNOWN = 2
     INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
     PERMISSION_DENIED = 7
     RESOURCE_EXHAUSTED = 8
@@ -61,6 +62,7 @@ AUTH_OFF: Final = _refused(GrpcStatus.FAILED_PRECONDITION, "authentication is no
 NO_ROOT: Final = _refused(GrpcStatus.FAILED_PRECONDITION, "root user does not exist")
 NO_LEADER: Final = _refused(GrpcStatus.UNAVAILABLE, "no leader")
 STOPPED: Final = _refused(GrpcStatus.UNAVAILABLE, "server stopped")
+DEADLINE_EXCEEDED: Final = Refused(GrpcStatus.DEADLINE_EXCEEDED, "context deadline exceeded")  # Go's text
 SERVICE_NOT_FOUND: Final = Refused(GrpcStatus.NOT_FOUND, "unknown service")  # gRPC's text
 SESSION_EXPIRED: Final = Refused(GrpcStatus.UNKNOWN, "mutex: session is expired")
 NOT_LEADER: Final = Refused(GrpcStatus.UNKNOWN, "election: not leader")

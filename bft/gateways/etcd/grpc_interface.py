@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from google.protobuf.message import DecodeError
 
-from bft.gateways.etcd.calls import REQUEST_BYTES_MAX, Calls
+from bft.gateways.etcd.calls import REQUEST_BYTES_MAX, Calls, timeout_in
 from bft.gateways.etcd.descriptors import Message
 from bft.gateways.etcd.errors import TOO_LARGE, GrpcStatus, Refused
 from bft.gateways.etcd.http2 import Http2Stream
@@ -44,7 +44,8 @@ class GrpcInterface:
             call = _Call(stream, route.request)
             send = call.send_only if isinstance(route, Unary) else call.send
             needs_leader = stream.headers.get(b"hasleader") == b"true"
-            refused = await self._calls.run(route, call, send, needs_leader=needs_leader)
+            timeout_s = timeout_in(stream.headers)
+            refused = await self._calls.run(route, call, send, needs_leader=needs_leader, timeout_s=timeout_s)
         trailers = _OK
         if refused is not None:
             text = quote(refused.text.strip(), _UNESCAPED, errors="replace")

@@ -1,12 +1,14 @@
 """Serves HTTP/1.1 and WebSockets with aiohttp."""
 
 from collections.abc import AsyncIterator, Mapping
+from contextlib import ExitStack
 from http import HTTPStatus
 from typing import Final
 
 from aiohttp import WSMsgType, web
 
 from bft.gateways.etcd.json_interface import JsonInterface
+from bft.gateways.etcd.routes import renews_leases
 from bft.gateways.http1 import UNBUFFERED, write_in_slices
 from bft.gateways.limits import Exhausted, Hold, Limited, current
 
@@ -57,11 +59,15 @@ def application(interface: JsonInterface) -> web.Application:
     """Create an aiohttp application that passes every request to `interface`."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
-        try:
-            hold = current.get().child(Limited.CALL)
-        except Exhausted as error:
-            return refusal(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
-        with hold:
+        is_renewal = renews_leases(request.raw_path)
+        with ExitStack() as stack:
+            try:
+                hold = stack.enter_context(current.get().child(Limited.CALL, is_renewal=is_renewal))
+                hold.child(Limited.HTTP1_CALL)
+            except Exhausted as error:
+                response = refusal(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+                response.force_close()  # otherwise refused calls could occupy all connections
+                return response
             return await serve(request, _Exchange(request, hold))
 
     async def serve(request: web.Request, exchange: _Exchange) -> web.StreamResponse:

@@ -12,6 +12,7 @@ import ngh2
 
 from bft.gateways import limits
 from bft.gateways.etcd.exchange import Headers
+from bft.gateways.etcd.routes import renews_leases
 from bft.gateways.limits import OWN_BYTES, Exhausted, Hold, Limited, current
 from bft.net.tcp import keep_little_unsent
 
@@ -273,8 +274,9 @@ class Http2Connection(asyncio.Protocol):
 
     def _begin(self, request: ngh2.RequestReceived) -> None:
         size = sum([_HEADER_BYTES + len(name) + len(value) for name, value in request.headers])
+        is_renewal = renews_leases(dict(request.headers).get(b":path", b"").decode("latin-1"))
         try:
-            stream = Http2Stream(self, request, self._hold.child(Limited.CALL, size))
+            stream = Http2Stream(self, request, self._hold.child(Limited.CALL, size, is_renewal=is_renewal))
         except Exhausted:
             self._reset(request.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
             return

@@ -15,7 +15,7 @@ from urllib.parse import parse_qs
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
-from bft.gateways.etcd.calls import REQUEST_BYTES_MAX, Calls
+from bft.gateways.etcd.calls import REQUEST_BYTES_MAX, Calls, timeout_in
 from bft.gateways.etcd.descriptors import Message
 from bft.gateways.etcd.errors import TOO_LARGE, GrpcStatus, Refused
 from bft.gateways.etcd.exchange import HttpExchange
@@ -34,6 +34,7 @@ _HTTP_STATUS: Final = {
     GrpcStatus.NOT_FOUND: HTTPStatus.NOT_FOUND,
     GrpcStatus.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
     GrpcStatus.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    GrpcStatus.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
     GrpcStatus.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
     GrpcStatus.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
 }
@@ -115,7 +116,13 @@ class JsonInterface:
         async def send(response: Message) -> None:
             await exchange.respond(*json_page(_as_json(response)))
 
-        refused = await self._calls.run(route, _Body(exchange, route), send, needs_leader=_needs_leader(exchange))
+        refused = await self._calls.run(
+            route,
+            _Body(exchange, route),
+            send,
+            needs_leader=_needs_leader(exchange),
+            timeout_s=timeout_in(exchange.headers),
+        )
         if refused is not None:
             await exchange.respond(*_error_page(refused))
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from bft import kv
-from bft.errors import ApplicationError, Timeout
+from bft.errors import ApplicationError, Overloaded, Timeout
 from bft.gateways.etcd.checks import check_delete, check_put, check_range, check_transaction, keys_of
 from bft.gateways.etcd.errors import TOO_MANY_OPERATIONS
 from bft.gateways.etcd.gateway import Gateway
@@ -61,7 +61,13 @@ class KVService:
         start, end = keys_of(request.key, request.range_end)
         deleted = 0
         while True:
-            part = kv.decode_delete_range(await self._gateway.call(kv.encode_delete_range(start, end)))
+            try:
+                part = kv.decode_delete_range(await self._gateway.call(kv.encode_delete_range(start, end)))
+            except (Overloaded, Timeout):
+                if not deleted:
+                    raise
+                text = f"the cluster deleted {deleted} keys, but did not confirm the rest in time: repeat the call"
+                raise Timeout(text, ambiguous=True) from None
             deleted += part.deleted
             if part.next is None:
                 return DeleteRangeResponse(header=self._gateway.header(part.revision), deleted=deleted)
@@ -89,11 +95,12 @@ class KVService:
         answer = TxnResponse(header=self._gateway.header(result.revision))
         try:
             await fill_response(self._gateway, request, txn, result, answer)
-        except ApplicationError as error:
+        except (ApplicationError, Overloaded, Timeout) as error:
             if is_read:
                 raise
-            # A refusal would tell the client that nothing was written.
+            # The read's error would tell the client that nothing was written.
+            reason = error if isinstance(error, ApplicationError) else "the cluster did not answer in time"
             raise Timeout(
-                f"the transaction was executed, but its ranges could not be read: {error}", ambiguous=True
+                f"the transaction was executed, but its ranges could not be read: {reason}", ambiguous=True
             ) from None
         return answer

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from bft import kv
-from bft.errors import ApplicationError
+from bft.errors import ApplicationError, Overloaded
 from bft.gateways.etcd.descriptors import added
 from bft.gateways.etcd.errors import LEASE_TOO_LONG
 from bft.gateways.etcd.gateway import Gateway, Send
@@ -26,6 +26,7 @@ from bft.gateways.limits import Hold, Limited, current
 TTL_MIN_S: Final = 2
 TTL_MAX_S: Final = kv.TTL_NS_MAX // 10**9
 _RENEWALS_MAX: Final = 1024  # concurrent renewals on one stream
+_REVISION_S: Final = 0.25  # how long the answer about a missing lease may hold up the later answers of its stream
 _NO_LEASE: Final = "no_lease"  # the service's error code for a lease that has expired or never existed
 
 _Renewal = tuple[Hold, asyncio.Task[LeaseKeepAliveResponse]]  # counts as a call until it is answered
@@ -80,7 +81,7 @@ class LeaseService:
         """Renew one lease.  A TTL of 0 in the response means that the lease does not exist."""
         result = await self._call_if_exists(kv.encode_lease_keep_alive(lease))
         if result is None:
-            return LeaseKeepAliveResponse(header=await self._header(), ID=lease)
+            return LeaseKeepAliveResponse(header=await self._prompt_header(), ID=lease)
         renewed = kv.decode_lease_keep_alive(result)
         return LeaseKeepAliveResponse(header=self._gateway.header(renewed.revision), ID=lease, TTL=round(renewed.ttl))
 
@@ -122,6 +123,14 @@ class LeaseService:
             if error.code != _NO_LEASE:
                 raise
         return None
+
+    async def _prompt_header(self) -> ResponseHeader:
+        """Return a header, with the last known revision if reading the current one has to wait behind other calls."""
+        try:
+            async with asyncio.timeout(_REVISION_S):
+                return await self._header()
+        except (Overloaded, TimeoutError):
+            return self._gateway.header(self._gateway.latest_revision)
 
     async def _header(self) -> ResponseHeader:
         return self._gateway.header((await self._gateway.status()).revision)

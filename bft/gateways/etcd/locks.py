@@ -6,12 +6,12 @@ lock or is the leader.  etcd's clients and the SDK use the same keys, so they ca
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from contextlib import ExitStack, aclosing, suppress
 from contextvars import Context
 from typing import Final, cast
 
 from bft import kv
-from bft.errors import ApplicationError, BftError, Compacted
+from bft.errors import ApplicationError, BftError, Compacted, Overloaded, Timeout
 from bft.gateways.etcd.checks import Keys, keys_of
 from bft.gateways.etcd.errors import (
     KEY_MISSING,
@@ -41,9 +41,10 @@ from bft.gateways.etcd.messages import (
     UnlockRequest,
 )
 from bft.gateways.etcd.ranges import Pair, fill
-from bft.gateways.limits import Exhausted, current
+from bft.gateways.limits import Exhausted, Limited, current
 
 _SESSION_TTL_S: Final = 60  # the TTL of the lease for a caller that does not specify one, as in etcd
+_RETRY_S: Final = 1.0
 # In these two services, etcd returns the usual texts with a different status.  Both are frozen.
 _KEY_MISSING: Final = Refused(GrpcStatus.UNKNOWN, KEY_MISSING.text)
 _LEASE_NOT_FOUND: Final = Refused(GrpcStatus.UNKNOWN, LEASE_NOT_FOUND.text)
@@ -114,17 +115,24 @@ class LockService:
 
         A caller that repeats its request keeps its place and rewrites the key; see `_leave`.
         """
-        lease = lease or (await self._leases.grant(LeaseGrantRequest(TTL=_SESSION_TTL_S))).ID
-        key = b"%s/%x" % (name, lease)
-        joining = asyncio.ensure_future(self._join(key, value, lease))
-        try:
-            created = (await asyncio.shield(joining)).create_revision
-            return LeaderKey(name=name, key=key, rev=created, lease=lease), await self._until_first(name, key, created)
-        except (asyncio.CancelledError, Exhausted):  # the call must not hold up the queue for the rest of the lease
-            task = asyncio.create_task(self._leave(joining, name, key), context=Context())  # outside the call's hold
-            self._leaving.add(task)
-            task.add_done_callback(self._leaving.discard)
-            raise
+        with ExitStack() as held:
+            hold = current.get().detached(Limited.LOCK)  # counts a cancelled call until its key has been deleted
+            held.callback(hold.close)
+            hold.add(len(name) + len(value))
+            lease = lease or (await self._leases.grant(LeaseGrantRequest(TTL=_SESSION_TTL_S))).ID
+            key = b"%s/%x" % (name, lease)
+            joining = asyncio.ensure_future(self._join(key, value, lease))
+            try:
+                created = (await asyncio.shield(joining)).create_revision
+                revision = await self._until_first(name, key, created)
+            except (asyncio.CancelledError, Exhausted):  # the call must not hold up the queue for the rest of the lease
+                task = asyncio.create_task(self._leave(joining, name, key), context=Context())  # outside the call
+                self._leaving.add(task)
+                task.add_done_callback(self._leaving.discard)
+                kept = held.pop_all()
+                task.add_done_callback(lambda _: kept.close())
+                raise
+        return LeaderKey(name=name, key=key, rev=created, lease=lease), revision
 
     async def _join(self, key: bytes, value: bytes, lease: int) -> kv.Entry:
         try:
@@ -163,11 +171,18 @@ class LockService:
         """
         with suppress(BftError, Refused):  # the key is deleted anyway when the lease expires
             entry = await joining
-            if entry.version > 1:
-                queue, _ = await self._queue(name, keys_only=True)
-                if queue and queue[0][0] == key:
+            while True:
+                with suppress(Overloaded, Timeout):  # the lease outlasts an overload, and so would the key
+                    await self._delete_place(name, key, entry)
                     return
-            await self._txn([kv.Compare.mod_revision(key, "==", entry.mod_revision)], [kv.Delete(key)])
+                await asyncio.sleep(_RETRY_S)
+
+    async def _delete_place(self, name: bytes, key: bytes, entry: kv.Entry) -> None:
+        if entry.version > 1:
+            queue, _ = await self._queue(name, keys_only=True)
+            if queue and queue[0][0] == key:
+                return
+        await self._txn([kv.Compare.mod_revision(key, "==", entry.mod_revision)], [kv.Delete(key)])
 
     async def _leaders(self, name: bytes) -> AsyncGenerator[tuple[Pair | None, int], None]:
         """Yield the front of the queue (or None) and the revision, initially and after every change to the queue."""

@@ -37,6 +37,10 @@ class MaintenanceService:
 
     # --- Maintenance --------------------------------------------------------------------------------------------------
 
+    async def probe(self, _: Empty) -> None:
+        """Return once the cluster has responded."""
+        await self._gateway.probe()
+
     async def status(self, _: Empty) -> StatusResponse:
         """Return the store's size and revision."""
         status = await self._gateway.status()

@@ -68,7 +68,7 @@ class Monitoring:
         return Page(HTTPStatus.OK, TEXT, b"ok\n")
 
     async def _readyz(self, _: Query) -> Page:
-        refused = await obstacle(self._maintenance.status)
+        refused = await obstacle(self._maintenance.probe)
         if refused is None:
             return Page(HTTPStatus.OK, TEXT, b"ok\n")
         why = "the cluster is not responding" if refused is NO_LEADER else refused.text

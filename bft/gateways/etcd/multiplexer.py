@@ -21,7 +21,14 @@ from bft.gateways.listener import GatewayListener
 from bft.gateways.process import GRACE_S, POSITIONS_S
 
 # A Kubernetes API server opens a connection and a watch for each kind of resource, and makes 600 concurrent requests.
-LIMITS: Final = {Limited.CONNECTION: 4096, Limited.CALL: 32_768, Limited.STREAM: 16_384, Limited.WATCH: 65_536}
+LIMITS: Final = {
+    Limited.CONNECTION: 5120,
+    Limited.HTTP1_CALL: 4096,  # each occupies a connection, and renewals need some too
+    Limited.CALL: 32_768,
+    Limited.STREAM: 16_384,
+    Limited.LOCK: 16_384,
+    Limited.WATCH: 65_536,
+}
 _CLEANUP_S: Final = 1.0  # for handlers that were cancelled at shutdown
 
 
@@ -39,7 +46,7 @@ async def listening(
 
     Raises the same errors as `GatewayListener.listen`.
     """
-    calls = Calls(maintenance.status)
+    calls = Calls(maintenance.probe)
     listener = GatewayListener(address, credentials)
     json = JsonInterface(routes, calls, Monitoring(maintenance, calls), listener)
     port = _Port(GrpcInterface(routes, calls), json, listener)

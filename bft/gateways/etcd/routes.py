@@ -21,6 +21,8 @@ from bft.gateways.etcd.watches import WatchService
 
 Request = TypeVar("Request", bound=Message)
 
+_KEEP_ALIVE: Final = "etcdserverpb.Lease/LeaseKeepAlive"
+_RENEWAL_PATHS: Final = (f"/{_KEEP_ALIVE}", "/v3/lease/keepalive", "/v3beta/lease/keepalive")
 _RECONFIGURE: Final = (
     "etcd's membership changes are not supported: use `bft cluster reconfigure` to change the replicas"
 )
@@ -90,6 +92,11 @@ class BidiStream(_Method[Request]):
 Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
 
 
+def renews_leases(target: str) -> bool:
+    """Return whether a request for this path and query can do nothing but renew leases."""
+    return target.partition("?")[0] in _RENEWAL_PATHS
+
+
 def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
     """Create etcd's services for a gateway, and return a route for each of their methods."""
     kv = KVService(gateway)
@@ -97,7 +104,7 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
     feeds = Feeds(gateway)
     watches = WatchService(gateway, feeds)
     locks = LockService(gateway, feeds, leases)
-    health = HealthService(maintenance.status)
+    health = HealthService(maintenance.probe)
     return [
         Unary("etcdserverpb.KV/Range", "kv/range", m.RangeRequest, kv.range),
         Unary("etcdserverpb.KV/Put", "kv/put", m.PutRequest, kv.put),
@@ -107,7 +114,7 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
         BidiStream("etcdserverpb.Watch/Watch", "watch", m.WatchRequest, watches.watch, watches.tell_positions),
         Unary("etcdserverpb.Lease/LeaseGrant", "lease/grant", m.LeaseGrantRequest, leases.grant),
         Unary("etcdserverpb.Lease/LeaseRevoke", "lease/revoke kv/lease/revoke", m.LeaseRequest, leases.revoke),
-        BidiStream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", m.LeaseRequest, leases.keep_alive),
+        BidiStream(_KEEP_ALIVE, "lease/keepalive", m.LeaseRequest, leases.keep_alive),
         Unary(
             "etcdserverpb.Lease/LeaseTimeToLive",
             "lease/timetolive kv/lease/timetolive",

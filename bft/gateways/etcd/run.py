@@ -14,6 +14,7 @@ from bft.gateways.etcd.multiplexer import listening
 from bft.gateways.etcd.routes import routes_of
 from bft.gateways.probes import serving_probes, why_not_ready
 from bft.gateways.process import begin
+from bft.gateways.rights import OwnRights
 from bft.rules.refusals import RefusalKind
 
 
@@ -38,7 +39,7 @@ async def run(
     async with connect(directory, identity=identity) as cluster:
         await _require_key_value(cluster)
         stop = begin(cluster, credentials)
-        gateway = Gateway(cluster, name=name, address=url)
+        gateway = Gateway(cluster, name=name, address=url, rights=OwnRights(cluster))
         maintenance = MaintenanceService(gateway, members)
         async with (
             listening(routes_of(gateway, maintenance), maintenance, address, credentials),

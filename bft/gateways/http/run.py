@@ -12,6 +12,7 @@ from bft.client import Client, ClientSettings, connect
 from bft.client.identity import identity_directory, load_identity
 from bft.config import Address
 from bft.gateways.credentials import GatewayCredentials
+from bft.gateways.deadlines import DEFAULT_TIMEOUT_S
 from bft.gateways.http.browsers import Browsers
 from bft.gateways.http.interface import LIMITS, HttpInterface
 from bft.gateways.http.tickets import Tickets
@@ -47,7 +48,9 @@ async def run(
         key = load_identity(identity_directory(directory, identity)).key
         listener = GatewayListener(address, credentials)
         async with (
-            listening(client, listener, secret=key.to_pem(), provider=provider, origins=origins) as interface,
+            listening(
+                client, listener, secret=key.to_pem(), provider=provider, origins=origins, timeout=timeout
+            ) as interface,
             serving_probes(admin_address, interface.why_not_ready),
         ):
             ready()
@@ -62,11 +65,13 @@ async def listening(
     secret: bytes | None = None,
     provider: Provider | None = None,
     origins: Sequence[str] = (),
+    timeout: float = DEFAULT_TIMEOUT_S,
 ) -> AsyncIterator[HttpInterface]:
     """Serve HTTP for the duration of the block.
 
     `secret` is used to sign the tickets for receipts.  Without it, tickets are valid only until the block ends.  If
     `provider` is specified, every caller needs a token, and web pages from `origins` may call the gateway.
+    `timeout` caps the timeouts that callers specify.
 
     Raises the same errors as `GatewayListener.listen` and, with a provider, `TokenVerifier.start` and
     `RoleMapping.check`.
@@ -77,7 +82,9 @@ async def listening(
     if users is not None:
         await users.start()
     browsers = Browsers(() if users is None else origins)
-    interface = HttpInterface(client, listener, Tickets(secret or secrets.token_bytes()), users, browsers)
+    interface = HttpInterface(
+        client, listener, Tickets(secret or secrets.token_bytes()), users, browsers, timeout=timeout
+    )
     runner = web.AppRunner(interface.application(), shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:

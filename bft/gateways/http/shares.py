@@ -5,6 +5,7 @@ user.  A user is identified by name, so that the connection, the proxy and the t
 """
 
 import asyncio
+import math
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
@@ -12,6 +13,7 @@ from contextvars import ContextVar
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
+from bft.gateways.deadlines import time_left
 from bft.gateways.limits import OWN_BYTES, Hold, Holdings, Limited, Limits
 
 USER_LIMITS: Final = {Limited.CALL: 128, Limited.SUBSCRIPTION: 16, Limited.RECEIPT: 8}
@@ -19,6 +21,7 @@ ANONYMOUS_LIMITS: Final = {Limited.CALL: 32}
 SHARE_BYTES: Final = 16 << 20
 WINDOW_BYTES: Final = 512 << 10  # for one user's large operations that have been passed to the SDK
 WINDOW_WAIT_S: Final = 30.0
+_OVERLOAD_S: Final = 5.0  # how long the window prefers new operations after a caller has given up waiting for it
 
 T = TypeVar("T")
 
@@ -32,8 +35,8 @@ class Share(Holdings):
         super().__init__(name, limits)
         self._turn: Final = asyncio.Lock()
         self._sent_bytes = 0
-        self._next_to_send: Final = asyncio.Lock()
-        self._answered: Final = asyncio.Event()
+        self._unsent: Final[dict[asyncio.Event, int]] = {}  # the turn and the size of each operation, oldest first
+        self._overloaded_until = -math.inf
 
     @property
     def bytes_max(self) -> int:
@@ -54,23 +57,36 @@ class Share(Holdings):
 
     @asynccontextmanager
     async def sending(self, size: int) -> AsyncIterator[None]:
-        """Wait until the window is open, and occupy `size` bytes of it during the block.  Raises Exhausted.
+        """Wait until the window is open, and occupy `size` bytes of it meanwhile.  Raises Exhausted or Timeout.
 
         The SDK sends operations in order, so another user would otherwise wait behind this user's whole share.
         """
+        wait_s = time_left(WINDOW_WAIT_S) or WINDOW_WAIT_S
+        turn = asyncio.Event()
+        self._unsent[turn] = size
+        self._fill_window()
         try:
-            async with asyncio.timeout(WINDOW_WAIT_S), self._next_to_send:
-                while self._sent_bytes >= WINDOW_BYTES:
-                    self._answered.clear()
-                    await self._answered.wait()
-        except TimeoutError:
-            raise self.exhausted(f"{WINDOW_BYTES >> 10} KiB of operations awaiting the cluster") from None
-        self._sent_bytes += size
-        try:
+            try:
+                async with asyncio.timeout(wait_s):
+                    await turn.wait()
+            except TimeoutError:
+                raise self.exhausted(f"{WINDOW_BYTES >> 10} KiB of operations awaiting the cluster") from None
             yield
         finally:
-            self._sent_bytes -= size
-            self._answered.set()
+            if turn.is_set():
+                self._sent_bytes -= size
+                self._fill_window()
+            else:
+                del self._unsent[turn]
+                self._overloaded_until = asyncio.get_running_loop().time() + _OVERLOAD_S
+
+    def _fill_window(self) -> None:
+        """Admit the oldest operations, or the newest under overload, when the oldest are about to be abandoned."""
+        is_overloaded = asyncio.get_running_loop().time() < self._overloaded_until
+        while self._unsent and self._sent_bytes < WINDOW_BYTES:
+            turn = next(reversed(self._unsent) if is_overloaded else iter(self._unsent))
+            self._sent_bytes += self._unsent.pop(turn)
+            turn.set()
 
 
 class Shares:
@@ -104,12 +120,12 @@ class Usage:
         self._share: Share | None = None
         connection.begun += 1  # a connection is not idle even if none of its requests is admitted
 
-    def admit(self, share: Share | None) -> None:
+    def admit(self, share: Share | None, *, is_renewal: bool = False) -> None:
         """Count the request as a call of its client, and of `share` if the gateway has users.  Raises Exhausted."""
         self._share = share
         if share is not None:
             self._holds.append(share.hold(Limited.CALL))
-        self._holds.append(self._connection.child(Limited.CALL))
+        self._holds.append(self._connection.child(Limited.CALL, is_renewal=is_renewal))
 
     def count_as(self, kind: Limited) -> None:
         """Count the request against another limit as well.  Raises Exhausted."""

@@ -125,7 +125,7 @@ async def test_haproxy_can_run_health_checks_with_the_options_method(monkeypatch
     cluster, address = HarnessCluster(), free_address()
     if is_lost:
         monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
-        monkeypatch.setattr(cluster, "query", lambda *_: asyncio.Future())
+        monkeypatch.setattr(cluster, "query", lambda *_, **__: asyncio.Future())
     async with gateway_on(cluster) as gateway, serving(gateway, address):
         reader, writer = await asyncio.open_connection("127.0.0.1", Address.parse(address).port)
         writer.write(f"OPTIONS {path} HTTP/1.0\r\n\r\n".encode())
@@ -177,7 +177,7 @@ async def test_a_grpc_health_watch_tracks_cluster_availability(monkeypatch):
         known, unknown = watch(b""), watch(m.HealthRequest(service="other").SerializeToString())
         statuses = [(await unknown.read()).status, (await known.read()).status]
         with monkeypatch.context() as lost:
-            lost.setattr(cluster, "query", lambda *_: asyncio.Future())
+            lost.setattr(cluster, "query", lambda *_, **__: asyncio.Future())
             statuses.append((await known.read()).status)
         statuses.append((await known.read()).status)
         assert known.cancel()

@@ -30,6 +30,7 @@ from tests.unit.gateways.etcd.served import framed, free_address, http2_client, 
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 WATCH = "/etcdserverpb.Watch/Watch"
+KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 NOTHING = framed(m.Empty())
 
 
@@ -150,6 +151,26 @@ async def test_a_watch_over_the_limit_is_rejected_until_another_is_cancelled(mon
     assert "2 watches" in answers[2].cancel_reason
 
 
+@pytest.mark.parametrize("kind", [Limited.CALL, Limited.STREAM, Limited.HTTP1_CALL])
+async def test_renewals_are_served_while_other_calls_are_at_a_limit(monkeypatch, accounts, kind):
+    monkeypatch.setitem(multiplexer.LIMITS, kind, 3)
+    async with served(WAITING) as address, connecting(address) as connect, http2_client(address) as client:
+        for _ in range(3):
+            await connect(http("/v3/wait"))
+        await until(lambda: accounts[0].counts[kind] == 3)
+        assert b"503" in await first_line(await connect(http("/v3/wait")))
+        client.post(KEEP_ALIVE, framed(m.LeaseRequest(ID=1)))
+        assert (b"grpc-status", b"0") in (await client.next(ngh2.TrailersReceived)).headers
+        assert b"200" in await first_line(await connect(http("/v3/lease/keepalive")))
+
+
+async def test_renewals_are_limited_too(monkeypatch):
+    monkeypatch.setitem(multiplexer.LIMITS, Limited.CALL, 2)
+    async with served() as address, http2_client(address) as client:
+        *_, third = (client.post(KEEP_ALIVE, b"", is_last=False) for _ in range(3))
+        assert (await client.next(ngh2.StreamReset)).stream_id == third
+
+
 # --- bytes
 
 
@@ -186,7 +207,7 @@ async def test_partially_fetched_ranges_count_toward_the_memory_limit(monkeypatc
         cluster.put(b"%d" % number, bytes(900_000))
     query = cluster.query
 
-    async def counting(operation):
+    async def counting(operation, **_):
         asked.append(operation)
         return await query(operation)
 
@@ -225,7 +246,8 @@ async def test_disconnecting_releases_all_resources_held_by_a_client(accounts):
             await client.settle()
             await until(lambda: accounts[0].counts[Limited.WATCH] == 5 and accounts[0].bytes > 16_000_000)
         await until(lambda: not any(accounts[0].counts.values()))
-        assert accounts[0].bytes == 0
+        assert not any(accounts[0].renewals.counts.values())
+        assert accounts[0].bytes == accounts[0].renewals.bytes == 0
 
 
 async def test_a_long_lived_stream_releases_memory_for_delivered_events(accounts):

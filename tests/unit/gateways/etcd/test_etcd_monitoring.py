@@ -41,7 +41,7 @@ async def test_a_gateway_with_a_cluster_is_healthy_and_ready(get):
 
 async def test_a_gateway_without_a_cluster_is_alive_but_not_ready(cluster, get, monkeypatch):
     monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
-    monkeypatch.setattr(cluster, "query", lambda *_: asyncio.Future())
+    monkeypatch.setattr(cluster, "query", lambda *_, **__: asyncio.Future())
     assert await get("/health") == (503, '{"health":"false","reason":"RAFT NO LEADER"}')
     assert (await get("/readyz"))[0] == 503
     assert "etcd_server_has_leader 0" in (await get("/metrics"))[1]

@@ -98,7 +98,7 @@ async def test_an_error_message_reaches_the_client_unchanged():
 
 async def test_a_watch_requiring_a_leader_ends_when_the_cluster_is_unreachable(monkeypatch):
     monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
-    monkeypatch.setattr(MaintenanceService, "status", lambda *_: asyncio.Future())
+    monkeypatch.setattr(HarnessCluster, "query", lambda *_, **__: asyncio.Future())
     async with served() as address, grpc.aio.insecure_channel(address) as channel:
         watch = channel.stream_stream("/etcdserverpb.Watch/Watch")(metadata=[("hasleader", "true")])
         assert await status_of(watch.read()) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")

@@ -9,11 +9,11 @@ from typing import Final
 from bft.protocol.messages import Request, RequestKind
 
 _PREFIX: Final = b"\x92\x0a"  # see `bft.kv.encode_lease_keep_alive`
-_BYTES_MAX: Final = len(_PREFIX) + 9  # with a 64-bit id
+RENEWAL_OPERATION_BYTES_MAX: Final = len(_PREFIX) + 9  # with a 64-bit id
 
 
 def is_renewal(operation: bytes) -> bool:
-    return len(operation) <= _BYTES_MAX and operation.startswith(_PREFIX)
+    return len(operation) <= RENEWAL_OPERATION_BYTES_MAX and operation.startswith(_PREFIX)
 
 
 def has_only_renewals(request: Request) -> bool:

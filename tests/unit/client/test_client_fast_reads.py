@@ -263,3 +263,16 @@ async def test_an_overload_of_reads_keeps_the_goodput_and_is_not_ordered():
     outcomes = await asyncio.gather(*tasks)
     assert outcomes.count("answered") > 0.8 * 200
     assert "ordered" not in outcomes
+
+
+async def test_a_late_read_is_sent_once_the_hopeless_read_ahead_of_it_has_expired():
+    replicas = Replicas()
+    replicas.reader = FastReader(Quorums.of(4), replicas, replicas.seen, lambda *_: None, reads_max=1)
+    replicas.delays_s = [1.0] * 4
+    await replicas.read(b"measured")
+    cancelled = replicas.read(b"cancelled")
+    await asyncio.sleep(0.5)
+    cancelled.cancel()
+    patient = replicas.read(b"patient")
+    replicas.read(b"hopeless", asyncio.get_running_loop().time() + 1)
+    assert await asyncio.wait_for(patient, 20)

@@ -47,7 +47,7 @@ class CallQueue(Generic[C]):
 
     def __init__(self) -> None:
         self._timely: OrderedDict[C, None] = OrderedDict()
-        self._late: dict[C, None] = {}  # oldest first
+        self._late: OrderedDict[C, None] = OrderedDict()  # oldest first
         self._deadlines: list[tuple[float, int, C]] = []  # a heap, which may also contain calls that have left
         self._added = 0
         self._prune_at = _PRUNE_AT_MIN
@@ -64,6 +64,13 @@ class CallQueue(Generic[C]):
     def earliest_deadline(self) -> float:
         """A lower bound on the deadlines, or infinity if the queue is empty."""
         return self._deadlines[0][0] if self._timely or self._late else math.inf
+
+    @property
+    def shed_at(self) -> float:
+        """When the oldest late call has only half a latency left, or infinity."""
+        if not self._late:
+            return math.inf
+        return next(iter(self._late)).deadline - min(self.latency, self.latest_latency) / 2
 
     def patience(self, now: float) -> float:
         """Return after how long callers have recently cancelled their calls, or infinity."""
@@ -140,6 +147,14 @@ class CallQueue(Generic[C]):
             heappop(self._deadlines)
         return calls
 
+    def shed(self, now: float) -> list[C]:
+        """Remove and return late calls shortly before their deadline, so that a gateway's caller still learns why."""
+        calls = []
+        while self._late and self.shed_at <= now:
+            call, _ = self._late.popitem(last=False)
+            calls.append(call)
+        return calls
+
     def drain(self) -> list[C]:
         """Remove every call, and return those that are still awaited."""
         return self.expired(math.inf)
@@ -152,7 +167,7 @@ class CallQueue(Generic[C]):
     def _prune(self) -> None:
         """Forget the calls that are sent or cancelled.  During an outage, callers may cancel and retry very often."""
         self._timely = OrderedDict.fromkeys([call for call in self._timely if not call.waiter.done()])
-        self._late = dict.fromkeys([call for call in self._late if not call.waiter.done()])
+        self._late = OrderedDict.fromkeys([call for call in self._late if not call.waiter.done()])
         self._deadlines = [(call.deadline, place, call) for place, call in enumerate([*self._late, *self._timely])]
         heapify(self._deadlines)
         self._prune_at = max(_PRUNE_AT_MIN, 2 * len(self._deadlines))

@@ -50,7 +50,8 @@ class Outbox:
     def earliest_deadline(self) -> float:
         """When to call `expired`, and then to look for a bundle."""
         pause_ends = math.inf if self._paused_until is None else self._paused_until
-        return min(self._ordinary.queue.earliest_deadline, self._renewals.queue.earliest_deadline, pause_ends)
+        ordinary = self._ordinary.queue
+        return min(ordinary.earliest_deadline, ordinary.shed_at, self._renewals.queue.earliest_deadline, pause_ends)
 
     @property
     def latest_latency(self) -> float:
@@ -73,10 +74,10 @@ class Outbox:
         self._bundler_of(exchange).put_back_singly(exchange.calls)
 
     def expired(self, now: float) -> list[PendingCall]:
-        """Remove and return the calls whose deadline has passed, and end a pause that is over."""
+        """Remove and return the calls that have run out of time, and end a pause that is over."""
         if self._paused_until is not None and self._paused_until <= now:
             self._paused_until = None
-        return self._renewals.queue.expired(now) + self._ordinary.queue.expired(now)
+        return self._renewals.queue.expired(now) + self._ordinary.queue.shed(now) + self._ordinary.queue.expired(now)
 
     def take_renewals(self, in_flight: Collection[Exchange], now: float) -> list[PendingCall]:
         """Remove and return the next bundle of renewals, which is empty if there is none or it has to wait."""

@@ -13,8 +13,10 @@ RENEWAL_OPERATION_BYTES_MAX: Final = len(_PREFIX) + 9  # with a 64-bit id
 
 
 def is_renewal(operation: bytes) -> bool:
+    """Return whether an operation renews a lease of the key-value store."""
     return len(operation) <= RENEWAL_OPERATION_BYTES_MAX and operation.startswith(_PREFIX)
 
 
 def has_only_renewals(request: Request) -> bool:
+    """Return whether a request does nothing but renew leases."""
     return request.kind is RequestKind.APPLICATION and all(map(is_renewal, request.operations))

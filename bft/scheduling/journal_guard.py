@@ -41,10 +41,12 @@ _PRUNED_EVERY_NS: Final = 60 * SECOND
 
 
 def accounts_of(tenant: Tenant) -> tuple[Tenant, ...]:
+    """Return the names of a tenant's accounts."""
     return tenant, tenant + OF_ADMINISTRATORS, tenant + OF_RENEWALS
 
 
 def owner_of(account: Tenant) -> Tenant:
+    """Return the tenant to which an account belongs."""
     return account.removesuffix(OF_ADMINISTRATORS).removesuffix(OF_RENEWALS)
 
 

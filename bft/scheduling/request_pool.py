@@ -101,7 +101,7 @@ class RequestPool:
     def expedite(self, request_id: RequestId) -> None:
         """Move a queued request ahead of its tenant's ordinary requests, unless the first was overtaken too often."""
         tenant = self._by_id[request_id].tenant
-        ahead = []
+        ahead: list[RequestId] = []
         for pending in islice(self.queues[tenant].values(), EXPEDITED_MAX):
             if pending.account == tenant:
                 if pending.overtaken < EXPEDITED_MAX:

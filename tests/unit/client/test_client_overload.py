@@ -40,6 +40,15 @@ def test_a_call_that_cannot_finish_in_time_fails_as_not_executed():
     assert "calls arrive faster" in str(errors[0])
 
 
+def test_a_call_that_is_not_sent_fails_before_its_deadline():
+    """The caller of a gateway has the same deadline, and would otherwise never see the answer."""
+    cluster = Queueing(capacity=10)
+    cluster.offer(3, 10)
+    waiters = [cluster.call(timeout=5) for _ in range(50)]
+    cluster.offer(3, 4.9)
+    assert all(waiter.done() for waiter in waiters)
+
+
 @pytest.mark.parametrize("view", [0, 1], ids=["a pause", "a view change"])
 def test_a_pause_of_most_of_the_timeout_fails_no_call(view: int):
     cluster = Queueing(capacity=1000)

@@ -71,11 +71,13 @@ def test_a_stream_of_renewals_cannot_overtake_a_request_for_ever():
     ask(primary, *[request_of(1, number) for number in range(1, 100)])  # further requests wait for this batch
     ask(primary, request_of(0, 1))
     pool = primary.replica._pending.pool
+    served = []
     for number in range(2, 3 + EXPEDITED_MAX):
         ask(primary, renewal_of(0, number))
         head = pool.head(next(iter(pool.queues)))
         pool.remove(head.id)
-    assert head.request == request_of(0, 1)
+        served.append(head.request)
+    assert served.index(request_of(0, 1)) == EXPEDITED_MAX
 
 
 # --- a backup

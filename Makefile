@@ -47,7 +47,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and (essential or not (e2e or campaign)))
 WITHOUT_E2E := -m "not slow and (essential or not e2e)"
 
-.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-web test-sdist test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices fuzz mutants mutants-sim track-record twins spec witness clients sumdb bench lock clean
+.PHONY: help setup demo docs test test-all test-scenarios test-costs test-install test-web test-sdist test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks overload prices fuzz mutants mutants-sim track-record twins spec witness clients sumdb bench lock clean
 
 FIRST_TARGETS := setup demo test test-all check format docs
 HELP := sed -nE 's/^([a-z-]+):.*\#\# (.*)/  \1\t\2/p' Makefile | expand -t 21
@@ -157,6 +157,9 @@ kubelet: $(READY) $(KUBELET)/kubelet ## Follow docs/operating/kubernetes.md unde
 
 attacks: $(READY) ## Measure a client's performance alongside hostile tenants and a faulty replica; ARGS='--short delay ten-large' selects attacks
 	@$(PY) -m tests.attacks.run $(ARGS)
+
+overload: $(READY) ## Offer real clusters three times their capacity, and check goodput, leases and recovery (10 minutes); ARGS='--duration 20 http' selects scenes
+	@$(PY) -m tests.overload.run $(ARGS)
 
 prices: $(READY) ## Search for the request that uses the most CPU time relative to its charge, for BUDGET=300 seconds; ARGS='--version 1'
 	@$(PY) -m tests.prices.run --budget $(BUDGET) $(ARGS)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from tests.attacks.run import NAMES as ATTACKS
+from tests.overload.scenes import SCENES
 from tests.programs import REQUIRE
 from tests.release.runner import ROOT, Part, Runner, Step
 
@@ -123,6 +124,7 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
     caught = FOLDER / commit / "mutants.json"
     mutants = Part("mutants", ("make", "mutants", f"ARGS=--jobs {jobs} --keep {caught.relative_to(ROOT)}"), caught)
     attacks = [_make("attacks", f"ARGS=--short {name}") for name in ATTACKS]
+    overload = [_make("overload", f"ARGS=--verbose {name}") for name in SCENES]
     soak = _make("soak", f"MINUTES={_SOAK_MINUTES}")
     upgrade = _make("test-upgrade", "UPGRADE_ROUNDS=1")
     return [
@@ -146,6 +148,7 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
         Step("slow", "slow tests", 120 * _MINUTE, [Part(file, (*_PYTEST, file)) for file in slow], tally, jobs),
         Step("mutants", "mutants", 120 * _MINUTE, [mutants], _mutant_counts),
         Step("attacks", "attacks, with `--short`", 45 * _MINUTE, attacks, _lines(r"  ok$", "withstood")),
+        Step("overload", "three times the capacity", 30 * _MINUTE, overload, _lines(r"  ok$", "withstood")),
     ]
 
 

@@ -302,18 +302,18 @@ class GatewaySystem(_EtcdApiSystem):
     async def running(self) -> AsyncIterator[None]:
         """Start the replicas and a single gateway, because all clients are on the same machine."""
         slowed = BenchOptions(network=self.options.network, disk=self.options.disk)
-        self._cluster = PbftSystem(self.directory / "cluster", slowed, store_bytes=self.store_bytes)
-        self._cluster.directory.mkdir()
-        async with self._cluster.running():
-            self.links = self._cluster.links
+        self.cluster = PbftSystem(self.directory / "cluster", slowed, store_bytes=self.store_bytes)
+        self.cluster.directory.mkdir()
+        async with self.cluster.running():
+            self.links = self.cluster.links
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)
-            self._command = [*BFT, "etcd", str(self._cluster.directory), "--listen", address]
+            self._command = [*BFT, "etcd", str(self.cluster.directory), "--listen", address]
             async with self._serving([self._command]):
                 yield
 
     def pids(self) -> list[int | None]:
-        return [*self._cluster.pids(), self.pid]
+        return [*self.cluster.pids(), self.pid]
 
     async def restart(self) -> float:
         """Kill and restart the gateway, and return the seconds from its start to its first response.
@@ -341,6 +341,7 @@ class GrpcSession:
     is_before_checkpoint = True  # a member commits its store several times a second
 
     def __init__(self, channel: grpc.aio.Channel, timeout_s: float) -> None:
+        self.channel = channel
         self._timeout_s = timeout_s
         self._put = channel.unary_unary("/etcdserverpb.KV/Put")
         self._range = channel.unary_unary("/etcdserverpb.KV/Range")

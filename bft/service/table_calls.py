@@ -2,17 +2,12 @@
 
 from typing import Final
 
-from bft.errors import ApplicationError
 from bft.rules.limits import PAGE_ROWS_MAX, SELECTED_PARTS_MAX, STORE_KEY_BYTES_MAX
-from bft.rules.refusals import BAD_ARGUMENT
 from bft.service.schema import Schema
 
 LIST: Final = "$tables.list"
 GET: Final = "$tables.get"
 PAGE: Final = "$tables.page"
-# Enough for two bounds as long as any stored key, with each byte escaped as six, and a cursor.  With a user and
-# roles it still fits into a fast read, so no query is ordered because of its size.
-CALL_BYTES_MAX: Final = 58 << 10
 
 _STRING: Final = {"type": "string"}
 _INTEGER: Final = {"type": "integer"}
@@ -39,17 +34,6 @@ ARGUMENTS: Final[dict[str, Schema]] = {
         "required": ["table"],
     },
 }
-
-
-def bounded(call: bytes) -> bytes:
-    """Return an encoded query for a client to send.  Raises ApplicationError if it is too large."""
-    if len(call) > CALL_BYTES_MAX:
-        raise ApplicationError(
-            BAD_ARGUMENT,
-            f"the arguments of a table read must be at most {CALL_BYTES_MAX} bytes, got {len(call)}: use shorter keys, "
-            "and the cursor of the previous page",
-        )
-    return call
 
 
 def page_size(limit: int) -> int:

@@ -77,7 +77,7 @@ def test_the_local_setting_only_raises_the_timeout(least_ms: int, expected_ms: i
 def test_the_relay_rate_depends_on_the_agreed_timeout_but_not_the_local_one() -> None:
     def relayed(stage: Stage) -> int:
         happened = ask(stage, *[operation(number, bytes(20_000)) for number in range(2, 60)])
-        return len({each.number for each in sent(happened + stage.wait(400 * MS), Request)})
+        return len({each.number for each in sent(happened + stage.wait(50 * MS), Request)})
 
     first = relayed(backup())
     assert relayed(backup(timeout_min_ns=60 * SECOND)) == first

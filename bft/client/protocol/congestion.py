@@ -19,7 +19,8 @@ _TARGET_PART: Final = 3  # of the timeout
 _TIMEOUT_MIN_S: Final = 1.0  # a few impatient callers must not slow down all others
 _TIMEOUT_MAX_S: Final = 30.0
 _NOISE_PART: Final = 4  # a delay below this part of the target never shrinks the window
-_SILENCE_PART: Final = 10  # after this part of the timeout without any outcome, nothing more is sent
+_SILENCE_PART: Final = 25  # after this part of the timeout without any outcome, nothing more is sent
+_PAUSE_FACTOR: Final = 1.5
 _DELAY_MIN_S: Final = 0.001
 _BUNDLES: Final = 4  # the window is divided, so that sending, ordering and execution overlap
 _BUNDLE_COST_MIN: Final = REQUEST_COST  # a small window is only halved, because each bundle costs a signature
@@ -69,10 +70,14 @@ class CongestionWindow:
         else:
             self._cost_max = max(self._cost_max, load.cost * factor)
 
+    def is_critical(self, latency: float) -> bool:
+        """Return whether a call would fail if it had waited for this latency and then took as long itself."""
+        return 2 * (latency - self._lowest_latency) > self._slack
+
     def pause(self, latency: float) -> float:
         """Return how long to send nothing after a few calls, since even one call for each client can be too many."""
-        excess = latency - self._lowest_latency - self._slack / 2
-        return min(max(0.0, excess), self._slack)
+        excess = latency - self._lowest_latency - self._slack / _TARGET_PART
+        return min(max(0.0, _PAUSE_FACTOR * excess), self._slack)
 
     @property
     def _target_min(self) -> float:

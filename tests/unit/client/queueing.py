@@ -9,10 +9,11 @@ from random import Random
 
 from bft.client._bundler import PendingCall
 from bft.errors import BftError
-from bft.protocol.messages import Authenticated, Request
+from bft.protocol.messages import NO_OP, Authenticated, Request
 from tests.unit.client.world import ScriptedClient, Waiter
 
 NETWORK_S = 0.02
+_NO_OP_WORK = 0.4  # relative to a call
 
 
 class Queueing:
@@ -72,7 +73,9 @@ class Queueing:
         for request in client.take():
             if request.message.number > self._numbers[client]:
                 self._numbers[client] = request.message.number
-                self.busy_until = max(self.busy_until, self.now) + len(request.message.operations) / self.capacity
+                operations = request.message.operations
+                work = _NO_OP_WORK if operations == NO_OP[1] else len(operations)
+                self.busy_until = max(self.busy_until, self.now) + work / self.capacity
                 self._at(self.busy_until + NETWORK_S, partial(self._answer, client, request))
         due = client.dispatcher.next_deadline
         if not self.now < self._timers[client] <= due:

@@ -8,8 +8,8 @@ delay is derived in ``docs/consensus.md``.
 
 An overloaded cluster may execute less than that budget, and the timers would then end one view after another.  A backup
 therefore times no more of a tenant's requests than the bound covers, and no more in all than it could execute itself in
-a fraction of the timeout (`ExecutionSpeed`).  While `TENANTS` timers are running, a further request also waits a
-little for each tenant beyond that number, since the primary gives each of them a turn.
+a fraction of the timeout (`ExecutionSpeed`).  While a timer is running, a further request also waits a little for
+each tenant beyond `TENANTS`.  Otherwise relays would take all of the capacity, and starve older requests.
 
 Deviation (§4.4): the paper has a single timer, which restarts whenever a request is executed.  A faulty primary with
 hostile clients could then keep a request waiting for as many timeouts as there are requests ahead of it.
@@ -113,7 +113,7 @@ class RequestTimers:
             is_entitled = pending.tenant not in timed and len(timed) < TENANTS
             if timed[pending.tenant] >= SMALL or not (affordable > 0 or is_entitled):
                 continue  # until a running timer ends
-            if len(self.running) >= TENANTS and now_ns < pending.arrived_ns + crowded_ns:
+            if self.running and now_ns < pending.arrived_ns + crowded_ns:
                 next_ns.append(pending.arrived_ns + crowded_ns)
                 continue
             # Use the estimate from a while ago.  The primary executes slightly earlier, and must not expect a higher

@@ -114,6 +114,6 @@ def test_the_requests_of_a_crowd_of_tenants_are_timed_later_but_all_of_them():
     backup = with_tenants(1, tenants=36)
     ask(backup, *[request_of(tenant, 1) for tenant in range(36)])
     backup.wait(SECOND - 1)
-    assert len(relayed(backup)) == 12
+    assert len(relayed(backup)) == 1
     backup.wait(1)
     assert len(relayed(backup)) == 36

@@ -40,7 +40,7 @@ class Outbox:
         self._full_bundles_max = settings.bundles_max  # the limit on requests while a full bundle is waiting
         self.answered_at = -math.inf
         self._paused_until: float | None = None
-        self._is_in_doubt = False
+        self._awaits_probe = False
         self._renewal_timeout = math.inf  # roughly the shortest recent one
         self._renewal_deadline = -math.inf  # that timeout counts until then
 
@@ -91,7 +91,7 @@ class Outbox:
         queued = len(self._ordinary.queue)
         ordinary = [each for each in in_flight if not each.is_renewal]
         bundles_max = self._full_bundles_max if queued >= _FULL else self._settings.bundles_max
-        if not queued or len(ordinary) >= bundles_max or self._paused_until is not None or self._is_in_doubt:
+        if not queued or len(ordinary) >= bundles_max or self._paused_until is not None or self._awaits_probe:
             return []
         load = load_of(ordinary)
         silent_s = now - max(self.answered_at, ordinary[0].sent_at) if ordinary else 0.0
@@ -101,8 +101,8 @@ class Outbox:
         return self._ordinary.take(now, calls_max=self._settings.calls_max - load.calls, cost_max=room)
 
     def needs_probe(self, in_flight: Collection[Exchange]) -> bool:
-        """Return whether to send a no-op, to learn if a very slow answer was due to a single pause or to an overload."""
-        return self._is_in_doubt and all(each.is_renewal for each in in_flight)
+        """Return whether to send a no-op, to learn if a very slow answer was due to a pause or to an overload."""
+        return self._awaits_probe and all(each.is_renewal for each in in_flight)
 
     def on_registered(self, latency: float) -> None:
         """Note the latency of a registration, which does not include any work of the service."""
@@ -113,7 +113,7 @@ class Outbox:
         if exchange.is_renewal:
             return  # it has overtaken the other requests
         self.answered_at = now
-        self._is_in_doubt = False
+        self._awaits_probe = False
         if exchange.was_interrupted:
             return  # the pause says nothing about the load
         latency = now - exchange.sent_at
@@ -124,7 +124,7 @@ class Outbox:
         if exchange.load.calls <= _FEW and self._ordinary.queue:
             pause = self._window.pause(min(latency, exchange.latency_before))
             self._paused_until = now + pause if pause else None
-            self._is_in_doubt = not pause and self._window.is_critical(latency)
+            self._awaits_probe = not pause and self._window.is_critical(latency)
 
     def on_executed(self, exchange: Exchange, outcome: Outcome) -> None:
         """Requeue the calls that the replicas have left out, and learn how many fit into one request.

@@ -98,6 +98,12 @@ class CallQueue(Generic[C]):
 
     def pop(self, now: float) -> C | None:
         """Remove and return the next call to send, or None if none is worth sending."""
+        call = self._pop(now)
+        if not (self._timely or self._late):
+            self._deadlines.clear()  # an idle client must not keep its last calls alive
+        return call
+
+    def _pop(self, now: float) -> C | None:
         while self._timely:
             call, _ = self._timely.popitem(last=False)
             if call.waiter.done():
@@ -113,7 +119,6 @@ class CallQueue(Generic[C]):
                 return call
             self._late[call] = None
             return None
-        self._deadlines.clear()
         return None
 
     def on_answer(self, calls: Sequence[C], now: float, *, latency: float, latency_before: float) -> None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from bft.service import Meta, Record, calls, newer_values, places, retired, scalars, since
 from bft.service.newer_values import Unknown
 from bft.service.values import Codec
-from tests.property.test_typed_calls import TYPES, operation_with
+from tests.property.typed_arguments import TYPES, operation_with
 from tests.registry import Circle, Colour, Place, Size, Square
 
 Money = Annotated[Decimal, places(2, ge=0)]

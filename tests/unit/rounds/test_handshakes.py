@@ -12,7 +12,7 @@ from bft.protocol.parameters import MS, SECOND
 from bft.rounds.interruptions import Interruptions
 from bft.rounds.strangers import Strangers
 from tests.unit.rounds.machine import Machine
-from tests.unit.rounds.test_shedding import Primary
+from tests.unit.rounds.primary import Primary
 
 TIMEOUT_NS = 2 * SECOND
 ROUND_TRIP_NS = 100 * MS

@@ -1,8 +1,8 @@
 """The queue in which a client's unsent calls wait.  Times are monotonic and in seconds.
 
 Under overload, the oldest call is always about to time out.  If it were sent, it would execute after its caller had
-gone, and the cluster would work at full speed for nobody.  A call with little time left is therefore *late*, and gives
-way to the others.  It is still sent if there is room and it can finish; otherwise it times out as "not executed".
+gone, and the cluster would work at full speed for nobody.  A call with little time left is therefore *late*, and has a
+lower priority.  It is still sent if there is room and it can finish; otherwise it times out as "not executed".
 
 A caller may also give up long before its deadline, by cancelling the call.  If most callers of an answer have done
 that, the queue assumes for a while that the others are no more patient.

@@ -35,7 +35,9 @@ def test_a_grpc_timeout_is_converted_to_seconds_unless_it_is_invalid():
 
 
 async def test_the_sdk_gets_the_callers_deadline_and_no_expired_or_cancelled_call(monkeypatch):
-    cluster, address, call = HarnessCluster(), free_address(), AsyncMock(side_effect=unsent)
+    cluster = HarnessCluster()
+    address = free_address()
+    call = AsyncMock(side_effect=unsent)
     monkeypatch.setattr(cluster, "call", call)
     async with gateway_on(cluster) as gateway, serving(gateway, address), http2_client(address) as client:
         cancelled = client.post(PUT, BODY)

@@ -123,7 +123,8 @@ class TurnAroundRules(Rules):
         ids = [request.message.id for request in executed.batch.requests]
         if voted_ns is not None and executed.seq > known.stable:
             self._latest_vote_ns = max(self._latest_vote_ns, voted_ns)
-            self._judged += [(self._known_ns[request_id], self._latest_vote_ns) for request_id in ids]
+            # The batch may have been fetched from a later view, and differ from the one that got the vote.
+            self._judged += [(self._known_ns[each], self._latest_vote_ns) for each in ids if each in self._known_ns]
             self._executed.append((voted_ns - _BYTE_NS * executed.batch.size, self._certain_wait_ns(ids)))
         self._unexcused_ns.clear()
         self._waited_ns.clear()

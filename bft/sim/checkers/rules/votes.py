@@ -135,7 +135,7 @@ class VoteRules(Rules):
             return
         if known.is_recovering or any(doubtful > known.stable for doubtful in known.in_doubt):
             self.fail(f"proposed batch {seq}, although it may have lost an earlier proposal")
-        if seq != max((known.stable, *known.voted)) + 1:
+        if seq != max((known.stable, *known.voted)) + 1 or seq <= known.executed:
             self.fail(f"proposed batch {seq}, which is not its next sequence number")
         if known.is_epoch_over:
             self.fail(f"proposed batch {seq} after the end of the epoch")

@@ -32,7 +32,7 @@ def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Paramete
 
 def _evict_others(pool: RequestPool, tenant: Tenant, size: int, limits: Parameters) -> bool:
     wanted = pool.bytes_of[tenant] + size
-    if wanted > limits.pending_bytes_per_tenant_max:
+    if wanted > max(limits.pending_bytes_per_tenant_max, size):  # otherwise a large request could never execute
         return False
     while pool.bytes + size > limits.pending_bytes_max:
         largest = max(pool.queues, key=pool.bytes_of.__getitem__, default=None)

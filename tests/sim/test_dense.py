@@ -36,6 +36,18 @@ def test_a_dense_run_passes_for_every_cluster_size(n):
     assert simulate(draw_dense(n, n)).accepted
 
 
+@pytest.mark.parametrize(
+    ("seed", "n"),
+    [
+        pytest.param(1474, 5, id="a deposed primary fetches batches beyond its own proposals"),
+        pytest.param(2085, 7, id="a request exceeds the pool of its tenant"),
+        pytest.param(2932, 4, id="a backup executes another batch than it voted for"),
+    ],
+)
+def test_a_seed_that_once_failed_passes(seed, n):
+    assert simulate(draw_dense(seed, n)).accepted
+
+
 def test_a_campaign_covers_every_cluster_size_from_four_to_ten():
     assert {dense_size(seed) for seed in range(1000)} == set(SIZES) == set(range(4, 11))
 

@@ -39,6 +39,10 @@ def test_a_tenant_is_limited_to_its_quota_until_its_requests_are_removed() -> No
     assert offer(pool, "alice", 10) == 6
 
 
+def test_requests_that_exceed_the_quota_of_a_tenant_are_admitted_one_at_a_time() -> None:
+    assert offer(RequestPool(), "alice", 2, size=3 * ENTRY_BYTES) == 1
+
+
 def test_a_full_pool_evicts_the_newest_requests_of_the_largest_tenant() -> None:
     pool = RequestPool()
     offer(pool, "alice", 6)

@@ -25,8 +25,8 @@ from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import observe, open_present
-from deploy.load import DemoLoad
-from deploy.show import Show
+from deploy.demo.load import DemoLoad
+from deploy.demo.show import Show
 
 REPLICAS: Final = 4
 EQUIVOCATOR: Final = 0  # the primary of view 0

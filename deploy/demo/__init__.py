@@ -1,0 +1,1 @@
+"""`make demo`: four local replicas survive an equivocating primary."""

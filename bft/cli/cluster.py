@@ -3,6 +3,7 @@
 import json
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,8 +36,10 @@ from bft.rules.versions import NEWEST
 
 if TYPE_CHECKING:
     from bft.config.status import JournalExtent
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.governance.approvals import Administrator
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped
+    from bft.ops.running.units import Units
     from bft.ops.status.health import Verdict
     from bft.ops.status.observation import Observation
 
@@ -113,8 +116,8 @@ def init(
 ) -> None:
     """Create a cluster for a single organisation in DIR, including its CA, keys, certificates and configuration.
 
-    DIR must be new or empty. Each DIR/replica-N contains everything that replica N needs, so move it to that replica's
-    machine. Keep DIR/ca and DIR/administrator.key on this machine.
+    DIR must be new or empty. Each DIR/replica-N contains everything that replica N needs, and install.sh in bft's
+    deploy folder moves it to that replica's machine. Keep DIR/ca and DIR/administrator.key on this machine.
 
     If several organisations share the cluster, use `bft member init` and `bft cluster found` instead, so that no
     organisation holds another's keys.
@@ -207,22 +210,27 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
     help="For testing: make replica N misbehave, as in 0=equivocate_split@signal. See `bft sim --list-behaviours`.",
 )
 def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[str, ...]) -> None:
-    """Start the replicas whose files are in DIR, and wait until the cluster can execute requests.
+    """Start the replicas of DIR, and wait until the cluster can execute requests.
 
-    If some replicas are on other machines, the command only waits until the replicas in DIR respond. Replicas that are
-    already running are left alone. Each replica is a separate process that logs to DIR/replica-N/replica.log.
+    If the cluster has other replicas too, the command only waits until yours respond. Replicas that are already running
+    are left alone. Each replica is a separate process that logs to DIR/replica-N/replica.log. Replicas that install.sh
+    has put on other machines are started through ssh and systemd instead.
     """
     require_linux()
     from bft.config import short_id
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
-    cluster = ClusterDirectory.open(directory)
-    replicas = cluster.local if cluster.outsiders and replica is None else cluster.select(replica)
+    cluster, units = _open_with_units(directory)
+    if units and behaviours:
+        raise click.UsageError("--behaviour requires local replicas; for other machines, see `bft bench run --hosts`")
     try:
-        verdict = bring_up(
-            cluster, replica, behaviours=parse_behaviours(behaviours, replicas), timeout_s=timeout, report=click.echo
-        )
+        if units:
+            replicas = units.installed(replica)
+            verdict = units.bring_up(replicas, timeout_s=timeout)
+        else:
+            replicas = cluster.local if cluster.outsiders and replica is None else cluster.select(replica)
+            faults = parse_behaviours(behaviours, replicas)
+            verdict = bring_up(cluster, replica, behaviours=faults, timeout_s=timeout, report=click.echo)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
@@ -237,6 +245,20 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
         click.echo(f"cluster {short_id(cluster.config.cluster)} {verdict.summary}")
     else:
         click.echo(f"cluster {short_id(cluster.config.cluster)} makes progress")
+
+
+def _open_with_units(directory: Path, **options: float) -> tuple["ClusterDirectory", "Units | None"]:
+    """Open a member's directory.  If its replicas are on hosts, learn their current numbers and addresses too."""
+    from bft.ops.directory import ClusterDirectory
+
+    cluster = ClusterDirectory.open(directory)
+    if not cluster.is_on_hosts:
+        return cluster, None
+    from bft.ops.running.units import Units
+    from bft.ops.status.observation import open_present
+
+    cluster = open_present(directory)
+    return cluster, Units(cluster, report=click.echo, **options)
 
 
 @cluster.command(epilog=examples("bft cluster begin prod"))
@@ -301,25 +323,28 @@ def restart(
 
     Nothing is restarted if the installed release of your service has not been approved. See `bft cluster upgrade`.
 
-    The command restarts the processes that were started by `up`. If you have used `bft cluster kubernetes`, it evicts
-    the pods with kubectl instead, which rolls out the most recently applied image. If that image turns out to contain
-    an unapproved release, the command aborts after the first pod.
+    The command restarts the processes that were started by `up`, or, through ssh, the units that install.sh has set up.
+    If you have used `bft cluster kubernetes`, it evicts the pods with kubectl instead, which rolls out the most
+    recently applied image. If that image contains an unapproved release, the command aborts after the first pod.
     """
     if override and rolling:
         raise click.UsageError("--override requires --together, because all replicas must switch code at the same time")
     require_linux()
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped
-    from bft.ops.running.rolling_restart import restart_rolling, restart_together
+    from bft.ops.running.rolling_restart import RollingRestart, restart_rolling, restart_together
 
-    cluster = ClusterDirectory.open(directory)
+    cluster, units = _open_with_units(directory, grace_s=grace)
     if cluster.is_in_pods:
         if override:
             raise click.UsageError("--override is not available for pods: see Repair on the manual's Kubernetes page")
         _restart_pods(directory, replica, rolling=rolling, timeout_s=timeout)
         return
     try:
-        if rolling:
+        if units and rolling:
+            RollingRestart(cluster, units, timeout_s=timeout, report=click.echo).run(replica)
+        elif units:
+            units.bring_up(units.stop_for_new_code(replica, overriding=override), timeout_s=timeout)
+        elif rolling:
             restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
         else:
             restart_together(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo, overriding=override)
@@ -357,8 +382,8 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
     that state. Every member must run it. If the correction does not help, nothing is lost: correct the service again
     and repeat the command.
 
-    For replicas that were not started by `up`, omit --accept-results. Instead, run `bft replica accept-results` and
-    `bft replica override` for each replica, and restart it.
+    For replicas that were not started by `up` or install.sh, omit --accept-results. Instead, run
+    `bft replica accept-results` and `bft replica override` for each replica, and restart it.
     """
     if accept_results:
         require_linux()
@@ -387,22 +412,25 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
     help="Seconds to wait for a replica to stop before killing it.",
 )
 def down(directory: Path, replica: int | None, grace: float) -> int:
-    """Stop the replicas in DIR that were started by `up`. Does nothing if none are running.
+    """Stop the replicas of DIR that were started by `up` or install.sh. Does nothing if none are running.
 
     With --replica, the replica is stopped even if the quorum needs it, and the command then prints a warning.
     Exits with 1 if a replica that was started in some other way is still responding on this machine.
     """
     require_linux()
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.running.lifecycle import is_needed, shut_down
 
-    cluster = ClusterDirectory.open(directory)
+    cluster, units = _open_with_units(directory, grace_s=grace)
     was_needed = replica is not None and is_needed(cluster, replica)
+    warning = f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait"
+    if units:
+        units.stop(units.installed(replica))
+        if was_needed:
+            click.echo(warning, err=True)
+        return ExitCode.OK
     stopped, left, outsiders = shut_down(cluster, replica, grace_s=grace)
     if was_needed and stopped:
-        click.echo(
-            f"warning: the cluster needed replica {replica} for its quorum, so clients may have to wait", err=True
-        )
+        click.echo(warning, err=True)
     for name in outsiders:
         click.echo(f"{name} stopped; it is not part of the cluster")
     for number, killed in stopped.items():
@@ -524,14 +552,15 @@ def _reach(journal: "JournalExtent | None") -> str:
 @click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON even on a terminal.")
 def logs(directory: Path, replica: int | None, lines: int, follow: bool, as_json: bool) -> None:
-    """Print the logs of the replicas in DIR.
+    """Print the logs of the replicas of DIR, through ssh if they are on other machines.
 
     On a terminal, the output is text with times in UTC. Otherwise, it is one JSON object per line.
     """
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.running.lifecycle import read_logs
 
-    for number, line in read_logs(ClusterDirectory.open(directory), replica, lines=lines, follow=follow):
+    cluster, units = _open_with_units(directory)
+    read = units.read_logs if units else partial(read_logs, cluster)
+    for number, line in read(replica, lines=lines, follow=follow):
         record = _log_record(line) | {"replica": number}
         click.echo(_log_text(record) if sys.stdout.isatty() and not as_json else json.dumps(record))
 

@@ -6,6 +6,7 @@ The directory contains::
     DIR/cluster.epochs            public; the epoch-change proofs that this machine has seen
     DIR/NAME.card, ca.crt         public; the member's initial card, and its CA certificate for etcd clients
     DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
+    DIR/hosts.toml                exists if the replicas run under systemd on other machines
     DIR/kubernetes.toml           exists if the replicas run in pods, or the cluster was restored
     DIR/ca/                       the member's CA and its key; stays on this machine
     DIR/clients/NAME/             client.crt and client.key of one client
@@ -19,6 +20,7 @@ from typing import Final
 
 from bft.config import Address, ClusterConfig, load_replica
 from bft.errors import BftError, EnvironmentFailure
+from bft.ops import hosts
 from bft.ops.placement import Placement
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft_crypto.certificates import Certificate, InvalidCertificate
@@ -88,9 +90,14 @@ class ClusterDirectory:
         return Placement.load(self.directory).in_pods
 
     @property
+    def is_on_hosts(self) -> bool:
+        """Whether the member's replicas run under systemd on other machines, where `install.sh` has put them."""
+        return (self.directory / hosts.FILE_NAME).exists()
+
+    @property
     def local(self) -> list[int]:
         """The replicas that belong on this machine, whether or not they are running."""
-        if self.is_in_pods:
+        if self.is_in_pods or self.is_on_hosts:
             return []
         return [number for number, path in enumerate(self._paths()) if path.is_dir()]
 
@@ -123,12 +130,16 @@ class ClusterDirectory:
                 f"the replicas of {self.directory} run on Kubernetes, but this command only manages local processes; "
                 "use kubectl instead, for example `kubectl get pods` or `kubectl logs POD`"
             )
+        if self.is_on_hosts:
+            raise EnvironmentFailure(
+                f"the replicas of {self.directory} run on other machines, but this only works for local processes"
+            )
         local = self.local
         if replica is None:
             if not local:
                 raise EnvironmentFailure(
-                    f"{self.directory} contains no replica's files; use `bft replica run` to start a replica on the "
-                    "machine that has its files"
+                    f"{self.directory} contains no replica's files; use `bft replica run` on the machine that has "
+                    "them, or let install.sh take over the replicas, as the manual's page on deploying describes"
                 )
             return local
         if replica not in local:

@@ -4,9 +4,11 @@ A replica's machine may belong to an attacker.  It therefore gets neither the us
 answer is limited in size and time.
 """
 
+import re
 import shlex
 import shutil
 import subprocess
+import textwrap
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -15,15 +17,15 @@ from typing import IO, Final, cast
 from bft.errors import EnvironmentFailure
 from bft.ops.escaping import plain
 
-_OPTIONS: Final = (
-    "BatchMode=yes",
-    "ClearAllForwardings=yes",
-    "ConnectTimeout=15",
-    "ForwardAgent=no",
-    "ForwardX11=no",
-    "LogLevel=ERROR",
-    "RequestTTY=no",
-    "ServerAliveInterval=10",
+OPTIONS: Final = (
+    "-oBatchMode=yes",
+    "-oClearAllForwardings=yes",
+    "-oConnectTimeout=15",
+    "-oForwardAgent=no",
+    "-oForwardX11=no",
+    "-oLogLevel=ERROR",
+    "-oRequestTTY=no",
+    "-oServerAliveInterval=10",
 )
 _SSH_FAILED: Final = 255  # any other exit code is that of the remote command
 _OUTPUT_BYTES_MAX: Final = 1 << 20
@@ -35,7 +37,7 @@ def command(host: str, words: Sequence[str]) -> list[str]:
     program = shutil.which("ssh")
     if program is None:
         raise EnvironmentFailure(f"could not reach {host}: ssh is not installed; install OpenSSH's client")
-    return [program, *[f"-o{option}" for option in _OPTIONS], "--", host, shlex.join(words)]
+    return [program, *OPTIONS, "--", host, shlex.join(words)]
 
 
 def failure(host: str, words: Sequence[str], code: int, output: str) -> EnvironmentFailure:
@@ -43,7 +45,9 @@ def failure(host: str, words: Sequence[str], code: int, output: str) -> Environm
     reason = plain(output.strip().rpartition("\n")[2][:_SHOWN_LENGTH_MAX].rstrip(".")) or f"exit code {code}"
     if code == _SSH_FAILED:
         return EnvironmentFailure(f"could not reach {host}: {reason}; `ssh {host} true` must work without a prompt")
-    return EnvironmentFailure(f"`{shlex.join(words)}` failed on {host}: {reason}")
+    if reason.startswith("sudo") or re.search("sudo.*not found", reason):
+        return EnvironmentFailure(f"could not use sudo on {host}: {reason}; `ssh {host} sudo -n true` must succeed")
+    return EnvironmentFailure(f"`{textwrap.shorten(shlex.join(words), 100)}` failed on {host}: {reason}")
 
 
 @contextmanager

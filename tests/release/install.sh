@@ -5,6 +5,7 @@ set -euo pipefail
 
 # Each is a name on PATH or the path of a file, followed by its package.
 programs=(
+    ansible-playbook=ansible-core dpkg-scanpackages=dpkg-dev ip=iproute2 mmdebstrap=mmdebstrap systemd-nspawn=systemd-container
     curl=curl etcd=etcd-server etcdctl=etcd-client git=git node=nodejs openssl=openssl pg_ctlcluster=postgresql
     promtool=prometheus softhsm2-util=softhsm2 sqlite3=sqlite3 strace=strace
 )
@@ -18,7 +19,7 @@ for step in "$@"; do
             /usr/share/java/geronimo-annotation-1.3-spec.jar=libgeronimo-annotation-1.3-spec-java
         ) ;;
         kubelet) programs+=(
-            buildah=buildah containerd=containerd ip=iproute2 iptables=iptables mmdebstrap=mmdebstrap runc=runc
+            buildah=buildah containerd=containerd iptables=iptables runc=runc
             /usr/lib/cni/bridge=containernetworking-plugins
         ) ;;
     esac

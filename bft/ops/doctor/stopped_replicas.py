@@ -15,6 +15,7 @@ from bft.node.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, la
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
+from bft.ops.hosts import load_directories
 from bft.ops.running.lifecycle import last_message
 from bft.ops.status.finding import Finding, Kind
 from bft.storage.snapshot import DAMAGE_REPORT
@@ -39,15 +40,24 @@ _LOOK_S: Final = 0.3
 
 
 def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[Finding]:
-    """Return a finding and a remedy for each of the given replicas whose directory is on this machine."""
+    """Return a finding and a remedy for each of the given replicas that belong to this directory."""
     if cluster.is_in_pods:
         return [_POD_SILENT] if any(cluster.replica(replica).is_dir() for replica in replicas) else []
+    if cluster.is_on_hosts:
+        own = load_directories(cluster.directory)
+        return [_on_host(cluster, replica) for replica in replicas if cluster.config.replica_keys[replica] in own]
     local = {replica: _data_of(cluster.replica(replica)) for replica in replicas if replica in cluster.local}
     activities = {replica: last_activity(data) for replica, data in local.items()}
     return [
         _explained(cluster, replica, data, activities[replica], list(activities.values()))
         for replica, data in local.items()
     ]
+
+
+def _on_host(cluster: ClusterDirectory, replica: int) -> Finding:
+    which = f"{quote(str(cluster.directory))} --replica {replica}"
+    remedy = f"read its log with `bft cluster logs {which}`, and start it with `bft cluster up {which}`"
+    return Finding(Kind.UNREACHABLE, replica, f"replica {replica} is installed on another machine", remedy)
 
 
 def _data_of(directory: Path) -> Path:

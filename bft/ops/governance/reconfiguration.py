@@ -31,7 +31,7 @@ from bft.ops.descriptions.commands import identifier
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, replica_directory, replicas_by_key
 from bft.ops.escaping import plain
 from bft.ops.founding.certificates import CertificateRegistry
-from bft.ops.founding.new_cluster import own_card, settle
+from bft.ops.founding.new_cluster import joining_card, settle
 from bft.ops.founding.provisioning import (
     MemberPlan,
     addresses_from,
@@ -102,23 +102,27 @@ class _Joining(NamedTuple):
 
 
 def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
-    """Return the directory of each replica whose files are in `directory`.
-
-    A replica that is about to be added is listed instead of the one it replaces.  Raises ConfigurationError or
-    EnvironmentFailure.
-    """
-    cluster = local_epochs(directory).current
+    """Return the directory of each of the `expected_replicas` whose files are in `directory`."""
     paths = replicas_by_key(directory)
+    return {entry: paths[entry.public_key] for entry in expected_replicas(directory) if entry.public_key in paths}
+
+
+def expected_replicas(directory: Path) -> list[ReplicaEntry]:
+    """Return the cluster's replicas, including those that this member is about to add, instead of any they replace.
+
+    Raises ConfigurationError or EnvironmentFailure.
+    """
+    epochs = local_epochs(directory)
+    cluster = epochs.current
     replicas = list(cluster.replicas)
     joining = _Joining.load(directory)
-    card = own_card(directory)
     if joining is not None and joining.offer.public_key not in cluster.replica_keys:
         number = cluster.number_of(joining.replaces)
         number = len(replicas) if number is None else number
         replicas[number : number + 1] = [joining.offer.entry(number, "")]
-    elif card is not None and not any(map(paths.get, cluster.replica_keys)):
+    elif card := joining_card(directory, epochs):
         replicas = list(MemberChange(1, card=card).replicas_after(cluster))  # the member itself is new
-    return {entry: paths[entry.public_key] for entry in replicas if entry.public_key in paths}
+    return replicas
 
 
 class OwnReplicas:
@@ -276,6 +280,8 @@ class OwnReplicas:
         step = f"move {quote(str(path))} to {offer.peer.host} and start it there: bft replica run {path.name}"
         if Placement.load(self._directory).in_pods:
             step = f"apply the output of `bft cluster kubernetes {quote(str(self._directory))}`, with its usual options"
+        if ClusterDirectory(self._directory, self._own.cluster).is_on_hosts:
+            step = f"in another terminal, run `install.sh {quote(str(self._directory))}` from bft's deploy folder"
         waits = (
             "this command waits until the replica is running; if you interrupt it, run it again, optionally with "
             "another --host or with --cancel"

@@ -79,7 +79,7 @@ def take_backup(
     directory: Path,
     out: Path,
     *,
-    identity: str = "admin",
+    identity: str | Path = "admin",
     fresh: bool = False,
     progress: TransferProgress = ignore,
     report: Report = ignore,
@@ -418,6 +418,6 @@ def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
     return replace(terms, service=config.service, genesis=genesis)
 
 
-async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
+async def _advance_to_checkpoint(cluster: Path, identity: str | Path) -> int:
     async with connect(cluster, identity=identity) as client:
         return await advance_to_checkpoint(Admin(client).order_nothing, client.cluster)

@@ -23,6 +23,7 @@ from bft.ops.progress import Report, ignore
 from bft.ops.running.lifecycle import NotReady, check_alive, check_settings, start
 from bft.ops.running.repair import accept_results
 from bft.ops.running.rolling_restart import override_all, release_to_override
+from bft.ops.running.units import Units
 from bft.ops.status.observation import check_certificate, observe
 from bft_crypto.certificates import Role
 
@@ -33,10 +34,14 @@ _WAIT_MAX_S: Final = 2.0  # for a checkpoint that has just been taken to become 
 
 
 def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore) -> None:
-    """Restart the local replicas, accepting any results of their replay, and wait until they answer.
+    """Restart the member's replicas, accepting any results of their replay, and wait until they answer.
 
     Raises BftError.
     """
+    if cluster.is_on_hosts:
+        units = Units(cluster, grace_s=_GRACE_S, report=report)
+        units.start(units.stop_for_new_code(None, overriding=True, accepting=True), timeout_s=timeout_s)
+        return
     replicas = cluster.select(None)
     check_settings(cluster, replicas)
     unapproved = release_to_override(cluster, replicas, observe(cluster, needs_root=True), is_allowed=True)

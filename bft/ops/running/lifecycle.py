@@ -14,6 +14,7 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
+from bft.ops.escaping import plain
 from bft.ops.placement import refuse_if_in_pods
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import Verdict, judge
@@ -25,7 +26,7 @@ from bft.rounds.greeting import differences_between
 
 BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
 _POLL_S: Final = 0.1
-_TAIL_LINES: Final = 12
+TAIL_LINES: Final = 12
 
 
 class ReplicaStopped(BftError):
@@ -66,7 +67,7 @@ def bring_up(
     ServiceError.
     """
     refuse_if_in_pods(cluster.directory)
-    if replica is None and not cluster.local and _start_joining(cluster, report):
+    if replica is None and not (cluster.local or cluster.is_on_hosts) and _start_joining(cluster, report):
         return None
     replicas = cluster.select(replica)
     check_settings(cluster, replicas)
@@ -86,7 +87,7 @@ def bring_up(
         observations = observe(cluster, replicas)
         waiting = still_waiting(observations, peers_needed, launches)
         verdict = judge(observations, cluster.config.parameters) if is_whole else None
-        is_behind = not waiting and _check_release(cluster, observations)
+        is_behind = not waiting and check_release(cluster, observations)
         if not waiting and (verdict is None or verdict.progress):
             if is_behind:
                 report("a replica missed the approval of its release and will learn of it from its peers")
@@ -103,11 +104,7 @@ def bring_up(
             return bring_up(now, same, timeout_s=deadline - time.monotonic(), report=report, environment=environment)
         if time.monotonic() > deadline:
             if not waiting and verdict is not None:
-                raise NotReady(
-                    f"all replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
-                    f"run `bft doctor {quote(str(cluster.directory))}` for details",
-                    log_tail=(),
-                )
+                raise no_progress(cluster, verdict, timeout_s)
             number, why = next(iter(waiting.items()))
             raise NotReady(
                 f"replica {number} is not ready after {timeout_s:g} s: {why}; see its log in "
@@ -118,7 +115,16 @@ def bring_up(
         time.sleep(_POLL_S)
 
 
-def _check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
+def no_progress(cluster: ClusterDirectory, verdict: Verdict, timeout_s: float) -> NotReady:
+    """Return the error for a cluster whose replicas have all started, but which does not work."""
+    return NotReady(
+        f"all replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
+        f"run `bft doctor {quote(str(cluster.directory))}` for details",
+        log_tail=(),
+    )
+
+
+def check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
     """Check whether a started replica has yet to learn that its release is approved.
 
     Raises ServiceError if the release is in fact not approved.
@@ -244,10 +250,15 @@ def check_running(directory: Path, launch: launcher.Launch, name: str = "the new
     if launcher.is_replica(launch.process, directory.resolve()):
         return
     code = launcher.exit_code(launch.process)
-    lines = launcher.tail(directory / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
+    lines = launcher.tail(directory / launcher.LOG_FILE, TAIL_LINES, since=launch.log_offset)
+    raise stopped_with(name, code, lines)
+
+
+def stopped_with(name: str, code: int | None, lines: Sequence[str]) -> ReplicaStopped:
+    """Return the error for a replica that has ended with this exit code and these last lines of its log."""
     message = last_message(lines) or "it did not log a reason"
     others = [line for line in lines if line != f"error: {message}"]
-    raise ReplicaStopped(f"{name} stopped: {message}", code=code, log_tail=others)
+    return ReplicaStopped(f"{name} stopped: {plain(message)}", code=code, log_tail=others)
 
 
 def still_waiting(
@@ -283,7 +294,7 @@ def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str
 
 def log_tail(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> list[str]:
     """Return the last lines that the launched process wrote to its log."""
-    return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
+    return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, TAIL_LINES, since=launch.log_offset)
 
 
 def last_message(lines: Sequence[str]) -> str:

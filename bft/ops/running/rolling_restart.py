@@ -41,7 +41,7 @@ def restart_rolling(
 
 
 class RollingRestart:
-    """One rolling restart of a member's processes or pods.  `timeout_s` limits each individual wait."""
+    """One rolling restart of a member's processes, units or pods.  `timeout_s` limits each individual wait."""
 
     def __init__(
         self, cluster: ClusterDirectory, supervisor: Supervisor, *, timeout_s: float, report: Report = ignore
@@ -246,7 +246,12 @@ def override_all(cluster: ClusterDirectory, replicas: Sequence[int], release: Re
     """Allow the stopped replicas to execute requests with an unapproved release, and report the override."""
     for replica in replicas:
         override(cluster.replica(replica), release.digest)
-    report(
+    report(override_note(release))
+
+
+def override_note(release: Release) -> str:
+    """Tell the operator what an override means, and how to end it."""
+    return (
         f"the release {release.digest[:12]} will run without an approval, which is recorded in the journal; once the "
         "cluster works again, get it approved with `bft cluster upgrade`"
     )

@@ -1,0 +1,233 @@
+"""Starts, stops and restarts the replicas that run under systemd on other machines, and reads their logs.
+
+A host is believed only about its own replica.  The replicas' statuses decide whether the cluster can spare one.
+"""
+
+import os
+import selectors
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from shlex import quote
+from typing import Final
+
+from bft.errors import EnvironmentFailure
+from bft.ops import ssh
+from bft.ops.directory import ClusterDirectory
+from bft.ops.escaping import plain
+from bft.ops.hosts import CURRENT, USER, Unit, load_directories
+from bft.ops.progress import Report, ignore
+from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with
+from bft.ops.running.rolling_restart import override_note, release_to_override
+from bft.ops.status.health import Verdict, judge
+from bft.ops.status.observation import Observation, check_certificate, observe
+
+_POLL_S: Final = 0.5
+_KILL_S: Final = 10.0  # how long a killed process may take to end
+_LINE_BYTES_MAX: Final = 64 << 10
+
+
+class Units:
+    """The `Supervisor` of a member's replicas on hosts.  A replica that is told to stop is killed after `grace_s`."""
+
+    wait_max_s = 10.0  # for replicas that are too busy to answer or are in a view change
+
+    def __init__(self, cluster: ClusterDirectory, *, grace_s: float = 20.0, report: Report = ignore) -> None:
+        self._cluster: Final = cluster
+        self._grace_s: Final = grace_s
+        self._report: Final = report
+        self._directory: Final = quote(str(cluster.directory))
+        names = load_directories(cluster.directory)
+        own = [entry for entry in cluster.config.replicas if entry.public_key in names]
+        self._units: Final = {entry.id: Unit(entry.peer.host, names[entry.public_key]) for entry in own}
+
+    def installed(self, only: int | None) -> list[int]:
+        """Return the replicas that a command applies to, without contacting them.  Raises EnvironmentFailure."""
+        if not self._units:
+            raise EnvironmentFailure(
+                f"none of the cluster's replicas was installed from {self._directory}; run install.sh, and use "
+                "systemctl on the host of a replica that is still waiting to be added"
+            )
+        if only is not None and only not in self._units:
+            raise EnvironmentFailure(
+                f"replica {only} was not installed from {self._directory}; if it is one of yours, run install.sh"
+            )
+        return list(self._units) if only is None else [only]
+
+    # --- the rolling restart
+
+    def select(self, only: int | None) -> list[int]:
+        replicas = self.installed(only)
+        try:
+            _for_each(replicas, self.is_down)
+        except EnvironmentFailure as error:
+            raise EnvironmentFailure(f"nothing was restarted: {error}; --replica selects a single replica") from error
+        return replicas
+
+    def is_down(self, replica: int) -> bool:
+        return not self._units[replica].state().pid
+
+    def restart(self, replica: int) -> str:
+        self._end_process(replica, "restart")  # one job, so that a lost connection leaves no replica stopped
+        return ""
+
+    def why_not_back(self, observation: Observation) -> str:
+        if observation.reachable:
+            return ""
+        unit = self._units[observation.id]
+        state = unit.state()
+        if state.has_ended:
+            code = state.exit_code if state.result == "exit-code" else None
+            raise stopped_with(f"replica {observation.id} on {unit.host}", code, self.log_tail(observation.id))
+        return f"it runs on {unit.host}, but does not answer at {observation.asked}: {observation.trouble}"
+
+    def log_tail(self, replica: int) -> Sequence[str]:
+        unit = self._units[replica]
+        with suppress(EnvironmentFailure):
+            command = unit.journalctl(TAIL_LINES, f"_SYSTEMD_INVOCATION_ID={unit.state().invocation}")
+            return [plain(line) for line in ssh.run(unit.host, command).splitlines()[-TAIL_LINES:]]
+        return ()
+
+    def rollback_advice(self, replicas: Sequence[int]) -> str:
+        steps = []
+        for replica in replicas:
+            unit = self._units[replica]
+            steps.append(f"`bft cluster down --replica {replica}`")
+            steps.append(f"`ssh {unit.host} sudo -u {USER} {CURRENT}/bin/bft replica accept-results {unit.directory}`")
+        return f"run {', '.join(steps)}, and then install the code that the other replicas run with install.sh"
+
+    # --- several replicas at once
+
+    def bring_up(self, replicas: Sequence[int], *, timeout_s: float) -> Verdict | None:
+        """Start the replicas and wait until they answer.  If the cluster has no others, also wait for its progress.
+
+        Raises the same errors as `bft.ops.running.lifecycle.bring_up`.
+        """
+        deadline = time.monotonic() + timeout_s
+        self.start(replicas, timeout_s=timeout_s)
+        while True:
+            observations = observe(self._cluster)
+            check_release(self._cluster, [observations[replica] for replica in replicas])
+            if len(replicas) < len(observations):
+                return None
+            verdict = judge(observations, self._cluster.config.parameters)
+            if verdict.progress:
+                return verdict
+            if time.monotonic() > deadline:
+                raise no_progress(self._cluster, verdict, timeout_s)
+            time.sleep(_POLL_S)
+
+    def start(self, replicas: Sequence[int], *, timeout_s: float) -> None:
+        """Start the replicas that are not running, and wait until all answer.  Raises BftError."""
+        _for_each(replicas, self._start)
+        deadline = time.monotonic() + timeout_s
+        while True:
+            observations = observe(self._cluster)
+            check_certificate(self._cluster, observations)
+            silent = [replica for replica in replicas if not observations[replica].reachable]
+            if not silent:
+                return
+            why = self.why_not_back(observations[silent[0]])
+            if time.monotonic() > deadline:
+                raise NotReady(
+                    f"replica {silent[0]} is not ready after {timeout_s:g} s: {why}; check the host's firewall, and "
+                    f"see `bft cluster logs {self._directory} --replica {silent[0]}`",
+                    log_tail=self.log_tail(silent[0]),
+                )
+            time.sleep(_POLL_S)
+
+    def stop(self, replicas: Sequence[int]) -> None:
+        """Stop the replicas until they are started again or their hosts reboot.  Raises EnvironmentFailure."""
+        _for_each(replicas, lambda replica: self._report(f"replica {replica} {self._end_process(replica, 'stop')}"))
+
+    def stop_for_new_code(self, only: int | None, *, overriding: bool, accepting: bool = False) -> list[int]:
+        """Stop the replicas together, and return them.  Raises BftError.
+
+        With `overriding`, they may then run the release that is installed here even if it is not approved.  With
+        `accepting`, they accept any results when they re-execute their last batches.
+        """
+        replicas = self.select(only)
+        observations = observe(self._cluster, needs_root=overriding)
+        unapproved = release_to_override(self._cluster, replicas, observations, is_allowed=overriding)
+        self.stop(replicas)
+        if unapproved is not None:
+            _for_each(replicas, lambda replica: self._units[replica].bft_replica("override", unapproved.digest))
+            self._report(override_note(unapproved))
+        if accepting:
+            _for_each(replicas, lambda replica: self._units[replica].bft_replica("accept-results"))
+        return replicas
+
+    def _start(self, replica: int) -> None:
+        unit = self._units[replica]
+        outcome = "started" if self.is_down(replica) else "is already running"
+        unit.systemctl("start")  # a running replica may be about to stop
+        self._report(f"replica {replica} {outcome} on {unit.host}")
+
+    def _end_process(self, replica: int, command: str) -> str:
+        """Have systemd stop or restart a replica, wait until its process has ended, and say how it did."""
+        unit = self._units[replica]
+        pid = unit.state().pid
+        unit.systemctl(command)
+        if not pid:
+            return "was not running"
+        if _has_ended(unit, pid, within_s=self._grace_s):
+            return "stopped"
+        with suppress(EnvironmentFailure):  # it may just have ended
+            unit.systemctl("kill", "--signal=SIGKILL")
+        if _has_ended(unit, pid, within_s=_KILL_S):
+            return "had to be killed"
+        raise EnvironmentFailure(f"replica {replica} could not be killed; check whether the disk of {unit.host} hangs")
+
+    # --- logs
+
+    def read_logs(self, only: int | None, *, lines: int, follow: bool) -> Iterator[tuple[int, str]]:
+        """Like `bft.ops.running.lifecycle.read_logs`.  Raises EnvironmentFailure at the end if a host failed."""
+        replicas = self.installed(only)
+        failed: list[str] = []
+        if follow:
+            yield from self._read_together(replicas, failed, lines, "--follow")
+        else:
+            for replica in replicas:
+                yield from self._read_together([replica], failed, lines)
+        if failed:
+            raise EnvironmentFailure(f"could not read the log on {', '.join(failed)}; --replica selects another one")
+
+    def _read_together(
+        self, replicas: Sequence[int], failed: list[str], lines: int, *options: str
+    ) -> Iterator[tuple[int, str]]:
+        """Yield lines as they arrive, including the errors of ssh, and append the hosts that fail to `failed`."""
+        unfinished = dict.fromkeys(replicas, b"")
+        with ExitStack() as stack, selectors.DefaultSelector() as selector:
+            for replica in replicas:
+                unit = self._units[replica]
+                process, output = stack.enter_context(ssh.started(unit.host, unit.journalctl(lines, *options)))
+                selector.register(output, selectors.EVENT_READ, (replica, process))
+            while selector.get_map():
+                for key, _ in selector.select():
+                    replica, process = key.data
+                    data = os.read(key.fd, _LINE_BYTES_MAX)
+                    *whole, rest = (unfinished[replica] + data).split(b"\n")
+                    unfinished[replica] = rest[:_LINE_BYTES_MAX]
+                    yield from ((replica, line.decode(errors="replace").rstrip()) for line in whole)
+                    if not data:
+                        selector.unregister(key.fileobj)
+                        if process.wait():
+                            failed.append(self._units[replica].host)
+
+
+def _has_ended(unit: Unit, pid: int, *, within_s: float) -> bool:
+    deadline = time.monotonic() + within_s
+    while unit.state().pid == pid:
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(_POLL_S)
+    return True
+
+
+def _for_each(replicas: Sequence[int], action: Callable[[int], object]) -> None:
+    """Act on all replicas concurrently, so that a failing host holds up no other.  Then raise the first failure."""
+    with ThreadPoolExecutor(max_workers=len(replicas)) as pool:
+        results = [pool.submit(action, replica) for replica in replicas]
+    for result in results:
+        result.result()

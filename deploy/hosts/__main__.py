@@ -1,0 +1,80 @@
+"""The command line of `install.sh`."""
+
+import fcntl
+import os
+import signal
+import sys
+from pathlib import Path
+
+import click
+
+from bft.errors import BftError, EnvironmentFailure, ExitCode
+from bft.ops.escaping import plain
+from bft.ops.placement import refuse_if_in_pods
+from bft.ops.running.lifecycle import NotReady, ReplicaStopped
+from bft.ops.status.observation import open_present
+from bft.storage.scratch import scratch_directory
+from deploy.hosts.installer import Installer
+from deploy.hosts.playbooks import Playbooks
+
+
+@click.command()
+@click.argument("directory", metavar="DIR", envvar="BFT_CLUSTER", type=click.Path(path_type=Path))
+@click.option("--previous", is_flag=True, help="Go back to the previous version of bft, with a rolling restart.")
+@click.option("--unapproved", is_flag=True, help="Install your service even if it is not approved, for an override.")
+@click.option(
+    "--timeout", type=click.FloatRange(0.1), default=120.0, show_default=True, help="Seconds to wait for replicas."
+)
+@click.option("--verbose", "-v", count=True, help="Make Ansible print more. Repeatable.")
+def install(directory: Path, *, previous: bool, unapproved: bool, timeout: float, verbose: int) -> None:
+    """Install this checkout and the replicas of DIR on their machines, and start the replicas that are not running.
+
+    The machines are those that you passed to `bft cluster init` or `bft member init`. Each must run Debian or Ubuntu,
+    and `ssh HOST sudo true` must work without a prompt. The libraries of your own service go into DIR/requirements.txt.
+
+    It is always safe to run the command again. A new version is installed beside the running one, and takes effect with
+    `bft cluster restart`. If a host fails, the others are still installed, and the command exits with 4.
+    """
+    errors: list[BftError] = []
+    try:
+        cluster = open_present(directory)
+        refuse_if_in_pods(directory)
+        _lock_until_exit(directory)
+        with scratch_directory(directory) as scratch:
+            playbooks = Playbooks(scratch, ["-v" for _ in range(verbose)])
+            installer = Installer(cluster, playbooks, scratch, timeout_s=timeout, report=click.echo)
+            try:
+                if previous:
+                    installer.go_back()
+                else:
+                    installer.install(unapproved=unapproved)
+            finally:
+                errors += installer.failures.values()
+    except BftError as error:
+        errors.append(error)
+    except OSError as error:
+        errors.append(EnvironmentFailure(str(error)))
+    except KeyboardInterrupt:
+        click.echo("interrupted; run the command again to continue", err=True)
+        sys.exit(128 + signal.SIGINT)
+    for each in errors:
+        _show(each)
+    sys.exit(errors[0].exit_code if errors else ExitCode.OK)
+
+
+def _lock_until_exit(directory: Path) -> None:
+    try:
+        fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise EnvironmentFailure(f"install.sh is already running for {directory}; wait until it has finished") from None
+
+
+def _show(error: BftError) -> None:
+    if isinstance(error, ReplicaStopped | NotReady):
+        for line in error.log_tail:
+            click.echo(f"  | {plain(line)}", err=True)
+    click.echo(f"error: {plain(str(error))}", err=True)
+
+
+if __name__ == "__main__":
+    install(prog_name="install.sh")

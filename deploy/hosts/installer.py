@@ -1,0 +1,304 @@
+"""One run of `install.sh`.  A host that fails a step is left out of the later ones, and the others continue."""
+
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+from bft.config import Address, ReplicaEntry, load_replica, short_id
+from bft.config.replica import FIRST_START
+from bft.core.quorum import Quorums
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure
+from bft.ops import ssh
+from bft.ops.directory import ClusterDirectory, replicas_by_key
+from bft.ops.escaping import plain
+from bft.ops.governance.reconfiguration import expected_replicas
+from bft.ops.governance.release_upgrade import ReleaseUpgrade
+from bft.ops.hosts import CURRENT, SUDO, add_directories
+from bft.ops.progress import Report
+from bft.ops.running.rolling_restart import RollingRestart
+from bft.ops.running.units import Units
+from bft.ops.status.health import judge
+from bft.ops.status.observation import administrator_of, check_certificate, observe
+from bft.ops.status.releases import approved_releases, release_of
+from bft.ops.status.versions import versions_in_force
+from bft.storage.files import sync_directory
+from bft.storage.first_start import Marker
+from deploy.hosts import plan, probe, software, survey
+from deploy.hosts.plan import Placed, Replica, Step
+from deploy.hosts.playbooks import Playbooks
+from deploy.hosts.survey import ARRIVING_KEY, KEY, NoPython, Survey
+
+_SOFTWARE: Final = CURRENT.parent
+_SERVICE_LINK: Final = "service.zip"
+
+
+@dataclass
+class _Host:
+    name: str
+    survey: Survey
+    placed: list[Placed] = field(default_factory=list)
+
+
+class Installer:
+    """Installs a member's replicas.  `scratch` must be inside the member's directory.  Methods raise BftError."""
+
+    def __init__(
+        self, cluster: ClusterDirectory, playbooks: Playbooks, scratch: Path, *, timeout_s: float, report: Report
+    ) -> None:
+        self.failures: Final[dict[str, BftError]] = {}  #: by host
+        self._cluster: Final = cluster
+        self._playbooks: Final = playbooks
+        self._scratch: Final = scratch
+        self._timeout_s: Final = timeout_s
+        self._report: Final = report
+        self._directory: Final = quote(str(cluster.directory))
+        self._quorums: Final = Quorums.of(len(cluster.config.replicas))
+        self._observations: Final = observe(cluster)
+        self._replicas: Final = self._own_replicas()
+        self._checked: list[_Host] = []
+
+    def install(self, *, unapproved: bool) -> None:
+        """Install this checkout and the service, hand over the new replicas, and start those that are not running."""
+        unbound = [o for o in self._observations if o.reachable and not release_of(o.status).is_bound]
+        service = software.choose_service(
+            self._cluster,
+            approved_releases(self._observations, self._quorums),
+            is_unbound=len(unbound) >= self._quorums.quorum,
+            unapproved=unapproved,
+            report=self._report,
+        )
+        self._check_hosts()
+        if not self._hosts:
+            return
+        version = software.collect_packages(self._cluster.directory, self._scratch / "packages")
+        environments = {host.name: f"{_SOFTWARE}/versions/{version}-{host.survey.python}" for host in self._hosts}
+        self._play({host.name: self._variables(host, environments[host.name], service) for host in self._hosts})
+        self._hand_over()
+        if unapproved:  # the replicas may be crashing, and would not execute this release yet
+            self._report(f"nothing was started; see `bft cluster restart {self._directory} --together --override`")
+            return
+        self._start()
+        self._report_outdated(environments, service)
+
+    def go_back(self) -> None:
+        """Select the previous version on every host, and restart the replicas one at a time."""
+        self._check_hosts()
+        execution = versions_in_force(self._observations, self._quorums).bft
+        for host in self._hosts:
+            with self._isolated(host.name):
+                plan.check_previous(host.name, host.survey, execution=execution)
+        if not self._hosts:
+            return
+        self._play({host.name: self._variables_for_previous(host) for host in self._hosts})
+        if self.failures:
+            self._report(f"nothing was restarted; to go on regardless: bft cluster restart {self._directory}")
+            return
+        RollingRestart(self._cluster, Units(self._cluster), timeout_s=self._timeout_s, report=self._report).run()
+
+    @property
+    def _hosts(self) -> list[_Host]:
+        return [host for host in self._checked if host.name not in self.failures]
+
+    @contextmanager
+    def _isolated(self, host: str) -> Iterator[None]:
+        try:
+            yield
+        except BftError as error:
+            self.failures[host] = error
+            self._report(f"leaving out {host}; the reason follows at the end")
+
+    # --- the checks
+
+    def _own_replicas(self) -> dict[str, list[Replica]]:
+        """Return the member's replicas by host."""
+        cluster = self._cluster
+        member = administrator_of(cluster).subject.member
+        if any(entry.member == member for entry in cluster.config.replicas):
+            check_certificate(cluster, self._observations)  # otherwise running replicas would seem to be down
+        paths = replicas_by_key(cluster.directory)
+        by_host: dict[str, list[Replica]] = {}
+        for entry in expected_replicas(cluster.directory):
+            if entry.member == member or entry.public_key not in cluster.config.replica_keys:
+                replica = self._describe(entry, paths.get(entry.public_key))
+                by_host.setdefault(replica.host, []).append(replica)
+        if not by_host:
+            raise ConfigurationError(f"{member} has no replica; add one with `bft cluster reconfigure`")
+        return by_host
+
+    def _describe(self, entry: ReplicaEntry, local: Path | None) -> Replica:
+        number = self._cluster.config.number_of(entry.public_key)
+        answers = number is not None and self._observations[number].reachable
+        replica = Replica(entry=entry, host=entry.peer.host, answers=answers, is_joining=number is None)
+        if local is None or not (local / KEY).exists():
+            return replica
+        if not Marker.of(local).is_unused:
+            return replace(replica, local=local, has_run_here=True)
+        config = load_replica(local, {})
+        files = sorted(filter(Path.is_file, [*local.iterdir(), *local.glob("data/*")]))
+        return replace(
+            replica,
+            local=local,
+            digests={str(file.relative_to(local)): probe.sha256_of(file) for file in files},
+            listens=(config.listen_peer, config.listen_client, config.listen_admin),
+        )
+
+    def _check_hosts(self) -> None:
+        self._report(f"checking {', '.join(self._replicas)}")
+        answers = self._survey(list(self._replicas))
+        if bare := [name for name, answer in answers.items() if isinstance(answer, NoPython)]:
+            self._playbooks.run("python", {name: {} for name in bare})
+            answers |= self._survey(bare)
+        for name, answer in answers.items():
+            with self._isolated(name):
+                if isinstance(answer, BftError):
+                    raise answer
+                plan.check_host(name, answer, clock_bound_s=self._cluster.config.parameters.clock_bound_ns / 1e9)
+                self._checked.append(_Host(name, answer, plan.place_all(self._replicas[name], answer, self._directory)))
+        for host in self._hosts:
+            self._warn_of_firewalls(host)
+
+    def _survey(self, hosts: Sequence[str]) -> dict[str, Survey | BftError]:
+        def ask(host: str) -> Survey | BftError:
+            listens = [address for replica in self._replicas[host] for address in replica.listens]
+            try:
+                return survey.ask(host, listen=listens, dial=self._peers_of(host))
+            except BftError as error:
+                return error
+
+        with ThreadPoolExecutor(max_workers=len(hosts)) as pool:
+            return dict(zip(hosts, pool.map(ask, hosts), strict=True))
+
+    def _peers_of(self, host: str) -> list[Address]:
+        return [entry.peer for entry in expected_replicas(self._cluster.directory) if entry.peer.host != host]
+
+    def _warn_of_firewalls(self, host: _Host) -> None:
+        """Only warn, because the other machine may be down, or belong to a member that is not ready yet."""
+        links = [(host.name, *each) for each in zip(self._peers_of(host.name), host.survey.dial_errors, strict=False)]
+        silent = [each.replica.entry.client for each in host.placed if not each.replica.answers]
+        links += [("this machine", each, probe.why_unreachable((each.host, each.port))) for each in silent]
+        for source, address, error in links:
+            if error and address.host not in self.failures:
+                self._report(
+                    f"warning: {source} cannot reach {address}: {plain(error.lower())}; open that port in the firewall"
+                )
+
+    # --- the playbook
+
+    def _play(self, variables: dict[str, dict[str, object]]) -> None:
+        for host in self._playbooks.run("install", variables):
+            self.failures[host] = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
+
+    def _variables(self, host: _Host, environment: str, service: software.Service | None) -> dict[str, object]:
+        found = host.survey
+        links = {"current": environment}
+        if found.current not in ("", environment):
+            links = {"previous": found.current} | links  # in this order, an interruption loses neither
+        source = ""
+        if service is not None and (service.replaces or not found.has_service):
+            source = str(self._scratch / _SERVICE_LINK)
+            Path(source).write_bytes(service.release.as_zip())
+            links[_SERVICE_LINK] = f"{_SOFTWARE}/releases/{service.release.digest}.zip"
+        new = [each for each in host.placed if each.step is Step.SEND]
+        kept = [each.unit for each in host.placed if each.step is Step.KEEP]
+        unowned = [unit for unit in kept if not found.directories[unit.directory_name].has_owner]
+        return {
+            "bft_python": found.python,
+            "bft_has_venv": found.has_venv,
+            "bft_environment": environment,
+            "bft_needs_packages": environment not in (found.current, found.previous),
+            "bft_packages": str(self._scratch / "packages"),
+            "bft_service": self._cluster.config.service,
+            "bft_release_source": source,
+            "bft_release": links.get(_SERVICE_LINK, f"{_SOFTWARE}/{_SERVICE_LINK}"),
+            "bft_links": [{"name": name, "target": target} for name, target in links.items()],
+            "bft_new_directories": [str(each.unit.directory / part) for each in new for part in (".", "data")],
+            "bft_files": [file for each in new for file in self._files_of(each)],
+            "bft_unowned_directories": [str(unit.directory) for unit in unowned],
+            "bft_units": [each.unit.name for each in host.placed],
+        }
+
+    def _variables_for_previous(self, host: _Host) -> dict[str, object]:
+        """The link `previous` stays as it is, so that going back can be repeated."""
+        variables = self._variables(replace(host, placed=[]), host.survey.previous, None)
+        return variables | {"bft_links": [{"name": "current", "target": host.survey.previous}]}
+
+    def _files_of(self, placed: Placed) -> Iterator[dict[str, str]]:
+        local = self._cluster.directory.absolute() / placed.unit.directory_name
+        for path in placed.replica.digests:
+            yield {"source": str(local / path), "target": str(placed.unit.directory / plan.name_on_arrival(path))}
+
+    # --- after the playbook
+
+    def _hand_over(self) -> None:
+        """Delete the local directories that have arrived, and only then give the keys their real names."""
+        for host in self._hosts:
+            with self._isolated(host.name):
+                self._delete_local_directories(host)
+        parameters = self._cluster.config.parameters
+        observations = observe(self._cluster)
+        has_begun = plan.has_begun(
+            [o.status.last_executed for o in observations],
+            begins=parameters.begins.seq,
+            has_progress=judge(observations, parameters).progress,
+        )
+        for host in self._hosts:
+            with self._isolated(host.name):
+                for each in host.placed:
+                    if each.step is not Step.KEEP:
+                        self._activate(each, is_late=has_begun and not each.replica.is_joining)
+
+    def _delete_local_directories(self, host: _Host) -> None:
+        ssh.run(host.name, ["sync"])
+        sent = {each.replica.local: each for each in host.placed if each.replica.local is not None}
+        now = survey.ask(host.name) if sent else host.survey
+        for each in sent.values():
+            plan.check_arrival(each, now)
+        names = {each.replica.entry.public_key: each.unit.directory_name for each in host.placed}
+        add_directories(self._cluster.directory, names)
+        for local, each in sent.items():
+            if not Marker.of(local).is_unused:
+                raise EnvironmentFailure(f"{local} was started on this machine in the meantime; stop it")
+            local.rename(self._scratch / local.name)
+            sync_directory(local.parent)
+            self._report(f"replica {each.replica.entry.id} has arrived on {host.name}, so {local} was deleted")
+
+    def _activate(self, placed: Placed, *, is_late: bool) -> None:
+        steps = [f"cd {quote(str(placed.unit.directory))}"]
+        if is_late:
+            number = placed.replica.entry.id
+            self._report(f"the cluster has begun without replica {number}, which joins as if it had lost its disk")
+            steps += [f"rm -f {FIRST_START}", "sync ."]
+        steps += [f"mv {ARRIVING_KEY} {KEY}", "sync ."]
+        ssh.run(placed.unit.host, [*SUDO, "sh", "-c", " && ".join(steps)])
+
+    def _start(self) -> None:
+        members = []
+        for host in self._hosts:
+            with self._isolated(host.name):
+                for replica, unit, _ in host.placed:
+                    if replica.is_joining:
+                        unit.systemctl("start")
+                        self._report(f"{unit.name} runs on {host.name}, and takes part once the members have added it")
+                    else:
+                        members.append(replica.entry.id)
+        if not members:
+            return
+        verdict = Units(self._cluster, report=self._report).bring_up(members, timeout_s=self._timeout_s)
+        upgrade = ReleaseUpgrade(self._cluster, identity="admin", timeout_s=self._timeout_s, report=self._report)
+        upgrade.publish_once_working()
+        if verdict is not None:
+            outcome = verdict.summary if verdict.is_diverged else "makes progress"
+            self._report(f"cluster {short_id(self._cluster.config.cluster)} {outcome}")
+
+    def _report_outdated(self, environments: dict[str, str], service: software.Service | None) -> None:
+        running = [(host, each.replica) for host in self._hosts for each in host.placed if each.replica.answers]
+        is_outdated = any(host.survey.current != environments[host.name] for host, _ in running)
+        if service is not None and service.replaces:
+            codes = {release_of(self._observations[replica.entry.id].status).code for _, replica in running}
+            is_outdated |= bool(codes - {service.release.digest})
+        if is_outdated:
+            self._report(f"running replicas keep their code until you run: bft cluster restart {self._directory}")

@@ -1,0 +1,192 @@
+"""Decides what may be done on a host.  The decisions are pure, and each refusal names the host and the remedy.
+
+A new replica moves in three steps, each of which can be repeated:
+
+1. Its files are copied, with the key under a name that the replica does not use.
+2. Once the host has reported the right digests, the local directory is deleted.
+3. The key gets its real name.
+
+At no time can two copies be started, and a replica that has started has left no first-start marker behind.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+from typing import NamedTuple
+
+from bft.config import Address, ReplicaEntry
+from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.core.quorum import Quorums
+from bft.errors import EnvironmentFailure, Outdated
+from bft.ops.escaping import plain
+from bft.ops.hosts import DIRECTORY_NAME, REPLICAS, Unit
+from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
+
+
+@dataclass(frozen=True, kw_only=True)
+class Replica:
+    """One of the member's replicas, as seen from the administrator's machine."""
+
+    entry: ReplicaEntry
+    host: str
+    answers: bool = False
+    is_joining: bool = False  #: the members have not added it yet
+    local: Path | None = None  #: its directory, if that is still here; the other fields describe that directory
+    has_run_here: bool = False
+    digests: Mapping[str, str] = field(default_factory=dict)  #: SHA-256 by relative path
+    listens: Sequence[Address] = ()
+
+
+class Step(Enum):
+    """The next thing that a replica needs."""
+
+    SEND = auto()
+    ACTIVATE = auto()  # an earlier run was interrupted after it had deleted the local directory
+    KEEP = auto()
+
+
+class Placed(NamedTuple):
+    """A replica, with its place on its host."""
+
+    replica: Replica
+    unit: Unit
+    step: Step
+
+
+def check_host(host: str, survey: Survey, *, clock_bound_s: float) -> None:
+    """Raise EnvironmentFailure unless the host can run a replica."""
+    if not survey.has_systemd:
+        raise EnvironmentFailure(f"{host} does not run systemd; use another machine, or a container")
+    if not survey.python:
+        raise EnvironmentFailure(
+            f"{host} has only a Python older than 3.11; install a newer one beside it, or use Debian 12, Ubuntu 24.04 "
+            "or a later release"
+        )
+    if survey.clock_offset_s > clock_bound_s / 2:  # another host may differ as much in the other direction
+        raise EnvironmentFailure(
+            f"the clock of {host} differs from this machine's by {survey.clock_offset_s:.0f} s, but at most "
+            f"{clock_bound_s / 2:g} s is safe; run an NTP client on both, for example systemd-timesyncd"
+        )
+    if survey.has_own_variables:
+        raise EnvironmentFailure(
+            f"bft-replica@.service on {host} sets variables that would be lost; move its Environment lines to a "
+            "drop-in with `systemctl edit bft-replica@.service`"
+        )
+
+
+def check_previous(host: str, survey: Survey, *, execution: int) -> None:
+    """Raise a BftError unless the host can go back, while this version of execution is in force."""
+    if not survey.previous:
+        raise EnvironmentFailure(f"{host} has no previous version; run install.sh in a checkout of the one you want")
+    if survey.previous_execution < execution:
+        raise Outdated(
+            f"the previous version on {host} does not know version {execution} of execution, which is in force; after "
+            "`bft cluster upgrade`, only restoring a backup leads back"
+        )
+
+
+def place_all(replicas: Sequence[Replica], survey: Survey, directory: str) -> list[Placed]:
+    """Place the replicas of one host.  `directory` is the member's, for messages.  Raises EnvironmentFailure."""
+    placed = [_place(replica, survey, directory) for replica in replicas]
+    addresses = [(each, address) for each in placed for address in each.replica.listens]
+    for (each, address), error in zip(addresses, survey.listen_errors, strict=False):
+        if error and each.step is Step.SEND:
+            raise EnvironmentFailure(
+                f"{each.unit.host} cannot listen on {address}: {plain(error.lower())}; free the port (`ss -ltnp` shows "
+                f"its user), or set a listen address such as 0.0.0.0 in {each.replica.local}/replica.toml"
+            )
+    return placed
+
+
+def _place(replica: Replica, survey: Survey, directory: str) -> Placed:
+    number = replica.entry.id
+    host = replica.host
+    if replica.has_run_here:
+        raise EnvironmentFailure(
+            f"{replica.local} has already run, and data is never copied; stop it and move it to {REPLICAS} on {host} "
+            "yourself, or delete it if it is only an old copy of the directory there"
+        )
+    found = {name: each for name, each in survey.directories.items() if _has_key_of(replica, each)}
+    if len(found) > 1:
+        raise EnvironmentFailure(
+            f"{host} has several copies of replica {number} ({plain(', '.join(sorted(found)))}); move all but the one "
+            f"that ran last out of {REPLICAS}"
+        )
+    if replica.answers and not any(each.is_running for each in found.values()):
+        raise EnvironmentFailure(
+            f"replica {number} is running, but not as a unit on {host}, and a second process would be a faulty "
+            "replica; stop it the way it was started, or check which machine ssh reaches under that name"
+        )
+    for name, there in found.items():
+        if not re.match(DIRECTORY_NAME, name):
+            raise EnvironmentFailure(
+                f"the files of replica {number} on {host} are in {plain(name)}; unless that is an old copy, rename it "
+                f"to replica-{number}"
+            )
+        if KEY in there.digests:
+            return Placed(replica, Unit(host, name), Step.KEEP)
+        if replica.local is None:
+            return Placed(replica, Unit(host, name), Step.ACTIVATE)
+    if replica.local is None:
+        raise _missing(replica, directory)
+    unit = Unit(host, replica.local.name)
+    if _is_taken(survey.directories.get(unit.directory_name), replica):
+        raise EnvironmentFailure(
+            f"{unit.directory} on {host} has another key or data, and is never overwritten; if that replica is being "
+            f"replaced, run `systemctl disable --now {unit.name}` there and move its files out of {REPLICAS}"
+        )
+    return Placed(replica, unit, Step.SEND)
+
+
+def _has_key_of(replica: Replica, there: Directory) -> bool:
+    return there.public_key == replica.entry.public_key and (KEY in there.digests or ARRIVING_KEY in there.digests)
+
+
+def _is_taken(there: Directory | None, replica: Replica) -> bool:
+    if there is None:
+        return False
+    return there.has_data or KEY in there.digests or there.public_key not in (b"", replica.entry.public_key)
+
+
+def _missing(replica: Replica, directory: str) -> EnvironmentFailure:
+    number = replica.entry.id
+    everywhere = ALL_ADDRESSES if ":" in replica.host else ALL_IPV4_ADDRESSES
+    options = f"--replace {number} --host {replica.host} --listen {everywhere}"
+    remedy = f"replace the replica with `bft cluster reconfigure {directory} {options}`"
+    if replica.is_joining:
+        remedy = f"run `bft cluster reconfigure {directory} --cancel`, and add a replica again"
+    return EnvironmentFailure(
+        f"{replica.host} does not have the key of replica {number}; if its directory is on another disk or machine, "
+        f"move it to {REPLICAS}; if the machine was wiped, {remedy}"
+    )
+
+
+def name_on_arrival(path: str) -> str:
+    """Return the relative path under which a new replica's file is sent."""
+    return ARRIVING_KEY if path == KEY else path
+
+
+def check_arrival(placed: Placed, survey: Survey) -> None:
+    """Raise EnvironmentFailure unless the local directory of a replica can be deleted."""
+    local = placed.replica.digests
+    expected = {KEY: local[KEY]}
+    if placed.step is Step.SEND:
+        expected = {name_on_arrival(path): digest for path, digest in local.items()}
+    there = survey.directories.get(placed.unit.directory_name)
+    for path, digest in expected.items():
+        if there is None or there.digests.get(path) != digest:
+            raise EnvironmentFailure(
+                f"{placed.unit.directory / path} on {placed.unit.host} differs from the file in "
+                f"{placed.replica.local}, which was kept; check the host's disk"
+            )
+
+
+def has_begun(executed: Sequence[int], *, begins: int, has_progress: bool) -> bool:
+    """Return whether a quorum has started, given each replica's claim about its last batch.
+
+    After that, a replica of the cluster gets no first-start marker, because the marker might come from an old copy of
+    the member's directory.  Without one, it joins as if it had lost its disk, which is always safe.
+    """
+    return has_progress or Quorums.of(len(executed)).vouched(executed) > begins

@@ -1,0 +1,118 @@
+"""Runs as root on a host, changes nothing, and prints a `survey.Survey` as JSON.
+
+Its argument is JSON too: the addresses to `listen` on and to `dial`.  It may use only the standard library of Python
+3.8, because it has to report that such a Python is too old.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+_SOFTWARE = Path("/opt/bft")
+_UNIT = Path("/etc/systemd/system/bft-replica@.service")
+_PYTHON_MINORS = range(11, 20)
+_DIAL_S = 3
+
+
+def _output(*command: str | Path) -> str:
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+    except OSError:
+        return ""
+
+
+def _text(path: Path) -> str:
+    return path.read_text(errors="replace") if path.is_file() else ""
+
+
+def _python() -> str:
+    """Return the name of a supported Python, preferably that of the distribution."""
+    minors = sorted(_PYTHON_MINORS, key=lambda minor: minor != sys.version_info[1])
+    return next(filter(shutil.which, [f"python3.{minor}" for minor in minors]), "")
+
+
+def _environment(*names: str) -> str:
+    """Return the path of the first of these virtual environments that contains bft."""
+    paths = [(_SOFTWARE / name).resolve() for name in names]
+    return next((str(path) for path in paths if (path / "bin" / "bft").exists()), "")
+
+
+def _directory(path: Path) -> dict[str, object]:
+    unit = path.name.replace("replica-", "bft-replica@", 1)
+    hashed = list(path.glob("replica.key"))
+    if not hashed:  # it is still arriving
+        hashed = [*path.iterdir(), *path.glob("data/cluster.epochs")]
+    return {
+        "certificate": _text(path / "replica.crt"),
+        "digests": {str(file.relative_to(path)): sha256_of(file) for file in hashed if file.is_file()},
+        "has_data": any(each.name not in ("lost+found", "cluster.epochs") for each in path.glob("data/*")),
+        "has_owner": _output("stat", "--dereference", "--format=%U", path) == "bft",
+        "is_running": _output("systemctl", "show", "--value", "--property=MainPID", unit) not in ("", "0"),
+    }
+
+
+def sha256_of(path: Path) -> str:
+    """Return the hexadecimal digest of a file of any size."""
+    digest = hashlib.sha256()
+    with path.open("rb") as file:
+        while piece := file.read(1 << 20):
+            digest.update(piece)
+    return digest.hexdigest()
+
+
+def _why_not_listening(host: str, port: int) -> str:
+    try:
+        family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        socket.create_server(address, family=family).close()
+    except OSError as error:
+        return str(error.strerror).partition(" (")[0]
+    # Debian's installer gives the machine's own name this address in /etc/hosts.
+    return "the name resolves to 127.0.1.1 there" if host != address[0] == "127.0.1.1" else ""
+
+
+def why_unreachable(address: tuple[str, int]) -> str:
+    """Return why packets do not get through to a port, or "".  It does not matter whether anything listens there."""
+    try:
+        socket.create_connection(address, timeout=_DIAL_S).close()
+    except ConnectionRefusedError:
+        pass
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
+def _main(asked: dict[str, list[tuple[str, int]]]) -> None:
+    python = _python()
+    previous = _environment("previous")
+    newest = "from bft.rules.versions import NEWEST; print(NEWEST)"
+    directories = filter(Path.is_dir, Path("/var/lib/bft").glob("replica-*"))
+    with ThreadPoolExecutor(max_workers=32) as pool:
+        dial_errors = list(pool.map(why_unreachable, asked["dial"]))
+    survey = {
+        "time_s": time.time(),
+        "has_systemd": Path("/run/systemd/system").is_dir(),
+        "python": python,
+        "has_venv": bool(_output(python, "-I", "-m", "ensurepip", "--version")),
+        "current": _environment("current", ".venv"),  # the manual of 0.3 installed into the latter
+        "previous": previous,
+        "previous_execution": int(_output(_SOFTWARE / "previous/bin/python", "-I", "-c", newest) or 0),
+        "has_service": (_SOFTWARE / "service.zip").exists(),
+        "has_own_variables": bool(re.search(r"^Environment(?!=BFT_RELEASE_PATH=\S+$)", _text(_UNIT), re.MULTILINE)),
+        "directories": {path.name: _directory(path) for path in directories},
+        "listen_errors": [_why_not_listening(*address) for address in asked["listen"]],
+        "dial_errors": dial_errors,
+    }
+    sys.stdout.write(f"\nsurvey: {json.dumps(survey)}\n")
+
+
+if __name__ == "__main__":
+    _main(json.loads(sys.argv[1]))

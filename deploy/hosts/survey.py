@@ -1,0 +1,89 @@
+"""Asks a host what it has.
+
+The host may lie.  Ansible would evaluate a template in its answer on the administrator's machine, so every text that
+can reach the playbook has to match a pattern.
+"""
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from bft.config import Address
+from bft.errors import EnvironmentFailure
+from bft.ops import ssh
+from bft.ops.escaping import plain
+from bft.ops.hosts import SUDO
+from bft_crypto.certificates import Certificate, InvalidCertificate
+from deploy.hosts import probe
+
+KEY: Final = "replica.key"
+ARRIVING_KEY: Final = "replica.key.arriving"  # under this name, nothing can start the replica
+_NO_PYTHON: Final = "no python3"
+_TIMEOUT_S: Final = 300.0  # it may have to hash the state of a restored cluster
+_Environment = Annotated[str, msgspec.Meta(pattern=r"\A[\w/.+-]{0,200}\Z")]
+
+
+class NoPython(EnvironmentFailure):
+    """The host has no Python at all."""
+
+
+class Directory(msgspec.Struct, frozen=True, kw_only=True):
+    """A replica's directory on a host, which may be incomplete."""
+
+    certificate: str  # PEM, or empty
+    digests: dict[str, str]  # SHA-256 by relative path: of the key, or of all files while the key is arriving
+    has_data: bool
+    has_owner: bool  # it belongs to the unit's user
+    is_running: bool  # under systemd
+
+    @property
+    def public_key(self) -> bytes:
+        with suppress(InvalidCertificate):
+            return Certificate.from_pem(self.certificate.encode()).public_key.raw
+        return b""
+
+
+class Survey(msgspec.Struct, kw_only=True):
+    """A host's answer."""
+
+    time_s: float
+    has_systemd: bool
+    python: Annotated[str, msgspec.Meta(pattern=r"\A(python3\.[0-9]{2})?\Z")]  # empty if all are too old
+    has_venv: bool
+    current: _Environment  # the virtual environment with which a replica starts, or empty
+    previous: _Environment
+    previous_execution: int  # the newest version of execution that the previous environment knows
+    has_service: bool
+    has_own_variables: bool  # somebody has set environment variables in the unit's own file
+    directories: dict[str, Directory]  # by name, which is not validated
+    listen_errors: list[str]  # for each address that was asked about; empty means success
+    dial_errors: list[str]
+    clock_offset_s: float = 0.0  # the least by which the host's clock differs from ours; computed here
+
+
+def ask(host: str, *, listen: Sequence[Address] = (), dial: Sequence[Address] = ()) -> Survey:
+    """Run the probe on a host.  Raises EnvironmentFailure."""
+    asked = {"listen": [(each.host, each.port) for each in listen], "dial": [(each.host, each.port) for each in dial]}
+    script = f'if command -v python3; then exec python3 -I -c "$@"; else echo {_NO_PYTHON}; fi'
+    source = Path(probe.__file__).read_text(encoding="utf-8")
+    began_s = time.time()
+    output = ssh.run(host, [*SUDO, "sh", "-c", script, "sh", source, json.dumps(asked)], timeout_s=_TIMEOUT_S)
+    survey = parse(host, output)
+    survey.clock_offset_s = max(0.0, began_s - survey.time_s, survey.time_s - time.time())
+    return survey
+
+
+def parse(host: str, output: str) -> Survey:
+    """Find the survey among whatever else a login prints.  Raises EnvironmentFailure."""
+    if _NO_PYTHON in output.splitlines():
+        raise NoPython(f"{host} has no Python; install the package python3 there")
+    try:
+        return msgspec.json.decode("".join(re.findall(r"^survey: (.*)", output, re.MULTILINE)), type=Survey)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise EnvironmentFailure(f"{host} gave an invalid answer: {plain(str(error))}; check that machine") from error

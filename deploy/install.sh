@@ -1,0 +1,17 @@
+#!/usr/bin/env bash
+# Install or upgrade a member's replicas on their machines, with Ansible and systemd: install.sh DIR
+# See `install.sh --help` and docs/operating/deploy.md.
+# The script uses the `bft` command on PATH, or else that of this checkout.  Set BFT=/path/to/bft to use a different one.
+set -euo pipefail
+
+checkout=$(dirname "$(dirname "$(realpath "${BASH_SOURCE[0]}")")")
+bft=${BFT:-$(command -v bft || echo "$checkout/.venv/bin/bft")}
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$checkout/pyproject.toml")
+if [[ $("$bft" --version 2> /dev/null) != *" $version" ]]; then
+    echo "error: bft $version is not installed on this machine: run 'pip install $checkout', or set BFT=/path/to/bft" >&2
+    exit 4
+fi
+
+python=$(dirname "$(realpath "$bft")")/python3
+[[ -x $python ]] || python=python3
+PYTHONPATH=$checkout:$checkout/crypto${PYTHONPATH:+:$PYTHONPATH} exec "$python" -P -m deploy.hosts "$@"

@@ -1,0 +1,229 @@
+"""Follows docs/operating/deploy.md on hosts with real sshd and systemd.  `make hosts` also runs the slow tests."""
+
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import bft
+from bft.errors import ExitCode
+from tests.e2e.harness import ROOT, ProcessCluster, stop, wait_until
+from tests.e2e.shop import SERVICE, ShopCode
+from tests.hosts.machines import Network, kill, network_in, offer_wheels
+from tests.upgrade.releases import OLD_VERSION, old_release, old_sources
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(2400)]
+
+HOSTS = (1, 2, 3, 4)
+INSTALL = "deploy/install.sh prod"
+RECIPE_OF_0_3 = """
+    cd /opt/bft
+    python3 -m venv .venv
+    .venv/bin/pip install --quiet --require-hashes --requirement deploy/requirements.lock
+    .venv/bin/pip install --quiet --no-deps --no-build-isolation .
+"""
+UNIT_OF_0_3 = """
+    useradd --system --home-dir /var/lib/bft --shell /usr/sbin/nologin bft
+    chown -R bft:bft /var/lib/bft
+    cp /opt/bft/deploy/bft-replica@.service /etc/systemd/system/
+    systemctl daemon-reload
+    systemctl enable --now --no-block bft-replica@{replica}
+"""
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[Network]:
+    with network_in(tmp_path) as network:
+        yield network
+
+
+def commands(heading: str, block: int = 0) -> list[str]:
+    """Return the lines of a code block under a heading of the page."""
+    section = (ROOT / "docs/operating/deploy.md").read_text().split(f"# {heading}\n")[1].split("\n#")[0]
+    return str(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block]).splitlines()
+
+
+def follow(network: Network, heading: str, block: int = 0) -> str:
+    return "".join(map(network.type, commands(heading, block)))
+
+
+def as_root(network: Network, host: int, script: str) -> str:
+    return network.type(f"ssh 10.0.0.{host} sudo sh -e << 'END'\n{script}\nEND")
+
+
+def healthy(network: Network, field: str = "pid", directory: str = "prod") -> list[object]:
+    """Wait until all replicas vote, and return a field of their statuses."""
+
+    def tolerates_a_fault() -> bool:
+        network.type(f"bft cluster status {directory} --json > status.json || true")
+        return bool(json.loads((network.home / "status.json").read_text())["tolerates"])
+
+    wait_until(tolerates_a_fault)
+    return [each[field] for each in json.loads((network.home / "status.json").read_text())["replicas"]]
+
+
+def await_line(process: subprocess.Popen[str], text: str) -> None:
+    assert process.stdout is not None
+    assert any(text in line for line in process.stdout), f"the command ended without printing {text!r}"
+
+
+@contextmanager
+def beside_a_writer(network: Network) -> Iterator[None]:
+    """Fails if a write fails or is lost."""
+    writer = network.start(f"PYTHONPATH={ROOT} python -m tests.kubelet.writer prod")
+    yield
+    output, _ = writer.communicate("\n")
+    assert writer.returncode == 0, output
+    network.type(f"echo writes, and the longest in seconds: {output.splitlines()[-1]}")
+
+
+def secrets_in(directory: Path) -> dict[str, str]:
+    return {str(key.relative_to(directory)): key.read_text().splitlines()[1] for key in directory.rglob("*.key")}
+
+
+def assert_has_only_key(network: Network, host: int, replica: int, secrets: dict[str, str]) -> None:
+    """Search everything that the host has written, and everything that was printed."""
+    patterns = [f"--regexp={each}" for each in secrets.values()]
+    search = ["grep", "--recursive", "--fixed-strings", "--only-matching", "--text", *patterns]
+    found = subprocess.run(search, cwd=network.disk(host), capture_output=True, text=True, check=False).stdout
+    own = f"replica-{replica}/replica.key"
+    assert found.split() == [f"var/lib/bft/{own}:{secrets[own]}"]
+    assert not any(secret in network.output for secret in secrets.values())
+
+
+def assert_second_run_changes_nothing(network: Network, directory: str = "prod") -> None:
+    pids = healthy(network, directory=directory)
+    assert set(re.findall(r"changed=(\d+)", network.type(f"deploy/install.sh {directory}"))) == {"0"}
+    assert healthy(network, directory=directory) == pids
+
+
+def test_a_member_of_a_consortium_installs_and_controls_only_its_own_replica(network: Network) -> None:
+    network.boot(1)
+    network.type("bft member init north --host 10.0.0.1 && bft member init south --host 10.0.0.254 --replicas 3")
+    network.type("for each in north south; do bft cluster found $each */*.card --anyway; done")
+    secrets = secrets_in(network.home / "north")
+    network.type("ANSIBLE_DIFF_ALWAYS=1 deploy/install.sh north -vvv > verbose.log || { tail -40 verbose.log; false; }")
+    network.output += (network.home / "verbose.log").read_text()
+    assert_has_only_key(network, 1, 0, secrets)
+    assert not list(network.home.glob("north/**/replica.key"))
+    try:
+        network.type("bft cluster up south --timeout 120")
+        assert_second_run_changes_nothing(network, "north")
+        assert "replica 0 votes again" in network.type("bft cluster restart north --timeout 120")
+        assert '"serving"' in network.type("bft cluster logs north --lines 100")
+        assert network.type("bft cluster down north") == "replica 0 stopped\n"
+        assert "was not installed" in network.type("bft cluster up north --replica 1", code=ExitCode.ENVIRONMENT)
+    finally:
+        stop(ProcessCluster(network.home / "south"))
+
+
+@pytest.mark.slow
+def test_four_hosts_are_installed_rebooted_wiped_and_measured_as_the_manual_says(network: Network) -> None:
+    network.boot(*HOSTS)
+    init, install, put = commands("Four machines")
+    network.type(init)
+    secrets = secrets_in(network.home / "prod")
+    network.type(install)
+    network.type(put)
+    for host in HOSTS:
+        assert_has_only_key(network, host, host - 1, secrets)
+    assert_second_run_changes_nothing(network)
+    follow(network, "Everyday commands")
+
+    for host in HOSTS:
+        network.power_off(host)
+    network.boot(*HOSTS)
+    healthy(network)
+
+    with beside_a_writer(network):
+        network.wipe(4)
+        network.boot(4, image="bare")
+        replace, install = commands("A wiped machine")
+        assert f"`{replace}`" in network.type(install, code=ExitCode.ENVIRONMENT)
+        assert not (network.disk(4) / "var/lib/bft").exists()
+        replacing = network.start(replace)
+        await_line(replacing, "install.sh")
+        network.type(install)
+        output, _ = replacing.communicate()
+        assert replacing.returncode == 0, output
+        healthy(network)
+        network.type("bft cluster restart prod --replica 3")
+    assert "hello" in network.type("bft kv get greeting --cluster prod")
+
+
+@pytest.mark.slow
+def test_a_cluster_of_0_3_0_is_upgraded_and_rolled_back_without_a_failed_call(network: Network) -> None:
+    network.boot(*HOSTS)
+    network.type(f"{old_release().python.parent}/{commands('Four machines')[0]}")
+    (network.home / "old.tar").write_bytes(old_sources())
+    network.type("tar -xOf old.tar deploy/requirements.lock > old.lock")
+    offer_wheels((network.home / "old.lock").read_text())
+    network.type("ssh 10.0.0.1 'sudo mkdir /opt/bft && sudo tar -xC /opt/bft --exclude tests' < old.tar")
+    as_root(network, 1, RECIPE_OF_0_3)
+    for host in HOSTS[1:]:
+        network.type(f"tar -cC {network.disk(1)}/opt bft | ssh 10.0.0.{host} sudo tar -xC /opt")
+    for replica, host in enumerate(HOSTS):
+        receive = "sudo mkdir /var/lib/bft && sudo tar -xC /var/lib/bft"
+        network.type(f"tar -cC prod --remove-files replica-{replica} | ssh 10.0.0.{host} '{receive}'")
+        as_root(network, host, UNIT_OF_0_3.format(replica=replica))
+    assert set(healthy(network, "version")) == {OLD_VERSION}
+
+    with beside_a_writer(network):
+        for block, version in [(0, bft.__version__), (1, OLD_VERSION), (0, bft.__version__), (2, bft.__version__)]:
+            follow(network, "A new version of bft", block)
+            assert set(healthy(network, "version")) == {version}
+
+
+@pytest.mark.slow
+def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corrected(network: Network) -> None:
+    code = ShopCode(network.home / "code")
+    network.environment["BFT_RELEASE_PATH"] = str(code.directory)
+    network.type(f"bft cluster init prod --service {SERVICE} --host=10.0.0.{{1,1,1,2}}")
+    offer_wheels("idna==3.10")
+    (network.home / "prod/requirements.txt").write_text("idna==3.10")
+    shutil.copytree(network.home / "prod", network.home / "old-copy")
+
+    network.boot(1)
+    as_root(network, 1, "systemd-run --unit squatter --socket-property ListenStream=7201 true")
+    output = network.type(INSTALL, code=ExitCode.ENVIRONMENT)
+    assert "10.0.0.1 cannot listen on 10.0.0.1:7201: address already in use" in output
+    as_root(network, 1, "systemctl stop squatter.socket")
+    for moment in ("replica-1/replica.key.arriving", "replica 0 has arrived"):
+        interrupted = network.start(INSTALL)
+        await_line(interrupted, moment)
+        kill(interrupted)
+    assert "could not reach 10.0.0.2" in network.type(INSTALL, code=ExitCode.ENVIRONMENT)
+    assert [key.parent.name for key in network.home.glob("prod/**/replica.key")] == ["replica-3"]
+    network.type("bft call sell item=vase --cluster prod")
+    network.boot(2)
+    network.type(INSTALL)
+    healthy(network)
+
+    as_root(network, 2, "systemctl stop bft-replica@3; rm -r /var/lib/bft")
+    network.type("deploy/install.sh old-copy")
+    assert not list(network.disk(2).glob("var/lib/bft/*/first-start*"))
+    healthy(network)
+
+    def write_release(refund: str) -> None:
+        code.install(version=2, refund=refund)
+        with (code.directory / "shop.py").open("a") as source:
+            source.write("    by_total = sold.index(lambda total: total, since=2)\n\nimport idna\n")
+
+    write_release(refund="os._exit(1)")
+    assert "converting 1 rows" in follow(network, "Your own service")
+    wait_until(lambda: network.type("bft query rules --cluster prod").strip() == "2")
+
+    network.type("bft call refund item=vase --cluster prod --timeout 5", code=ExitCode.UNAVAILABLE)
+    write_release(refund="pass")
+    network.type(f"{INSTALL} --unapproved")
+    network.type("bft cluster restart prod --together --override --timeout 120")
+    assert network.type("bft call sell item=vase --cluster prod").strip() == "200"
+
+    as_root(network, 2, "echo 'colour = 1' >> /var/lib/bft/replica-3/replica.toml")
+    network.type("bft cluster down prod --replica 3 --grace 0")
+    assert "colour" in network.type("bft cluster up prod", code=ExitCode.CONFIGURATION)

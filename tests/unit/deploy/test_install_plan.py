@@ -1,0 +1,205 @@
+"""What `install.sh` decides to do on a host, and what it refuses."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
+from bft.ops.directory import ClusterDirectory
+from bft.ops.founding.new_cluster import Terms, create_cluster
+from bft.ops.founding.provisioning import MemberPlan
+from bft.ops.progress import ignore
+from bft.ops.releases import installed_release, keep
+from bft.ops.status.releases import Approved
+from deploy.hosts import plan, software, survey
+from deploy.hosts.plan import Placed, Replica, Step
+from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
+from tests.e2e.shop import SERVICE, ShopCode
+
+BARE = Survey(
+    time_s=0,
+    has_systemd=True,
+    python="python3.11",
+    has_venv=True,
+    current="",
+    previous="",
+    previous_execution=0,
+    has_service=False,
+    has_own_variables=False,
+    directories={},
+    listen_errors=[],
+    dial_errors=[],
+)
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory: pytest.TempPathFactory) -> Replica:
+    """Replica 0, whose directory is still on the administrator's machine."""
+    directory = tmp_path_factory.mktemp("plan") / "prod"
+    entry = create_cluster(directory, MemberPlan(hosts=["alpha"]), Terms()).replicas[0]
+    digests = {KEY: "k", "first-start": "f"}
+    return Replica(entry=entry, host="alpha", local=directory / "replica-0", digests=digests, listens=[entry.peer])
+
+
+def host(**facts: Any) -> Survey:
+    return msgspec.structs.replace(BARE, **facts)
+
+
+def there(new: Replica, key: str = KEY, *, of: int = 0, **facts: Any) -> Directory:
+    assert new.local is not None
+    certificate = (new.local.parent / f"replica-{of}" / "replica.crt").read_text()
+    usual = Directory(certificate=certificate, digests={key: "k"}, has_data=False, has_owner=True, is_running=False)
+    return msgspec.structs.replace(usual, **facts)
+
+
+def place(replica: Replica, directories: dict[str, Directory], **facts: Any) -> Placed:
+    return plan.place_all([replica], host(directories=directories, **facts), "prod")[0]
+
+
+@pytest.mark.parametrize(
+    ("facts", "remedy"),
+    [
+        ({"python": ""}, "install a newer one"),
+        ({"clock_offset_s": 16}, "NTP"),
+        ({"has_systemd": False}, "container"),
+        ({"has_own_variables": True}, "systemctl edit"),
+    ],
+)
+def test_an_unsuitable_host_is_named_with_the_remedy(facts, remedy):
+    plan.check_host("alpha", BARE, clock_bound_s=30)
+    with pytest.raises(EnvironmentFailure, match=f"alpha.*{remedy}"):
+        plan.check_host("alpha", host(**facts), clock_bound_s=30)
+
+
+@pytest.mark.parametrize(("time_s", "offset_s"), [(60, 40), (110, 0), (150, 30)])
+def test_a_slow_answer_does_not_count_as_a_wrong_clock(monkeypatch, time_s, offset_s):
+    answer = f"Welcome!\nsurvey: {msgspec.json.encode(host(time_s=time_s)).decode()}\n"
+    monkeypatch.setattr("bft.ops.ssh.run", lambda *_, **__: answer)
+    monkeypatch.setattr(survey, "time", type("Clock", (), {"time": iter([100, 120]).__next__}))
+    assert survey.ask("alpha").clock_offset_s == offset_s
+
+
+@pytest.mark.parametrize("field", ["python", "current", "previous"])
+def test_a_host_cannot_pass_a_template_to_the_playbook(field):
+    answer = json.dumps(msgspec.to_builtins(BARE) | {field: "{{ 1 }}"})
+    with pytest.raises(EnvironmentFailure, match="alpha gave an invalid answer"):
+        survey.parse("alpha", f"survey: {answer}")
+
+
+@pytest.mark.parametrize("name", ["replica-{{ 1 }}", "replica-0/../../ca", "replica-0\n", "replica-0.bak"])
+def test_a_directory_with_an_odd_name_is_never_used(new, name):
+    with pytest.raises(EnvironmentFailure, match="rename it"):
+        place(new, {name: there(new)})
+
+
+def test_a_host_cannot_ask_for_the_files_of_another_replica(new):
+    assert place(new, {"replica-1": there(new, ARRIVING_KEY)}).unit.directory_name == "replica-0"
+
+
+@pytest.mark.parametrize(
+    ("key", "is_local", "step"),
+    [
+        ("", True, Step.SEND),
+        (ARRIVING_KEY, True, Step.SEND),
+        (ARRIVING_KEY, False, Step.ACTIVATE),
+        (KEY, True, Step.KEEP),
+        (KEY, False, Step.KEEP),
+    ],
+)
+def test_a_repeated_run_continues_where_the_last_one_ended(new, key, is_local, step):
+    replica = new if is_local else replace(new, local=None)
+    assert place(replica, {"replica-0": there(new, key)}).step is step
+
+
+def test_a_renumbered_replica_is_found_by_its_key(new):
+    directories = {"replica-0": there(new, of=1), "replica-6": there(new)}
+    assert place(replace(new, local=None), directories).unit.name == "bft-replica@6.service"
+
+
+def test_an_empty_mounted_disk_does_not_prevent_an_installation(new):
+    assert place(new, {"replica-0": there(new, "", certificate="")}).step is Step.SEND
+
+
+@pytest.mark.parametrize(
+    "facts", [{"of": 1}, {"of": 1, "key": ARRIVING_KEY}, {"certificate": ""}, {"key": "", "has_data": True}]
+)
+def test_keys_and_data_are_never_overwritten(new, facts):
+    with pytest.raises(EnvironmentFailure, match="never overwritten"):
+        place(new, {"replica-0": there(new, **facts)})
+
+
+def test_a_wiped_host_gets_nothing_but_the_advice_to_replace_its_replica(new):
+    with pytest.raises(EnvironmentFailure, match="reconfigure prod --replace 0 --host alpha"):
+        place(replace(new, local=None), {})
+
+
+@pytest.mark.parametrize("key", ["", ARRIVING_KEY, KEY])
+def test_a_replica_that_runs_elsewhere_is_not_started_a_second_time(new, key):
+    with pytest.raises(EnvironmentFailure, match="a second process"):
+        place(replace(new, answers=True), {"replica-0": there(new, key)})
+
+
+def test_neither_of_two_copies_on_a_host_is_chosen(new):
+    with pytest.raises(EnvironmentFailure, match="several copies"):
+        place(new, {"replica-0": there(new), "replica-0-old": there(new)})
+
+
+def test_a_directory_that_has_run_locally_is_not_sent(new):
+    with pytest.raises(EnvironmentFailure, match="has already run"):
+        place(replace(new, has_run_here=True), {})
+
+
+def test_a_port_in_use_stops_only_a_new_replica(new):
+    assert place(new, {"replica-0": there(new)}, listen_errors=["in use"]).step is Step.KEEP
+    with pytest.raises(EnvironmentFailure, match="alpha cannot listen on alpha:7100: in use"):
+        place(new, {}, listen_errors=["in use"])
+
+
+@pytest.mark.parametrize("digests", [{}, {ARRIVING_KEY: "k"}, {ARRIVING_KEY: "x", "first-start": "f"}])
+def test_the_local_directory_is_kept_until_every_file_has_arrived_intact(new, digests):
+    def check(arrived: dict[str, str]) -> None:
+        plan.check_arrival(place(new, {}), host(directories={"replica-0": there(new, digests=arrived)}))
+
+    check({ARRIVING_KEY: "k", "first-start": "f"})
+    with pytest.raises(EnvironmentFailure, match="which was kept"):
+        check(digests)
+
+
+def test_one_liar_cannot_deny_the_founders_their_first_start():
+    assert not plan.has_begun([0, 0, 0, 99], begins=0, has_progress=False)
+    assert plan.has_begun([0, 0, 1, 99], begins=0, has_progress=False)
+
+
+def test_going_back_is_refused_once_newer_rules_are_in_force():
+    upgraded = host(previous="/opt/bft/.venv", previous_execution=2)
+    plan.check_previous("alpha", upgraded, execution=2)
+    with pytest.raises(Outdated, match="restoring a backup"):
+        plan.check_previous("alpha", upgraded, execution=3)
+
+
+def test_only_an_approved_release_replaces_the_one_on_a_host(tmp_path: Path, monkeypatch):
+    code = ShopCode(tmp_path / "code")
+    monkeypatch.setenv("BFT_RELEASE_PATH", str(code.directory))
+    first = create_cluster(tmp_path / "prod", MemberPlan(), Terms(service=SERVICE)).release
+    cluster = ClusterDirectory.open(tmp_path / "prod")
+    code.install(version=2)
+    second = installed_release(SERVICE)
+    assert second is not None
+
+    def chosen(*digests: str, unapproved: bool = False) -> tuple[str, bool]:
+        approved = Approved(digests[0], digests[1:], is_published=True) if digests else None
+        service = software.choose_service(cluster, approved, is_unbound=False, unapproved=unapproved, report=ignore)
+        assert service is not None
+        return service.release.digest, service.replaces
+
+    assert chosen() == chosen(first) == (first, False)
+    assert chosen(first, second.digest) == chosen(first, unapproved=True) == (second.digest, True)
+    monkeypatch.delenv("BFT_RELEASE_PATH")
+    with pytest.raises(ConfigurationError, match="not on this machine"):
+        chosen(second.digest)
+    keep(cluster.directory, second)
+    assert chosen(first, second.digest) == (second.digest, True)

@@ -189,9 +189,9 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     shutil.copytree(network.home / "prod", network.home / "old-copy")
 
     network.boot(1)
-    as_root(network, 1, "systemd-run --unit squatter --socket-property ListenStream=7201 true")
+    as_root(network, 1, "systemd-run --unit squatter --socket-property ListenStream=7101 true")
     output = network.type(INSTALL, code=ExitCode.ENVIRONMENT)
-    assert "10.0.0.1 cannot listen on 10.0.0.1:7201: address already in use" in output
+    assert "10.0.0.1 cannot listen on 10.0.0.1:7101: address already in use" in output
     as_root(network, 1, "systemctl stop squatter.socket")
     for moment in ("replica-1/replica.key.arriving", "replica 0 has arrived"):
         interrupted = network.start(INSTALL)

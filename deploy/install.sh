@@ -8,7 +8,7 @@ checkout=$(dirname "$(dirname "$(realpath "${BASH_SOURCE[0]}")")")
 bft=${BFT:-$(command -v bft || echo "$checkout/.venv/bin/bft")}
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$checkout/pyproject.toml")
 if [[ $("$bft" --version 2> /dev/null) != *" $version" ]]; then
-    echo "error: bft $version is not installed on this machine: run 'pip install $checkout', or set BFT=/path/to/bft" >&2
+    echo "error: bft $version is not installed on this machine: run 'pipx install --force $checkout', or set BFT=/path/to/bft" >&2
     exit 4
 fi
 

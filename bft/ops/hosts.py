@@ -40,8 +40,19 @@ def add_directories(directory: Path, names: Mapping[bytes, str]) -> None:
     """Durably add entries to `hosts.toml`, unless it has them.  Raises BftError or OSError."""
     known = load_directories(directory)
     if not names.items() <= known.items():
-        text = tomli_w.dumps({key.hex(): name for key, name in {**known, **names}.items()})
-        files.replace(directory / FILE_NAME, (_HEADER + text).encode(), mode=0o644)
+        _save(directory, {**known, **names})
+
+
+def forget_directory(directory: Path, key: bytes) -> None:
+    """Durably remove a replica from `hosts.toml`, if it is listed there.  Raises BftError or OSError."""
+    known = load_directories(directory)
+    if known.pop(key, None):
+        _save(directory, known)
+
+
+def _save(directory: Path, names: Mapping[bytes, str]) -> None:
+    text = tomli_w.dumps({key.hex(): name for key, name in names.items()})
+    files.replace(directory / FILE_NAME, (_HEADER + text).encode(), mode=0o644)
 
 
 class UnitState(msgspec.Struct, frozen=True):

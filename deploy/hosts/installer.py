@@ -11,7 +11,7 @@ from typing import Final
 from bft.config import Address, ReplicaEntry, load_replica, short_id
 from bft.config.replica import FIRST_START
 from bft.core.quorum import Quorums
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
 from bft.ops import ssh
 from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.escaping import plain
@@ -71,11 +71,14 @@ class Installer:
             unapproved=unapproved,
             report=self._report,
         )
+        overridden = [o for o in self._observations if release_of(o.status).is_overridden]
+        if service is not None and len(overridden) >= self._quorums.weak and not unapproved:
+            self._report("note: the hosts keep their release, because the cluster runs under an override")
+            service = service._replace(replaces=False)
         self._check_hosts()
         if not self._hosts:
             return
-        version = software.collect_packages(self._cluster.directory, self._scratch / "packages")
-        environments = {host.name: f"{_SOFTWARE}/versions/{version}-{host.survey.python}" for host in self._hosts}
+        environments = self._collect_packages()
         self._play({host.name: self._variables(host, environments[host.name], service) for host in self._hosts})
         self._hand_over()
         if unapproved:  # the replicas may be crashing, and would not execute this release yet
@@ -85,19 +88,35 @@ class Installer:
         self._report_outdated(environments, service)
 
     def go_back(self) -> None:
-        """Select the previous version on every host, and restart the replicas one at a time."""
+        """Select the previous version on every host that has this checkout's, and restart the replicas."""
         self._check_hosts()
+        is_silent = sum(o.reachable for o in self._observations) < self._quorums.weak
+        if is_silent and any(each.is_running for host in self._hosts for each in host.survey.directories.values()):
+            raise NoQuorum(
+                "nothing was changed: too few replicas answer to tell which rules are in force; check the connection, "
+                f"or, if the new version does not work, run `bft cluster down {self._directory}` first"
+            )
+        environments = self._collect_packages()
         execution = versions_in_force(self._observations, self._quorums).bft
+        variables = {}
         for host in self._hosts:
+            if host.survey.current not in (environments[host.name], host.survey.previous):
+                self._report(f"{host.name} keeps {host.survey.current}, which was not installed from this checkout")
+                continue
             with self._isolated(host.name):
                 plan.check_previous(host.name, host.survey, execution=execution)
-        if not self._hosts:
-            return
-        self._play({host.name: self._variables_for_previous(host) for host in self._hosts})
+                variables[host.name] = self._variables_for_previous(host)
+        if variables:
+            self._play(variables)
+        units = Units(self._cluster, report=self._report)
         if self.failures:
             self._report(f"nothing was restarted; to go on regardless: bft cluster restart {self._directory}")
-            return
-        RollingRestart(self._cluster, Units(self._cluster), timeout_s=self._timeout_s, report=self._report).run()
+        elif not variables:
+            raise ConfigurationError("nothing was changed: run --previous in the checkout that you installed last")
+        elif is_silent:
+            units.bring_up(units.installed(None), timeout_s=self._timeout_s)
+        else:
+            RollingRestart(self._cluster, units, timeout_s=self._timeout_s, report=self._report).run()
 
     @property
     def _hosts(self) -> list[_Host]:
@@ -188,15 +207,18 @@ class Installer:
 
     # --- the playbook
 
+    def _collect_packages(self) -> dict[str, str]:
+        """Build the wheel, and return the path of its virtual environment on each host."""
+        version = software.collect_packages(self._cluster.directory, self._scratch / "packages")
+        return {host.name: f"{_SOFTWARE}/versions/{version}-{host.survey.python}" for host in self._hosts}
+
     def _play(self, variables: dict[str, dict[str, object]]) -> None:
         for host in self._playbooks.run("install", variables):
             self.failures[host] = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
 
     def _variables(self, host: _Host, environment: str, service: software.Service | None) -> dict[str, object]:
         found = host.survey
-        links = {"current": environment}
-        if found.current not in ("", environment):
-            links = {"previous": found.current} | links  # in this order, an interruption loses neither
+        links = plan.links_to(environment, found, host.placed)
         source = ""
         if service is not None and (service.replaces or not found.has_service):
             source = str(self._scratch / _SERVICE_LINK)
@@ -238,18 +260,26 @@ class Installer:
         for host in self._hosts:
             with self._isolated(host.name):
                 self._delete_local_directories(host)
+        placed = [each for host in self._hosts for each in host.placed]
+        members = [each for each in placed if not each.replica.is_joining]
+        earlier = [each.replica.entry.id for each in members if each.step is Step.KEEP]
+        has_begun = self._has_begun()
+        if not has_begun and 0 < len(earlier) < len(members):  # their silence would prove nothing
+            Units(self._cluster, report=self._report).start(earlier, timeout_s=self._timeout_s)
+            has_begun = self._has_begun()
+        for each in placed:
+            if each.step is not Step.KEEP:
+                with self._isolated(each.unit.host):
+                    self._activate(each, is_late=has_begun and not each.replica.is_joining)
+
+    def _has_begun(self) -> bool:
         parameters = self._cluster.config.parameters
         observations = observe(self._cluster)
-        has_begun = plan.has_begun(
+        return plan.has_begun(
             [o.status.last_executed for o in observations],
             begins=parameters.begins.seq,
             has_progress=judge(observations, parameters).progress,
         )
-        for host in self._hosts:
-            with self._isolated(host.name):
-                for each in host.placed:
-                    if each.step is not Step.KEEP:
-                        self._activate(each, is_late=has_begun and not each.replica.is_joining)
 
     def _delete_local_directories(self, host: _Host) -> None:
         ssh.run(host.name, ["sync"])

@@ -76,10 +76,29 @@ def check_host(host: str, survey: Survey, *, clock_bound_s: float) -> None:
         )
 
 
+def links_to(environment: str, survey: Survey, placed: Sequence[Placed]) -> dict[str, str]:
+    """Return the links that select an environment, in an order in which an interruption loses nothing.
+
+    `previous` is the environment that worked last, which is not always the one that was installed last.
+    """
+    previous = survey.current
+    for each in placed:
+        there = survey.directories.get(each.unit.directory_name)
+        if there is not None and each.replica.answers:
+            previous = there.environment or previous
+        elif there is not None and (there.is_running or there.has_failed):
+            previous = survey.previous or previous
+    if not previous or environment in (previous, survey.current):
+        return {"current": environment}
+    return {"previous": previous, "current": environment}
+
+
 def check_previous(host: str, survey: Survey, *, execution: int) -> None:
     """Raise a BftError unless the host can go back, while this version of execution is in force."""
     if not survey.previous:
-        raise EnvironmentFailure(f"{host} has no previous version; run install.sh in a checkout of the one you want")
+        raise EnvironmentFailure(
+            f"{host} has no previous version; install one by hand, and point the link /opt/bft/previous at it"
+        )
     if survey.previous_execution < execution:
         raise Outdated(
             f"the previous version on {host} does not know version {execution} of execution, which is in force; after "
@@ -131,6 +150,11 @@ def _place(replica: Replica, survey: Survey, directory: str) -> Placed:
             return Placed(replica, Unit(host, name), Step.ACTIVATE)
     if replica.local is None:
         raise _missing(replica, directory)
+    if ":" in host and replica.listens[0].host == ALL_IPV4_ADDRESSES:
+        raise EnvironmentFailure(
+            f"{host} is an IPv6 address, but replica {number} would listen only on IPv4; replace 0.0.0.0 with [::] in "
+            f"{replica.local}/replica.toml"
+        )
     unit = Unit(host, replica.local.name)
     if _is_taken(survey.directories.get(unit.directory_name), replica):
         raise EnvironmentFailure(

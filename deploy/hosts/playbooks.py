@@ -13,7 +13,17 @@ from bft.errors import EnvironmentFailure
 from bft.ops import ssh
 
 _SOME_HOSTS_FAILED: Final = (2, 4)
-_DEFAULTS: Final = {"ANSIBLE_PIPELINING": "1", "ANSIBLE_DISPLAY_SKIPPED_HOSTS": "0", "ANSIBLE_FORKS": "16"}
+_DEFAULTS: Final = {
+    "ANSIBLE_DISPLAY_SKIPPED_HOSTS": "0",
+    "ANSIBLE_FORKS": "16",
+    "ANSIBLE_PIPELINING": "1",
+    "ANSIBLE_TASK_TIMEOUT": "1800",  # seconds; a host that hangs holds up all others
+}
+_REQUIRED: Final = {
+    "ANSIBLE_INJECT_FACT_VARS": "0",  # otherwise a host could redefine our variables, such as the files that it gets
+    "ANSIBLE_RETRY_FILES_ENABLED": "1",  # that file lists the failed hosts
+    "PYTHONPATH": "",
+}
 
 
 class Playbooks:
@@ -37,10 +47,8 @@ class Playbooks:
         }
         inventory = self._scratch / "inventory.json"
         inventory.write_text(json.dumps({"replicas": {"hosts": variables, "vars": shared}}))
-        # Ansible lists the failed hosts in its retry file.
         retry = self._scratch / f"{name}.retry"
-        settings = {"ANSIBLE_RETRY_FILES_ENABLED": "1", "ANSIBLE_RETRY_FILES_SAVE_PATH": str(self._scratch)}
-        environment = _DEFAULTS | os.environ | settings | {"PYTHONPATH": ""}
+        environment = _DEFAULTS | os.environ | _REQUIRED | {"ANSIBLE_RETRY_FILES_SAVE_PATH": str(self._scratch)}
         command = [*self._command, f"--inventory={inventory}", str(Path(__file__).with_name(f"{name}.yml"))]
         code = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, check=False).returncode
         if code in _SOME_HOSTS_FAILED and retry.exists():

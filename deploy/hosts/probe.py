@@ -47,7 +47,8 @@ def _environment(*names: str) -> str:
 
 
 def _directory(path: Path) -> dict[str, object]:
-    unit = path.name.replace("replica-", "bft-replica@", 1)
+    show = ("systemctl", "show", "--value", path.name.replace("replica-", "bft-replica@", 1))
+    pid = _output(*show, "--property=MainPID") or "0"
     hashed = list(path.glob("replica.key"))
     if not hashed:  # it is still arriving
         hashed = [*path.iterdir(), *path.glob("data/cluster.epochs")]
@@ -55,8 +56,10 @@ def _directory(path: Path) -> dict[str, object]:
         "certificate": _text(path / "replica.crt"),
         "digests": {str(file.relative_to(path)): sha256_of(file) for file in hashed if file.is_file()},
         "has_data": any(each.name not in ("lost+found", "cluster.epochs") for each in path.glob("data/*")),
-        "has_owner": _output("stat", "--dereference", "--format=%U", path) == "bft",
-        "is_running": _output("systemctl", "show", "--value", "--property=MainPID", unit) not in ("", "0"),
+        "has_owner": set(_output("find", "-H", path, "-printf", r"%u\n").split()) == {"bft"},
+        "environment": "".join(re.findall(r"\A([^\0]+)/bin/python", _text(Path("/proc", pid, "cmdline")))),
+        "is_running": pid != "0",
+        "has_failed": _output(*show, "--property=Result") != "success",
     }
 
 

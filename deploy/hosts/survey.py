@@ -39,8 +39,10 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True):
     certificate: str  # PEM, or empty
     digests: dict[str, str]  # SHA-256 by relative path: of the key, or of all files while the key is arriving
     has_data: bool
-    has_owner: bool  # it belongs to the unit's user
+    has_owner: bool  # all files belong to the unit's user
     is_running: bool  # under systemd
+    has_failed: bool = False  # its last process ended with an error
+    environment: _Environment = ""  # of the running process
 
     @property
     def public_key(self) -> bytes:

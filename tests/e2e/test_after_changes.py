@@ -19,7 +19,9 @@ from typing import Final
 import pytest
 
 from bft.errors import ExitCode
+from bft.ops.directory import replicas_by_key
 from bft.ops.free_addresses import free_base_port
+from bft.ops.hosts import add_directories
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, stop, wait_until
 from tests.unit.cli.commands import COMMANDS
@@ -205,9 +207,14 @@ def test_a_failed_replica_addition_can_be_corrected_or_cancelled(scene: Scene) -
     assert cluster.status()["epoch"] == EPOCH
 
 
-def test_repeating_a_removal_does_not_remove_a_second_replica(scene: Scene, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_on_hosts", [False, True])
+def test_repeating_a_removal_does_not_remove_a_second_replica(scene: Scene, tmp_path: Path, is_on_hosts: bool) -> None:
     """The oldest directory still has the removed replica's files, as it would after an interrupted command."""
     old = scene.old_copy(tmp_path / "old")
+    if is_on_hosts:
+        for key, path in replicas_by_key(old).items():
+            add_directories(old, {key: path.name})
+            shutil.rmtree(path)
     assert "was already removed" in scene.present.bft("cluster", "reconfigure", old, "--remove", "0", "--anyway")
     assert scene.present.status()["epoch"] == EPOCH
 

@@ -56,15 +56,21 @@ def as_root(network: Network, host: int, script: str) -> str:
     return network.type(f"ssh 10.0.0.{host} sudo sh -e << 'END'\n{script}\nEND")
 
 
-def healthy(network: Network, field: str = "pid", directory: str = "prod") -> list[object]:
-    """Wait until all replicas vote, and return a field of their statuses."""
+def healthy(network: Network, directory: str = "prod") -> list[int]:
+    """Wait until all replicas vote, and return their process ids."""
 
     def tolerates_a_fault() -> bool:
         network.type(f"bft cluster status {directory} --json > status.json || true")
         return bool(json.loads((network.home / "status.json").read_text())["tolerates"])
 
     wait_until(tolerates_a_fault)
-    return [each[field] for each in json.loads((network.home / "status.json").read_text())["replicas"]]
+    return [each["pid"] for each in json.loads((network.home / "status.json").read_text())["replicas"]]
+
+
+def running_versions(network: Network) -> set[str]:
+    healthy(network)
+    ask = "import json, urllib.request as r; print(json.load(r.urlopen('http://127.0.0.1:7300/status'))['version'])"
+    return {as_root(network, host, f'python3 -c "{ask}"').strip() for host in HOSTS}
 
 
 def await_line(process: subprocess.Popen[str], text: str) -> None:
@@ -171,12 +177,12 @@ def test_a_cluster_of_0_3_0_is_upgraded_and_rolled_back_without_a_failed_call(ne
         receive = "sudo mkdir /var/lib/bft && sudo tar -xC /var/lib/bft"
         network.type(f"tar -cC prod --remove-files replica-{replica} | ssh 10.0.0.{host} '{receive}'")
         as_root(network, host, UNIT_OF_0_3.format(replica=replica))
-    assert set(healthy(network, "version")) == {OLD_VERSION}
+    assert running_versions(network) == {OLD_VERSION}
 
     with beside_a_writer(network):
         for block, version in [(0, bft.__version__), (1, OLD_VERSION), (0, bft.__version__), (2, bft.__version__)]:
             follow(network, "A new version of bft", block)
-            assert set(healthy(network, "version")) == {version}
+            assert running_versions(network) == {version}
 
 
 @pytest.mark.slow
@@ -204,7 +210,8 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     network.type(INSTALL)
     healthy(network)
 
-    as_root(network, 2, "systemctl stop bft-replica@3; rm -r /var/lib/bft")
+    network.type("bft cluster down prod")
+    as_root(network, 2, "rm -r /var/lib/bft")
     network.type("deploy/install.sh old-copy")
     assert not list(network.disk(2).glob("var/lib/bft/*/first-start*"))
     healthy(network)
@@ -223,6 +230,12 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     network.type(f"{INSTALL} --unapproved")
     network.type("bft cluster restart prod --together --override --timeout 120")
     assert network.type("bft call sell item=vase --cluster prod").strip() == "200"
+
+    (network.home / "prod/requirements.txt").write_text("idna==3.10  # a change")
+    assert "runs under an override" in network.type(f"BFT_RELEASE_PATH= {INSTALL}")
+    network.type("bft cluster down prod")
+    network.type(f"{INSTALL} --previous")
+    assert network.type("bft call sell item=vase --cluster prod").strip() == "300"
 
     as_root(network, 2, "echo 'colour = 1' >> /var/lib/bft/replica-3/replica.toml")
     network.type("bft cluster down prod --replica 3 --grace 0")

@@ -43,6 +43,7 @@ from bft.ops.founding.provisioning import (
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.first_start import FirstStarts
 from bft.ops.governance.membership import enact_card, next_card, own_replicas, planned
+from bft.ops.hosts import forget_directory, load_directories
 from bft.ops.journal.reach import endangered, fetching
 from bft.ops.placement import Placement
 from bft.ops.progress import Report, TransferProgress, ignore
@@ -185,7 +186,8 @@ class OwnReplicas:
         if replica >= len(before.replicas) or len(before.replicas) <= len(now.replicas):
             return False
         entry = before.replicas[replica]
-        if entry.public_key in now.replica_keys or entry.public_key not in replicas_by_key(self._directory):
+        not_set_aside = {*replicas_by_key(self._directory), *load_directories(self._directory)}
+        if entry.public_key in now.replica_keys or entry.public_key not in not_set_aside:
             return False
         await self._set_aside(entry.public_key)
         self._report(
@@ -470,6 +472,7 @@ class OwnReplicas:
 
     async def _set_aside(self, key: bytes) -> None:
         """Stop the replica if it is local, and move its files aside."""
+        forget_directory(self._directory, key)
         path = replicas_by_key(self._directory).get(key)
         if path is not None:
             await asyncio.to_thread(launcher.stop, [path])

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from bft.config.addresses import ALL_IPV4_ADDRESSES, Address
 from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.new_cluster import Terms, create_cluster
@@ -17,6 +18,7 @@ from bft.ops.releases import installed_release, keep
 from bft.ops.status.releases import Approved
 from deploy.hosts import plan, software, survey
 from deploy.hosts.plan import Placed, Replica, Step
+from deploy.hosts.playbooks import Playbooks
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
 from tests.e2e.shop import SERVICE, ShopCode
 
@@ -96,6 +98,18 @@ def test_a_directory_with_an_odd_name_is_never_used(new, name):
         place(new, {name: there(new)})
 
 
+@pytest.mark.needs("ansible-config")
+def test_the_facts_of_a_host_never_become_variables_whatever_the_user_has_configured(tmp_path, monkeypatch, capfd):
+    """Otherwise a host could choose which of the administrator's files the playbook sends to it."""
+    program = tmp_path / "ansible-playbook"
+    program.write_text("#!/bin/sh\nLC_ALL=C.UTF-8 ansible-config dump | grep INJECT_FACTS_AS_VARS")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setenv("ANSIBLE_INJECT_FACT_VARS", "1")
+    Playbooks(tmp_path).run("install", {})
+    assert "= False" in capfd.readouterr().out
+
+
 def test_a_host_cannot_ask_for_the_files_of_another_replica(new):
     assert place(new, {"replica-1": there(new, ARRIVING_KEY)}).unit.directory_name == "replica-0"
 
@@ -172,6 +186,28 @@ def test_the_local_directory_is_kept_until_every_file_has_arrived_intact(new, di
 def test_one_liar_cannot_deny_the_founders_their_first_start():
     assert not plan.has_begun([0, 0, 0, 99], begins=0, has_progress=False)
     assert plan.has_begun([0, 0, 1, 99], begins=0, has_progress=False)
+
+
+@pytest.mark.parametrize(
+    ("answers", "facts", "previous"),
+    [
+        pytest.param(True, {"is_running": True, "environment": "B"}, "B", id="running"),
+        pytest.param(False, {}, "B", id="stopped"),
+        pytest.param(True, {"is_running": True, "environment": "A"}, "A", id="not restarted"),
+        pytest.param(False, {"has_failed": True}, "A", id="crashed"),
+        pytest.param(False, {"is_running": True, "environment": "B"}, "A", id="hanging"),
+    ],
+)
+def test_the_way_back_leads_to_the_version_that_worked_last(new, answers, facts, previous):
+    found = host(previous="A", current="B", directories={"replica-0": there(new, **facts)})
+    placed = plan.place_all([replace(new, answers=answers)], found, "prod")
+    assert plan.links_to("C", found, placed) == {"previous": previous, "current": "C"}
+    assert plan.links_to("B", found, placed) == {"current": "B"}
+
+
+def test_a_host_with_an_ipv6_address_gets_no_replica_that_listens_only_on_ipv4(new):
+    with pytest.raises(EnvironmentFailure, match="IPv6"):
+        place(replace(new, host="::1", listens=[Address(ALL_IPV4_ADDRESSES, 7100)]), {})
 
 
 def test_going_back_is_refused_once_newer_rules_are_in_force():

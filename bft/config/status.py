@@ -26,6 +26,7 @@ DISK_HANGS_MS: Final = 2000  # the default request timeout
 THREADS_MAX: Final = 64
 THROTTLED_MAX: Final = 16
 VIEW_EVENTS_MAX: Final = 128
+_CLONES_MAX: Final = 16  # per peer
 _QUOTAS_MAX: Final = 300  # two units for each quota, plus the service's own limits
 _NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no spaces, so that a faulty replica cannot pass a sentence off as a name
 
@@ -34,6 +35,7 @@ AccountName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}/?(\+admin)?\Z"
 ClientName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}(/{_NAME})?\Z")]
 Counters: TypeAlias = Annotated[dict[str, int], Meta(max_length=100)]
 CountersByName: TypeAlias = Annotated[dict[str, Counters], Meta(max_length=REPLICAS_MAX)]
+IpAddress: TypeAlias = Annotated[str, Meta(pattern=r"\A[0-9a-f.:]{2,45}\Z")]
 LieSubject: TypeAlias = Literal["proposals", "votes", "replies", "other"]
 Revocation: TypeAlias = tuple[str, str]  # the CA's key, and the hash of its list
 
@@ -215,6 +217,8 @@ class PeerLink(Struct, frozen=True):
     silent_ms: int = 0  # since the peer's latest probe
     round_trip_ms: int = 0  # recently; 0 if unknown
     rejoin_wait_ms: int = 0  # how much longer the peer has to wait for this replica's help with rejoining; since 0.4
+    # The addresses of other processes that are connected with the peer's key; since 0.4.
+    clones: Annotated[tuple[IpAddress, ...], Meta(max_length=_CLONES_MAX)] = ()
 
 
 class CertificateEnd(Struct, frozen=True):

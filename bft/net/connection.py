@@ -127,6 +127,7 @@ class TlsConnection:
         cluster = settings.cluster
         own = settings.own
         self.dialled: Final = dialled
+        self.host: Final = host.partition("%")[0]  # without the zone of a link-local address
         self.remote: Remote  # set before `ConnectionHandler.on_open` is called
         self._settings: Final = settings
         self._handler: Final = handler

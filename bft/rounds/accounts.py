@@ -59,7 +59,8 @@ class ResourceLimits(NamedTuple):
 _MIB: Final = 1 << 20
 TENANT_MAX: Final = ResourceLimits(connections=512, incoming=8 * _MIB, waiting=12 * _MIB, outgoing=8 * _MIB)
 TENANTS_MAX: Final = ResourceLimits(connections=512, incoming=40 * _MIB, waiting=16 * _MIB, outgoing=32 * _MIB)
-PEER_MAX: Final = ResourceLimits(connections=2, incoming=12 * _MIB, waiting=0, outgoing=12 * _MIB)
+STANDBYS_MAX: Final = 4  # per peer, in addition to one connection in each direction
+PEER_MAX: Final = ResourceLimits(connections=2 + STANDBYS_MAX, incoming=12 * _MIB, waiting=0, outgoing=12 * _MIB)
 CONNECTION_BYTES: Final = 128 << 10  # memory per client connection: TLS, plus one piece in each direction
 _FRAME_BYTES: Final = 128  # the memory of a frame, excluding its body
 _NOTICED_BYTES: Final = 16 << 10  # freeing less than this does not wake the blocked connections

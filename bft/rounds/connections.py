@@ -3,6 +3,8 @@
 Each replica dials every peer and sends only on the connections that it dialled.  Two replicas that dial each other
 simultaneously therefore need not agree on a connection, and a replica can still receive from a peer that it cannot
 dial.
+
+A replica listens to one inbound connection of each peer.  Further ones wait; see `bft.rounds.standbys`.
 """
 
 from collections import OrderedDict
@@ -14,14 +16,15 @@ from bft.core.events import ClientGone, Connected, Event, Unreachable
 from bft.governance.ports import RevokedCertificates
 from bft.protocol.messages import ClientKey, Refusal, ReplicaId
 from bft.protocol.rejections import Rejection
-from bft.rounds.accounts import OUTGOING, AccountedConnection, Accounts
+from bft.rounds.accounts import OUTGOING, STANDBYS_MAX, AccountedConnection, Accounts
 from bft.rounds.ports import Ports, Transport
 from bft.rounds.remote import Remote
+from bft.rounds.standbys import Standbys
 from bft_crypto.certificates import Role
 from bft_crypto.cutoffs import Holder, Validity
 
 CONNECTIONS_PER_CLIENT_MAX: Final = 64  # the default session limit: a connection for each process of a pool
-REPLACED: Final = "replaced by a newer connection from the same peer"
+REPLACED: Final = "replaced by another connection with the same replica's key"
 EVICTED: Final = "evicted because the replica reached a resource limit and this tenant was using the most"
 _SESSIONS_PER_CLIENT_MAX: Final = 256  # answers to further sessions go to all connections of the client
 
@@ -52,6 +55,7 @@ class Connections:
         self.accounts: Final = Accounts(peers, limits, ports, lambda each: self.close(each, EVICTED))
         self.inbound: Final[dict[ReplicaId, AccountedConnection]] = {}
         self.outbound: Final[dict[ReplicaId, AccountedConnection]] = {}
+        self.standbys: Final = {peer: Standbys() for peer in peers}
         self._lost: set[ReplicaId] = set()  # the peers whose outbound connection has closed since their last refusal
         self._open: dict[Transport, AccountedConnection] = {}
         self._clients: dict[ClientKey, _Client] = {}
@@ -79,13 +83,19 @@ class Connections:
         if peer is None:
             self._open_client(transport)
             return
-        side = self.inbound if transport.dialled is None else self.outbound
-        if peer in side:
-            self.close(side[peer], REPLACED)
+        standbys = self.standbys[peer]
+        is_inbound = transport.dialled is None
+        must_wait = is_inbound and peer in self.inbound
+        if must_wait and len(standbys.connections) >= STANDBYS_MAX:
+            self.close(standbys.connections[0], REPLACED)
+        if not is_inbound and peer in self.outbound:
+            self.close(self.outbound[peer], REPLACED)
         if connection := self.accounts.open(transport):
-            side[peer] = self._open[transport] = connection
-        if self.is_connected(peer):
-            self._post(Connected(peer))
+            self._open[transport] = connection
+            if must_wait:
+                standbys.add(connection, self._clock.monotonic_ns())
+            else:
+                self._use(peer, connection)
 
     def on_readable(self, transport: Transport) -> None:
         if connection := self._open.get(transport):
@@ -109,10 +119,7 @@ class Connections:
         self.accounts.close(connection)
         remote = connection.remote
         if remote.replica is not None:
-            side = self.inbound if transport.dialled is None else self.outbound
-            del side[remote.replica]
-            if side is self.outbound:
-                self._lost.add(remote.replica)
+            self._forget(remote.replica, connection)
             return
         client = self._clients[remote.key]
         client.connections.remove(connection)
@@ -130,6 +137,37 @@ class Connections:
         if peer in self._lost:
             self._lost.remove(peer)
             self._post(Unreachable(peer))
+
+    # --- choosing among a peer's connections
+
+    def on_echo(self, peer: ReplicaId, connection: AccountedConnection, sent_ns: int) -> None:
+        """Listen to `connection`, which was the first to echo the probe that this replica sent at `sent_ns`."""
+        if connection is not self.inbound.get(peer):
+            self._promote(peer, connection)
+        self.standbys[peer].rule_out_before(sent_ns)
+
+    def _promote(self, peer: ReplicaId, standby: AccountedConnection) -> None:
+        replaced = self.inbound.get(peer)
+        self.standbys[peer].discard(standby)
+        self._use(peer, standby)
+        if replaced is not None:
+            self.close(replaced, REPLACED)
+
+    def _use(self, peer: ReplicaId, connection: AccountedConnection) -> None:
+        side = self.inbound if connection.transport.dialled is None else self.outbound
+        side[peer] = connection
+        if self.is_connected(peer):
+            self._post(Connected(peer))
+
+    def _forget(self, peer: ReplicaId, closed: AccountedConnection) -> None:
+        self.standbys[peer].discard(closed)
+        if closed is self.outbound.get(peer):
+            del self.outbound[peer]
+            self._lost.add(peer)
+        if closed is self.inbound.get(peer):
+            del self.inbound[peer]
+            if successor := self.standbys[peer].successor():
+                self._promote(peer, successor)
 
     # --- admission
 

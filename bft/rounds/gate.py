@@ -124,7 +124,7 @@ class Gate:
     def open(
         self, connection: AccountedConnection, frame: Frame
     ) -> Received | JournalFrame | ProbeFrame | ClientRequest | Question | None:
-        """Decode and verify a frame, and return its content.  Returns None if the frame is invalid or redundant."""
+        """Decode and verify a frame, and return its content.  Returns None if the frame is invalid or ignored."""
         name = _NAMES[frame.type]
         sender = connection.account.replica
         self.received[name] += 1
@@ -142,12 +142,14 @@ class Gate:
     ) -> Received | JournalFrame | ProbeFrame | None:
         if connection.transport.dialled is not None:
             raise InvalidMessage("received a frame on a send-only connection")
+        if frame.type == MessageType.PROBE:
+            return ProbeFrame(sender, self._opener.open_question(frame.type, frame.body))
+        if connection is not self._connections.inbound.get(sender):  # a standby
+            return None
         if frame.type in _VOTES:
             message = self._opener.open_vote(sender, frame.type, frame.body, self._core.is_redundant)
         elif frame.type in _JOURNAL:
             return JournalFrame(sender, self._opener.open_question(frame.type, frame.body))
-        elif frame.type == MessageType.PROBE:
-            return ProbeFrame(sender, self._opener.open_question(frame.type, frame.body))
         elif frame.type == MessageType.SHORT_NEW_VIEW:
             message = self._opener.open_short_new_view(frame.body, self._core.acknowledged_view_changes)
         elif frame.type in _ANSWERS and not self._core.expects(sender, _ANSWERS[frame.type]):

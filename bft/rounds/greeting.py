@@ -1,9 +1,9 @@
 """The exchange of HELLO messages that opens a connection, once both ends have seen each other's TLS certificate.
 
-A HELLO opens a connection, and a peer's new connection replaces its old one.  For that reason **a dialler greets only
+A HELLO opens a connection, which the listener may then use as the peer's.  For that reason **a dialler greets only
 the replica that it dialled**, and TLS binds the HELLO to that replica.  For example, replica 0 dials replica 3, which
 is faulty and forwards the bytes to replica 2.  If replica 0 greeted whoever answered, replica 3 could deliver that
-HELLO at any time, and thereby cut the real connection from 0 to 2.
+HELLO at any time, and thereby compete with the real connection from 0 to 2.
 
 Keys change between epochs, so an end that is in an earlier epoch may neither recognise anybody nor be recognised.  Such
 a dialler waits for the listener's HELLO, and answers only if that HELLO is from a later epoch.  Because the epochs

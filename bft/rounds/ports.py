@@ -39,6 +39,11 @@ class Transport(Protocol):
     def remote(self) -> Remote: ...
 
     @property
+    def host(self) -> str:
+        """The host that this end dialled, or the IP address from which the other end dialled.  Only for reports."""
+        ...
+
+    @property
     def dialled(self) -> ReplicaId | None:
         """The replica that this end dialled, or None if the other end dialled."""
         ...

@@ -166,11 +166,14 @@ class StatusCollector(Collector):
         yield failures
         connected = GaugeMetricFamily("bft_peer_connected", "1 if connected in both directions", labels=["peer"])
         dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames dropped before sending", labels=["peer"])
+        clones = GaugeMetricFamily("bft_peer_clones", "Other processes that use the peer's key", labels=["peer"])
         for peer in status.peers:
             connected.add_metric([str(peer.id)], int(peer.connected))
             dropped.add_metric([str(peer.id)], peer.dropped_frames)
+            clones.add_metric([str(peer.id)], len(peer.clones))
         yield connected
         yield dropped
+        yield clones
         disk = status.disk
         yield GaugeMetricFamily("bft_disk_free_bytes", "Free space on the data disk", value=disk.free_bytes)
         yield GaugeMetricFamily(

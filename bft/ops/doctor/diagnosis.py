@@ -15,6 +15,7 @@ from bft import messagepack
 from bft.core.quorum import Quorums
 from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
+from bft.ops.doctor.clones import find_clones
 from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.index_space import lacking_index_space
 from bft.ops.doctor.stalls import is_stalled, stuck
@@ -52,7 +53,9 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     if verdict.found(Kind.STATES_DIFFER) or (differences and _divergence(cluster, observations, after=stable)):
         verdict = replace(verdict, is_diverged=True, summary=f"has replicas whose states differ; it {verdict.summary}")
     silences = explain_silence(cluster, [o.id for o in observations if not o.reachable])
+    clones, clone_notes = find_clones(answers(observations), quorums)
     findings = [
+        *clones,
         *causes_of_slowness(answers(observations), quorums),
         *_still_useful(verdict.findings, silences),
         *stuck(earlier, observations),
@@ -69,6 +72,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     notes += [*_raised_timeouts(observations), *journal_notes(observations), *release_notes(observations, quorums)]
     notes += slow_primary_notes(answers(observations), verdict.primary, quorums)
     notes += throttling_notes(answers(observations), verdict.primary, quorums)
+    notes += clone_notes
     notes += migration_notes(service_report(observations, quorums))
     return replace(verdict, findings=tuple(dict.fromkeys(findings))), notes
 

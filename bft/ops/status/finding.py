@@ -34,6 +34,7 @@ class Kind(Enum):
     # --- faulty replicas and services
     PROVEN_FAULTY = auto()
     INVALID_EVIDENCE = auto()
+    CLONE = auto()
     STATES_DIFFER = auto()
     SERVICE_FAILS = auto()
     MIGRATION_FAILS = auto()

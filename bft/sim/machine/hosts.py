@@ -20,6 +20,7 @@ from bft.governance.roll_call import ready_statement
 from bft.governance.versions import UnknownVersion
 from bft.invariants import InvariantViolated, invariant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
+from bft.rounds.connections import REPLACED
 from bft.rounds.epoch_end import Succession
 from bft.rounds.ports import Ports
 from bft.rounds.prober import PROBE_INTERVAL_NS
@@ -570,11 +571,17 @@ class Host:
     # --- connections ----------------------------------------------------------------------------------------------
 
     def connect(self, remote: Remote, dialled: ReplicaId | None) -> SimulatedTransport:
-        """Open a connection whose greeting has already succeeded."""
+        """Open a connection whose greeting has already succeeded.
+
+        Simulated connections have no heartbeats, so a peer's previous inbound connection times out at this moment.
+        """
+        connections = self.rounds.connections
+        if dialled is None and remote.replica in connections.inbound:
+            connections.close(connections.inbound[remote.replica], REPLACED)
         transport = self._transports[remote.key, dialled] = SimulatedTransport(
             remote, dialled, on_read=self._on_read, on_flush=self._on_flush, on_close=self._on_close
         )
-        self.rounds.connections.on_open(transport)
+        connections.on_open(transport)
         return transport
 
     def hang_up(self, peer: ReplicaId) -> None:

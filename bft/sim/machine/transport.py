@@ -20,6 +20,7 @@ class SimulatedTransport:
     A large frame requires two reads, which forces the replica to reserve memory for it.
     """
 
+    host = ""
     unsent_bytes = 0
 
     def __init__(

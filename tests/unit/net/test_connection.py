@@ -113,6 +113,18 @@ async def test_a_broken_connection_is_reestablished(directory, node):
         await until(lambda: node.rounds.connections.outbound.get(1) not in (None, before))
 
 
+async def test_a_peer_displaces_a_clone_that_connected_first_and_the_status_names_the_clone(directory, node):
+    anywhere = Address("127.0.0.1", 0)
+    clone = replica_config(directory, 1, listen_peer=anywhere, listen_client=anywhere, data=directory / "clone")
+    async with running(clone):
+        await until(lambda: 1 in node.rounds.connections.inbound)
+        of_clone = node.rounds.connections.inbound[1]
+        async with running(replica_config(directory, 1)):
+            await until(lambda: node.rounds.connections.standbys[1].clone_hosts)
+            assert not of_clone.is_open
+            assert list(node.status(needs_root=False)["peers"][0]["clones"]) == ["127.0.0.1"]
+
+
 async def test_a_connection_forwarded_to_the_wrong_replica_does_not_displace_existing_ones(directory, node):
     """Regression: one member of four stopped the cluster this way; a misconfigured load balancer could have too."""
     async with running(replica_config(directory, 2)) as south:
@@ -121,6 +133,7 @@ async def test_a_connection_forwarded_to_the_wrong_replica_does_not_displace_exi
         async with proxy(node.config.cluster.replicas[3].peer, south.config.listen_peer) as forwarder:
             await until(lambda: forwarder.connections >= 2 and "pinned" in node.network.dialers[3].last_error)
         assert true.is_open
+        assert not south.rounds.connections.standbys[0].connections
 
 
 @pytest.mark.parametrize("is_pinned", [False, True], ids=["a new key", "the pinned key under another member's name"])

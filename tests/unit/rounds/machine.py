@@ -54,6 +54,7 @@ class Pipe:
     def __init__(self, machine: "Machine", remote: Remote, dialled: int | None = None) -> None:
         self._machine = machine
         self.remote, self.dialled = remote, dialled
+        self.host = "192.0.2.1"
         self.wire_version = max(WIRE_VERSIONS)
         self.pieces: list[tuple[list[Sealed], int, int]] = []  # (frames, partial frame's length, time to read)
         self.unfinished_bytes = 0

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from bft.codec import EpochProofs, Hello, Query, Replies, Watch
-from bft.core.events import ClientGone, ClientRequest, Connected, Received, Unreachable
+from bft.core.events import ClientGone, ClientRequest, Connected, Unreachable
 from bft.kv import encode_events, encode_get, encode_put
 from bft.protocol.messages import Batches, FetchBatches, Refusal, RequestKind
 from bft.protocol.rejections import Rejection
@@ -75,14 +75,10 @@ def test_the_peer_port_accepts_only_peers_and_the_client_port_only_clients():
 # --- peers
 
 
-def test_a_new_peer_connection_replaces_the_old_one_and_discards_its_frames():
+def test_a_new_outbound_connection_replaces_the_old_one():
     machine = Machine()
-    old = machine.inbound[2]
-    old.say(FetchBatches(1))
-    machine.connect(symbolic_replica(2)).say(FetchBatches(2))
-    machine.run()
-    assert old.reason == REPLACED
-    assert [event.message for event in machine.events if isinstance(event, Received)] == [FetchBatches(2)]
+    machine.connect(symbolic_replica(2), 2)
+    assert machine.outbound[2].reason == REPLACED
     assert machine.rounds.connections.is_connected(2)
 
 

@@ -46,8 +46,12 @@ def test_no_probe_is_sent_to_a_peer_with_an_older_wire_version():
 
 def test_a_flood_of_extreme_probes_causes_no_traffic_and_no_error():
     machine = Machine()
+    machine.rounds.prober.send(votes=True)
+    ours = machine.outbound[0].sent.pop()
     huge = (1 << 64) - 1
-    machine.inbound[0].say(*[Probe(huge, echo_ns, huge, huge, votes=True) for echo_ns in (huge, 0, 1)] * 50)
+    machine.inbound[0].say(
+        *[Probe(huge, echo_ns, huge, huge, votes=True) for echo_ns in (huge, 0, 1, ours.sent_ns)] * 50
+    )
     machine.run()
     machine.rounds.prober.send(votes=True)
     assert len(machine.outbound[0].heard(Probe)) == 1

@@ -28,6 +28,7 @@ _OWN_LIMIT = frozenset(
             "Outgoing._syncs_ns",
             "SlowPrimaryDetector.rounds",
             "Prober._round_trips_ns",
+            "_Link.stamps_ns",
         ),
         # The relay budget bounds how many tenants can lose time before the oldest sum has shrunk to nothing.
         *("SlowPrimaryDetector._lost_by_tenant", "Interruptions._delay_by_tenant"),

@@ -15,6 +15,7 @@ from bft.cli.kubernetes import kubernetes
 from bft.cli.options import (
     PATH,
     REPLICAS,
+    AfterDirectory,
     IntoDirectory,
     Real,
     anyway_option,
@@ -617,6 +618,34 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
     asyncio.run(
         serve(cluster, Address(listen, port), ready=lambda at: click.echo(f"open http://{at}/ (press Ctrl-C to stop)"))
     )
+
+
+@cluster.command(
+    cls=AfterDirectory,
+    epilog=examples("bft cluster addresses prod", "bft cluster addresses prod 10.0.0.1=10.1.0.1 10.0.0.2=10.1.0.2"),
+)
+@cluster_directory
+@click.argument("moves", metavar="[OLD=NEW]...", nargs=-1)
+def addresses(directory: Path, moves: tuple[str, ...]) -> None:
+    """Show where this machine dials the replicas, or override that after they have moved.
+
+    OLD is the host that the members have agreed on, or one replica's HOST:PORT. NEW is the new host, or HOST:PORT if
+    the base port has changed too. The command writes addresses.toml into the directory of a member, a replica or a
+    client, and requires neither a running cluster nor an approval. Once the cluster works again, agree on the new
+    addresses with `bft cluster reconfigure --move`.
+    """
+    from bft.ops.moved_replicas import address_notes, known_cluster, save_overrides, with_moves
+
+    config = known_cluster(directory)
+    if moves:
+        config = with_moves(config, moves)
+        click.echo(f"wrote {', '.join(map(str, save_overrides(directory, config)))}")
+        click.echo("put the file beside every other cluster.toml, and restart the replicas, gateways and clients")
+    for agreed, located in zip(config.replicas, config.located, strict=True):
+        if agreed == located:
+            click.echo(f"replica {agreed.id} is dialled at {agreed.peer}, as agreed")
+    for note in address_notes(directory, config):
+        click.echo(note)
 
 
 # --- changes to a running cluster

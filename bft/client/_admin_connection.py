@@ -159,7 +159,7 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
     Raises OSError, or UnicodeError if the host name is malformed.
     """
     admin = AdminConnection(config, identity)
-    await admin.dial(config.replicas[replica])
+    await admin.dial(config.located[replica])
     try:
         yield admin
     finally:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
-from bft.client._errors import ClientClosed, by_reason, closed_error
+from bft.client._errors import ClientClosed, closed_error, with_addresses
 from bft.client._fast_reads import Agreed, FastReader
 from bft.client._held_leases import HeldLeases
 from bft.client._renewal import POLL_S, Renewal
@@ -265,7 +265,7 @@ class ClusterConnection:
         """The status of each replica, ordered by id. Empty until `start` is called."""
         return tuple(
             ReplicaStatus(entry.id, str(entry.client), connection.is_up, connection.last_error)
-            for entry, connection in zip(self._cluster.replicas, self._connections, strict=False)
+            for entry, connection in zip(self._cluster.located, self._connections, strict=False)
         )
 
     # --- the `ReplicaConnections` of the components
@@ -300,7 +300,7 @@ class ClusterConnection:
             error = connection.last_error
             if error:
                 errors[replica] = error
-        return self._with_doubt(by_reason(errors))
+        return self._with_doubt(with_addresses(errors, self._cluster))
 
     # --- certificate renewal
 

@@ -38,7 +38,7 @@ class _Inquiry:
 
     async def run(self) -> Epochs | None:
         quorum = Quorums.of(len(self._cluster.replicas)).quorum
-        asking = [asyncio.ensure_future(self._ask(entry)) for entry in self._cluster.replicas]
+        asking = [asyncio.ensure_future(self._ask(entry)) for entry in self._cluster.located]
         try:
             with suppress(TimeoutError):
                 for asked in asyncio.as_completed(asking, timeout=_WAIT_S):

@@ -1,10 +1,13 @@
 """Errors that are raised only by the client. All other errors are in `bft.errors`."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import bft
 from bft.errors import ApplicationError, BftError, ExitCode, VerificationFailed
+
+if TYPE_CHECKING:
+    from bft.config import ClusterConfig
 
 DISK_FULL: Final = "disk_full"  # the ApplicationError code for a call that was refused for lack of disk space
 
@@ -153,3 +156,12 @@ def by_reason(reasons: Mapping[int, str]) -> str:
         noun = "replicas" if len(replicas) > 1 else "replica"
         parts.append(f"{noun} {', '.join(map(str, replicas))}: {reason}")
     return "; ".join(parts)
+
+
+def with_addresses(reasons: Mapping[int, str], cluster: "ClusterConfig") -> str:
+    """Format the replicas' failures as `by_reason` does, followed by the addresses that were dialled."""
+    if not reasons:
+        return ""
+    addresses = ", ".join([str(entry.client) for entry in cluster.located if entry.id in reasons])
+    text = f"{by_reason(reasons)} (dialled {addresses})"
+    return f"{text}; {cluster.unused_edit}" if cluster.unused_edit else text

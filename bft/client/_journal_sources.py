@@ -149,6 +149,10 @@ class _Remote:
     async def close(self) -> None:
         self._drop(self._connection)
 
+    @property
+    def _dialled(self) -> str:
+        return f"(dialled {self._config.located[self.id].client})"
+
     def _drop(self, connection: AdminConnection | None) -> None:
         if connection is not None:
             connection.connection.close()
@@ -161,10 +165,10 @@ class _Remote:
                 answer = decode_body(*await self._exchange(question), self._limits).unverified
         except TimeoutError:
             await self.close()
-            raise BadResponse("too slow") from None
+            raise BadResponse(f"too slow {self._dialled}") from None
         except (OSError, ValueError, InvalidMessage) as error:  # the resolver raises UnicodeError for some hosts
             await self.close()
-            raise BadResponse(explain(error)) from error
+            raise BadResponse(f"{explain(error)} {self._dialled}") from error
         if not isinstance(answer, expected):
             await self.close()
             raise BadResponse("sent an unexpected response")
@@ -190,6 +194,6 @@ class _Remote:
         async with self._dialling:
             if self._connection is None:
                 connection = AdminConnection(self._config, self._identity())
-                await connection.dial(self._config.replicas[self.id])
+                await connection.dial(self._config.located[self.id])
                 self._connection = connection
             return self._connection

@@ -51,7 +51,7 @@ class ReplicaConnection:
     ) -> None:
         """`contexts` is called before each attempt, and successive attempts cycle through the contexts it returns."""
         self._id: Final = replica
-        self._address: Final = cluster.replicas[replica].client
+        self._address: Final = cluster.located[replica].client
         self._contexts = contexts
         self._attempts = 0
         self._settings = settings

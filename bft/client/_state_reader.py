@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.client._admin_connection import LATER_EPOCH, AccessDenied, AdminConnection, BadResponse, connected
-from bft.client._errors import NotAuthorised, by_reason
+from bft.client._errors import NotAuthorised, by_reason, with_addresses
 from bft.client._stragglers import wait_for_answers
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
@@ -83,7 +83,7 @@ class StateReader:
                 break
             await asyncio.sleep(_POLL_PAUSE_S)
         else:
-            why = f": {by_reason(reasons)}" if reasons else ""
+            why = f": {with_addresses(reasons, self._config)}" if reasons else ""
             raise NoQuorum(f"timed out waiting for a replica to report checkpoint {at_least} as stable{why}")
         left = dict.fromkeys(sorted(replicas, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
         while left and not self._has_epoch_ended(reasons):
@@ -103,7 +103,7 @@ class StateReader:
                     del left[replica]
         self._check_access()
         hint = "; pass --fresh to wait for a checkpoint" if _NONE_YET in reasons.values() else ""
-        raise NoQuorum(f"could not read the state from any replica: {by_reason(reasons)}{hint}")
+        raise NoQuorum(f"could not read the state from any replica: {with_addresses(reasons, self._config)}{hint}")
 
     async def _find_newest(self, reasons: dict[int, str]) -> None:
         """Ask all replicas, so that one faulty replica cannot pass an old checkpoint off as the newest.
@@ -119,7 +119,7 @@ class StateReader:
         await wait_for_answers(asking, lambda: answered() >= Quorums.of(n).quorum)
         for task, replica in asking.items():
             if task.cancelled():
-                reasons[replica] = unanswered(self._config.replicas[replica].client) or "too slow"
+                reasons[replica] = unanswered(self._config.located[replica].client) or "too slow"
 
     def _has_epoch_ended(self, reasons: dict[int, str]) -> bool:
         return list(reasons.values()).count(LATER_EPOCH) >= Quorums.of(len(self._config.replicas)).weak

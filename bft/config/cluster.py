@@ -43,6 +43,8 @@ from typing import Any, Final, Self
 
 import tomli_w
 
+from bft.config.address_overrides import AddressOverrides
+from bft.config.addresses import Address
 from bft.config.cards import MEMBER_KEYS, member_document, read_member
 from bft.config.members import Member, ReplicaEntry, validate_members
 from bft.config.policy import policy_document, read_policy
@@ -53,7 +55,7 @@ from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions, is_code_digest
 from bft.protocol.parameters import Parameters
 from bft_crypto.certificates import Authority, Certificate, Role
-from bft_crypto.digests import fingerprint, sha256
+from bft_crypto.digests import fingerprint, sha256, tagged
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.names import is_name
 from bft_crypto.revocation import verify_revocations
@@ -62,6 +64,7 @@ from bft_crypto.signatures import Domain
 KEY_VALUE: Final = "bft.kv:KeyValue"  # the built-in service
 FILE_NAME: Final = "cluster.toml"
 _ROOT_BYTES: Final = 32
+_DIGEST_BYTES: Final = 16  # a founder that could repeat an earlier cluster's id could replay that cluster's approvals
 _KEYS: Final = (
     "cluster",
     "service",
@@ -77,6 +80,12 @@ _KEYS: Final = (
     "internal",
 )
 _REPLICA_KEYS: Final = ("id", "member", "public_key", "peer", "client", "admin")
+
+
+def cluster_id(name: str, content: bytes) -> str:
+    """Return the id of a cluster, given the content of its cluster.toml with the name in place of the id."""
+    digest = tagged(b"bft-cluster-v1", content)
+    return f"{name}-{digest[:_DIGEST_BYTES].hex()}"
 
 
 def short_id(cluster: str) -> str:
@@ -106,6 +115,26 @@ class ClusterConfig:
     fingerprint: str = field(default="", compare=False)  #: the leading digits of `sha256sum cluster.toml`
     retired_keys: frozenset[bytes] = field(default=frozenset(), compare=False)  #: keys used only in earlier epochs
     revocations: tuple[tuple[str, bytes], ...] = ()  #: the initial revocation lists by member, sorted, unless restored
+    # The remaining fields describe this machine's files.  Nothing that is signed, hashed or replicated may use them.
+    overrides: AddressOverrides = field(default=AddressOverrides(), compare=False)  #: from addresses.toml
+    edited_addresses: tuple[Address, ...] = field(default=(), compare=False)  #: those in cluster.toml, if it was edited
+
+    @property
+    def located(self) -> tuple[ReplicaEntry, ...]:
+        """The replicas with the addresses to dial: the agreed ones, unless addresses.toml overrides them."""
+        return tuple(map(self.overrides.apply, self.replicas))
+
+    @property
+    def unused_edit(self) -> str:
+        """A warning if cluster.toml was edited and contains an address that is not dialled, or an empty string."""
+        dialled = _dialled_addresses(self.located)
+        unused = [address for address in self.edited_addresses if address not in dialled]
+        if not unused:
+            return ""
+        return (
+            f"{FILE_NAME} was edited, but its address {unused[0]} is superseded and is not dialled; restore the "
+            "founders' file, and use `bft cluster addresses` if replicas have moved"
+        )
 
     @property
     def service_with_release(self) -> str:
@@ -163,7 +192,10 @@ class ClusterConfig:
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Load the configuration from the file `path`.  Raises ConfigurationError or EnvironmentFailure."""
+        """Load the configuration from the file `path`, and the addresses.toml beside it.
+
+        Raises ConfigurationError or EnvironmentFailure.
+        """
         if not path.exists():
             raise EnvironmentFailure(f"{path}: no such file; create it with `bft cluster init` or `bft cluster found`")
         content = read_file(path)
@@ -199,6 +231,8 @@ class ClusterConfig:
             genesis_root=_read_root(table),
             revocations=_read_revocations(table.table("revocations"), f"{path}, [revocations]", members),
             fingerprint=fingerprint(sha256(content)),
+            overrides=AddressOverrides.load(path.parent),
+            edited_addresses=_dialled_addresses(replicas) if _was_edited(cluster, content) else (),
         )
 
     def dump(self) -> str:
@@ -239,6 +273,16 @@ def load_cluster(path: Path) -> ClusterConfig:
     Raises ConfigurationError or EnvironmentFailure.
     """
     return ClusterConfig.load(path / FILE_NAME if path.is_dir() else path)
+
+
+def _was_edited(cluster: str, content: bytes) -> bool:
+    """Check whether the file differs from the one whose hash is in the cluster's id."""
+    name = cluster.rpartition("-")[0]
+    return cluster != cluster_id(name, content.replace(f'"{cluster}"'.encode(), f'"{name}"'.encode(), 1))
+
+
+def _dialled_addresses(replicas: Sequence[ReplicaEntry]) -> tuple[Address, ...]:
+    return tuple([address for entry in replicas for address in (entry.peer, entry.client)])
 
 
 def _read_replica(values: Mapping[str, Any], origin: str, place: int) -> ReplicaEntry:

@@ -21,6 +21,8 @@ Relative paths are resolved against the directory that contains the file.
 Every key except `cluster` can be overridden by an environment variable named BFT_ followed by the key in capitals, for
 example BFT_LISTEN_PEER.  (BFT_CLUSTER selects the cluster for client commands instead.)  Other variables with that
 prefix are ignored, because Kubernetes defines several for every service.
+
+A listen address follows the replica if addresses.toml overrides that address (`bft.config.address_overrides`).
 """
 
 import os
@@ -35,8 +37,10 @@ import tomli_w
 from bft.config.addresses import Address
 from bft.config.cluster import ClusterConfig
 from bft.config.policy import size_text
-from bft.config.table import Table, read_toml
+from bft.config.table import Table, read_file, read_toml
+from bft.errors import ConfigurationError
 from bft.protocol.parameters import MS, SECOND, Parameters
+from bft_crypto.certificates import Certificate, InvalidCertificate
 
 FILE_NAME: Final = "replica.toml"
 FIRST_START: Final = "first-start"
@@ -47,6 +51,7 @@ LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _TIMEOUT_MAX_MS: Final = 3_600_000
 _JOURNAL_BYTES: Final = 4 << 30  # about twice a segment of batches at the default `batch_cost_max`
 _JOURNAL_MINUTES: Final = 5
+_ONLY_THIS_MACHINE: Final = ("127.0.0.1", "::1", "localhost")
 _PREFIX: Final = "BFT_"
 _KEYS: Final = (
     "id",
@@ -119,6 +124,13 @@ class ReplicaConfig:
             journal_lasts_ns=self.journal_minutes * 60 * SECOND,
         )
 
+    def read_public_key(self) -> bytes:
+        """Return the key in the replica's certificate.  Raises ConfigurationError or EnvironmentFailure."""
+        try:
+            return Certificate.from_pem(read_file(self.certificate)).public_key.raw
+        except InvalidCertificate as error:
+            raise ConfigurationError(f"{self.certificate}: {error}") from error
+
     def in_epoch(self, cluster: ClusterConfig, key: bytes) -> Self:
         """Return this configuration adapted to another epoch, looking up the replica's id by its public key."""
         number = cluster.number_of(key)
@@ -149,7 +161,7 @@ class ReplicaConfig:
         timeout_min_ms = table.integer("timeout_min_ms", 0)
         if timeout_min_ms > _TIMEOUT_MAX_MS:
             raise table.fail("timeout_min_ms", f"must be at most {_TIMEOUT_MAX_MS} (one hour), got {timeout_min_ms}")
-        return cls(
+        config = cls(
             id=replica_id,
             first_id=replica_id,
             cluster=cluster,
@@ -169,6 +181,19 @@ class ReplicaConfig:
             timeout_min_ms=timeout_min_ms,
             joins=joins,
             image=variables.get(IMAGE_VARIABLE, ""),
+        )
+        return config._after_moves() if cluster.overrides.moves else config
+
+    def _after_moves(self) -> Self:
+        """Apply addresses.toml to the listen addresses, without exposing the admin port, which has no login."""
+        key = self.read_public_key()
+        overrides = self.cluster.overrides
+        admin = self.listen_admin
+        return replace(
+            self,
+            listen_peer=overrides.follow(key, "peer", self.listen_peer),
+            listen_client=overrides.follow(key, "client", self.listen_client),
+            listen_admin=admin if admin.host in _ONLY_THIS_MACHINE else overrides.follow(key, "admin", admin),
         )
 
 

@@ -219,6 +219,7 @@ class PeerLink(Struct, frozen=True):
     rejoin_wait_ms: int = 0  # how much longer the peer has to wait for this replica's help with rejoining; since 0.4
     # The addresses of other processes that are connected with the peer's key; since 0.4.
     clones: Annotated[tuple[IpAddress, ...], Meta(max_length=_CLONES_MAX)] = ()
+    address: str = ""  # the address that this replica dials; since 0.4
 
 
 class CertificateEnd(Struct, frozen=True):

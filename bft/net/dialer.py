@@ -41,7 +41,7 @@ class Dialer:
         failure is reported, because strangers can cause timeouts, resets and failed handshakes at a healthy peer.
         """
         self.peer: Final = peer
-        self._address = address
+        self.address = address
         self._contexts = contexts
         self._attempts = 0
         self._settings = settings
@@ -66,7 +66,7 @@ class Dialer:
                     f"peer {self.peer}",
                     "not connected",
                     peer=self.peer,
-                    address=str(self._address),
+                    address=str(self.address),
                     reason=self.last_error,
                 )
             self._hurry.clear()
@@ -84,7 +84,7 @@ class Dialer:
         self._attempts += 1
         try:
             connection = await TlsConnection.dial(
-                self._address, self.peer, contexts[turn % len(contexts)], self._settings, self._handler
+                self.address, self.peer, contexts[turn % len(contexts)], self._settings, self._handler
             )
         except ConnectionRefusedError as error:
             self._on_refused(self.peer)
@@ -96,7 +96,7 @@ class Dialer:
             self.last_error = ""
             opened_at = time.monotonic()
             self._warning_log.resolve(f"peer {self.peer}")
-            _log.info("connected", peer=self.peer, address=str(self._address))
+            _log.info("connected", peer=self.peer, address=str(self.address))
             await asyncio.shield(connection.lost)
             self._on_lost(lasted_s=time.monotonic() - opened_at)
         return connection.reason or "the peer closed the connection"

@@ -105,7 +105,7 @@ class Network:
                 self._warning_log,
                 on_refused=on_dial_refused,
             )
-            for peer in cluster.replicas
+            for peer in cluster.located
             if peer.public_key != credentials.key.public.raw
         }
 

@@ -219,7 +219,8 @@ def cannot_listen(port: str, address: Address, error: OSError) -> EnvironmentFai
             f"different ports (`bft cluster init --base-port`), or set listen_{port} if the port is mapped"
         )
     return EnvironmentFailure(
-        f"could not listen on {port} port {address}: {explain(error)}; set listen_{port} to a usable address"
+        f"could not listen on {port} port {address}: {explain(error)}; set listen_{port} to a usable address, or "
+        "use `bft cluster addresses` if the machine has moved"
     )
 
 

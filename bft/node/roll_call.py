@@ -55,8 +55,8 @@ class RollCaller:
         if proposal.roll_call is None or key.public.raw not in proposal.roll_call.missing:
             return None
         following = MemberChange.decode(proposal.command).apply(config.cluster)
-        address = following.replicas[following.replica_keys.index(key.public.raw)].peer
-        if address not in (config.cluster.replicas[config.id].peer, config.listen_peer):
+        address = following.located[following.replica_keys.index(key.public.raw)].peer
+        if address not in (config.cluster.located[config.id].peer, config.listen_peer):
             return None  # the replica moves once the others have begun
         if reason := self._identity.doubt_in(following):
             event = "a change of members waits: copy the replica's certificate from `bft member rotate ca`"
@@ -81,7 +81,7 @@ class RollCaller:
             return
         # The newcomer is still in this epoch.
         expected = replace(MemberChange.decode(proposal.command).apply(cluster), epoch=cluster.epoch)
-        for entry in [entry for entry in expected.replicas if entry.public_key in missing]:
+        for entry in [entry for entry in expected.located if entry.public_key in missing]:
             self._asking[proposal.digest, entry.public_key] = asyncio.ensure_future(
                 self._ask(expected, entry, proposal, versions, releases)
             )

@@ -159,6 +159,8 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
         if epochs.proofs:
             config = config.in_epoch(epochs.current, key)
             structlog.contextvars.bind_contextvars(replica=config.id)
+        if epochs.current.unused_edit:
+            _log.warning("an edited address is not used", reason=epochs.current.unused_edit)
         inherited = handoff
         handoff = None
         if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):

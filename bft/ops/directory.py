@@ -4,6 +4,7 @@ The directory contains::
 
     DIR/cluster.toml              public; identical on every machine
     DIR/cluster.epochs            public; the epoch-change proofs that this machine has seen
+    DIR/addresses.toml            public; exists if this machine overrides addresses of replicas
     DIR/NAME.card, ca.crt         public; the member's initial card, and its CA certificate for etcd clients
     DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
     DIR/hosts.toml                exists if the replicas run under systemd on other machines
@@ -155,4 +156,4 @@ class ClusterDirectory:
                 return load_replica(self.replica(replica), {}).listen_admin
             except BftError:  # the replica cannot start with such a file, and reports the reason at startup
                 pass
-        return self.config.replicas[replica].admin
+        return self.config.located[replica].admin

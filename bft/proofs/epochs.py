@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from bft.codec import Limits, MessageType
 from bft.codec.wire import blob
-from bft.config import ClusterConfig, ReplicaConfig, load_cluster, read_file
+from bft.config import ClusterConfig, ReplicaConfig, load_cluster
 from bft.config.cluster import FILE_NAME
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
 from bft.messagepack import pack
@@ -36,7 +36,6 @@ from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertifica
 from bft.state.merkle_proof import ProvableState
 from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto import files
-from bft_crypto.certificates import Certificate, InvalidCertificate
 
 KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
 SUFFIX: Final = ".epochs"  # replaces the suffix of cluster.toml
@@ -196,11 +195,8 @@ def known_epochs(config: ReplicaConfig) -> Epochs:
 
 def in_present_epoch(config: ReplicaConfig) -> ReplicaConfig:
     """Return the replica's configuration in the latest known epoch. Raises ConfigurationError or EnvironmentFailure."""
-    try:
-        key = Certificate.from_pem(read_file(config.certificate)).public_key
-    except InvalidCertificate as error:
-        raise ConfigurationError(f"{config.certificate}: {error}") from error
-    return config.in_epoch(known_epochs(config).current, key.raw)
+    key = config.read_public_key()
+    return config.in_epoch(known_epochs(config).current, key)
 
 
 def _known(config: ClusterConfig, store: Path) -> Epochs:

@@ -91,7 +91,7 @@ class BreakableNodes:
     async def cut_link(self, replica: int) -> None:
         node = self.nodes[replica]
         peer = self.chance.choice(list(node.network.dialers))
-        node.network.dialers[peer]._address = Address("127.0.0.1", free_base_port(1, kinds=1))
+        node.network.dialers[peer].address = Address("127.0.0.1", free_base_port(1, kinds=1))
         if connection := node.rounds.connections.outbound.get(peer):
             node.rounds.connections.close(connection)
 

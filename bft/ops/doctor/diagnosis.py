@@ -22,6 +22,7 @@ from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.governance.upgrade import next_versions
 from bft.ops.journal.reach import journal_notes, lagging_archives
+from bft.ops.moved_replicas import address_notes
 from bft.ops.status.divergence import explain_divergence, own_traces
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.health import Verdict, judge_with_markers
@@ -73,6 +74,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     notes += slow_primary_notes(answers(observations), verdict.primary, quorums)
     notes += throttling_notes(answers(observations), verdict.primary, quorums)
     notes += clone_notes
+    notes += address_notes(cluster.directory, cluster.config)
     notes += migration_notes(service_report(observations, quorums))
     return replace(verdict, findings=tuple(dict.fromkeys(findings))), notes
 

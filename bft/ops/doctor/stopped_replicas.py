@@ -94,7 +94,7 @@ def _explained(
     if any(line.startswith("error: ") for line in lines):
         return finding(Kind.STOPPED, f"is not running{logged}")
     has_run_here = (directory / launcher.LOG_FILE).exists() or any(data.glob("base-*"))
-    if not has_run_here and len({entry.peer.host for entry in cluster.config.replicas}) > 1:
+    if not has_run_here and len({entry.peer.host for entry in cluster.config.located}) > 1:
         return finding(Kind.UNREACHABLE, "has never run from this directory", _NOT_HERE)
     if last is None:  # killed, or the machine was off
         return finding(Kind.STOPPED, f"is not running{logged}", start)

@@ -115,7 +115,8 @@ async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIde
         if "view" in document:  # otherwise it is waiting to be added
             status = read_status(document, n=len(cluster.replicas))
     except _FAILURES as error:
-        return Position(_reason(error), denies_access=isinstance(error, AccessDenied))
+        trouble = f"{_reason(error)} (dialled {cluster.located[replica].client})"
+        return Position(trouble, denies_access=isinstance(error, AccessDenied))
     return Position(
         stable=status.stable_checkpoint.seq if isinstance(status, ReplicaStatus) else None,
         blank_volume=status.blank_volume if _VOLUME_ID.fullmatch(status.blank_volume) else "",

@@ -68,7 +68,7 @@ def planned(
         after = change.apply(cluster)
     except InvalidMessage as error:
         raise ConfigurationError(f"invalid membership change: {error}") from error
-    require_distinct_addresses(after.replicas)
+    require_distinct_addresses(after.located)
     if not anyway:
         dangers = [risk for risk in risks(after) if risk not in risks(cluster)]
         if dangers:

@@ -45,6 +45,7 @@ from bft.ops.governance.first_start import FirstStarts
 from bft.ops.governance.membership import enact_card, next_card, own_replicas, planned
 from bft.ops.hosts import forget_directory, load_directories
 from bft.ops.journal.reach import endangered, fetching
+from bft.ops.moved_replicas import check_destination, copy_overrides, keep_listen_addresses, proposed_peer
 from bft.ops.placement import Placement
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.running.lifecycle import check_running
@@ -198,16 +199,25 @@ class OwnReplicas:
     async def move(self, replica: int, site: Site) -> None:
         """Change a replica's addresses.  It keeps its key and its data."""
         entry = self._entry(replica)
-        peer = Address(site.host or entry.peer.host, site.base_port or entry.peer.port)
+        peer = proposed_peer(self._own.cluster, entry, site.host, site.base_port)
+        check_destination(self._own.cluster, entry, peer)
+        located = self._own.cluster.located[replica].peer
+        is_overridden = self._own.cluster.overrides.ends_at(entry.public_key, located)
+        has_arrived = is_overridden and located == peer and site.listen is None
         check(MemberPlan(replicas=1, base_port=peer.port, hosts=[peer.host], listen=site.listen))
         moved = CardReplica(entry.public_key, *addresses_from(peer))
         if moved != CardReplica.of(entry):
-            await self._wait_for_others(without=[entry.public_key], needed=len(self._own.cluster.replicas))
+            stopping = [] if has_arrived else [entry.public_key]
+            await self._wait_for_others(without=stopping, needed=len(self._own.cluster.replicas))
             await enact_card(self._own, next_card(self._own, replicas=[*self._without(entry.public_key), moved]))
         self._report(f"epoch {self._own.cluster.epoch}: replica {replica} is expected at {peer}")
         settings = listen_settings(moved, site.listen or peer.host) | {"listen_admin": f"127.0.0.1:{moved.admin.port}"}
         path = replicas_by_key(self._directory).get(entry.public_key)
-        if path is None or launcher.find(path) is None or peer.host != entry.peer.host:
+        if has_arrived:
+            if path is not None:
+                keep_listen_addresses(path)
+            return
+        if path is None or launcher.find(path) is None or peer.host != located.host:
             assignments = ", ".join([f'{name} = "{value}"' for name, value in settings.items()])
             self._report(f"stop it, move its directory there, put {assignments} into its replica.toml, and start it")
             return
@@ -344,6 +354,7 @@ class OwnReplicas:
                     anyway=self._anyway,
                 )
                 settle(staging, number, read_file(self._directory / CLUSTER_FILE), joining=offer)
+                copy_overrides(self._directory, staging)
                 self._own.admin.epochs.save(staging / "data" / KNOWN_EPOCHS)
                 if state is not None:
                     write_genesis(staging / "genesis", state.export())
@@ -392,21 +403,21 @@ class OwnReplicas:
         paths = replicas_by_key(self._directory)
         return any(
             entry.peer.host == peer.host and (paths[entry.public_key] / launcher.LOG_FILE).exists()
-            for entry in self._own.cluster.replicas
+            for entry in self._own.cluster.located
             if entry.public_key in paths
         )
 
     def _place(self, site: Site, *, without: bytes) -> Address:
         """Choose the peer address for a site.  The ports of the replica `without` are reused unless it runs here."""
-        first = next(iter(own_replicas(self._own)), None)
-        host = site.host or (first and first.peer.host)
+        first = next((entry for entry in self._own.cluster.replicas if entry.member == self._own.member.name), None)
+        host = site.host or (first and proposed_peer(self._own.cluster, first, None, site.base_port).host)
         if not host:
             raise InvalidArgument(
                 f"{self._own.member.name} has no replica yet; specify the new replica's host with --host"
             )
         old = replicas_by_key(self._directory).get(without)
         is_free = old is None or launcher.find(old) is None
-        others = [entry for entry in self._own.cluster.replicas if not (is_free and entry.public_key == without)]
+        others = [entry for entry in self._own.cluster.located if not (is_free and entry.public_key == without)]
         taken = [entry.peer.port for entry in others if entry.peer.host == host]
         if taken and Placement.load(self._directory).in_pods:
             raise InvalidArgument(

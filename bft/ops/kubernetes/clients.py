@@ -60,7 +60,7 @@ class ClientObjects:
 
     cluster: str  #: the cluster's id
     image: str
-    shared: Mapping[str, bytes]  #: cluster.toml and cluster.epochs
+    shared: Mapping[str, bytes]  #: cluster.toml, cluster.epochs and addresses.toml
 
     def gateway(self, kind: str, identity: Path, tls: GatewayFiles, namespace: str) -> list[Manifest]:
         """Return the objects for a gateway, which runs as a Deployment behind a Service.

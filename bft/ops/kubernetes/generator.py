@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from bft.client.identity import identity_directory
 from bft.config import read_file
+from bft.config.address_overrides import ADDRESSES_FILE
 from bft.config.replica import MEMBER_CARD
 from bft.ops.directory import CLUSTER_FILE, local_epochs
 from bft.ops.founding.new_cluster import joining_card
@@ -62,6 +63,8 @@ def generate(
     shared = {CLUSTER_FILE: read_file(directory / CLUSTER_FILE)}
     if epochs.proofs:
         shared[KNOWN_EPOCHS] = epochs.encode()
+    if config.overrides.moves:
+        shared[ADDRESSES_FILE] = config.overrides.dump().encode()
     card = joining_card(directory, epochs)
     for_replicas = dict(shared)
     if card is not None:

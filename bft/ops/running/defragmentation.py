@@ -62,7 +62,8 @@ def defragment(
             ) from error
         except (BadResponse, InvalidMessage, OSError, ValueError, RecursionError) as error:
             reason = explain(error) if isinstance(error, OSError) else plain(str(error))
-            raise EnvironmentFailure(f"could not defragment replica {replica}: {reason}{rest}") from error
+            address = config.located[replica].client
+            raise EnvironmentFailure(f"could not defragment replica {replica} at {address}: {reason}{rest}") from error
         gain = f"freed {(before - after) / 2**20:.1f} MiB" if after < before else _NO_GAIN
         report(f"replica {replica} {gain}; its state occupies {after / 2**20:.1f} MiB")
 

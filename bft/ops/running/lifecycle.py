@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from bft.config import Address, load_cluster, load_replica
 from bft.config.first_values import first_values
+from bft.config.status import PeerLink
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
 from bft.ops import launcher
@@ -71,6 +72,8 @@ def bring_up(
         return None
     replicas = cluster.select(replica)
     check_settings(cluster, replicas)
+    if cluster.config.unused_edit:
+        report(f"warning: {cluster.config.unused_edit}")
     launches = {}
     for number in replicas:
         launch = start(cluster, number, (behaviours or {}).get(number), environment)
@@ -275,9 +278,14 @@ def still_waiting(
             continue
         peers = o.status.peers
         if sum(peer.connected for peer in peers) < peers_needed:
-            missing = [f"{peer.id} ({peer.error or 'no connection back'})" for peer in peers if not peer.connected]
+            missing = [_missing_link(peer) for peer in peers if not peer.connected]
             waiting[o.id] = f"not connected to replica {', '.join(missing)}"
     return waiting
+
+
+def _missing_link(peer: PeerLink) -> str:
+    where = f" at {peer.address}" if peer.address else ""
+    return f"{peer.id}{where} ({peer.error or 'no connection back'})"
 
 
 def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str]:

@@ -47,7 +47,7 @@ class Observation:
     """The status that one replica reported, or the reason why it could not be obtained."""
 
     id: int
-    address: Address  # the address advertised to other replicas
+    address: Address  # the address for other replicas, according to this machine
     asked: Address
     status: ReplicaStatus  # has only the defaults if the replica did not answer
     trouble: str  # empty if it answered
@@ -230,7 +230,7 @@ class _Administrator:
             raise BftError(plain(str(error))) from error
         except TimeoutError as error:
             unknown = "timed out; run `bft doctor` on the replica's machine to check whether its disk hangs"
-            raise BftError(unanswered(config.replicas[replica].client) or unknown) from error
+            raise BftError(unanswered(config.located[replica].client) or unknown) from error
         except OSError as error:
             raise BftError(explain(error).lower()) from error
 
@@ -266,7 +266,7 @@ def _observe_one(
         return _observed(
             cluster,
             replica,
-            cluster.config.replicas[replica].client,
+            cluster.config.located[replica].client,
             lambda: administrator.ask(cluster.config, replica, needs_root=needs_root),
         )
 
@@ -290,7 +290,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
 
     def unreachable(trouble: str) -> Observation:
         return Observation(
-            replica, config.replicas[replica].peer, asked, ReplicaStatus(id=replica), trouble or "no answer"
+            replica, config.located[replica].peer, asked, ReplicaStatus(id=replica), trouble or "no answer"
         )
 
     try:
@@ -312,7 +312,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
     proofs, invalid_evidence = verify_accusations(status.evidence, config)
     return Observation(
         id=replica,
-        address=config.replicas[replica].peer,
+        address=config.located[replica].peer,
         asked=asked,
         status=status,
         trouble="",

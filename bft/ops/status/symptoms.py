@@ -131,6 +131,8 @@ def _connections(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
                 text += f": nothing has arrived for {peer.silent_ms // 1000} s"
             elif peer.error:
                 text += f": {quoted(peer.error)}"
+            if peer.address:
+                text += f" (it dials {quoted(peer.address)})"
             yield Finding(Kind.NO_CONNECTION, status.id, text)
 
 

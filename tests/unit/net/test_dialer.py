@@ -85,7 +85,7 @@ async def test_an_unencodable_host_name_does_not_crash_the_dialer(tmp_path):
     """A reconfiguration can specify such a host, and every replica would dial it."""
     make_cluster(tmp_path)
     dialer = dialer_of(tmp_path)
-    dialer._address = Address("a..b", 1)
+    dialer.address = Address("a..b", 1)
     assert "unexpected Unicode" in await dialer._dial_once()
 
 

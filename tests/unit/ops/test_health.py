@@ -116,6 +116,12 @@ def test_only_more_than_f_lost_disks_are_reported_as_unrecoverable():
     assert judge([up(0), up(1), up(2), up(3, **lost)], PARAMETERS).progress
 
 
+def test_the_address_that_a_replica_claims_to_dial_is_shown_in_quotes_that_it_cannot_close():
+    peers = [{"id": 0, "connected": False, "error": "refused", "address": 'old:1"); replace it'}]
+    (line,) = lines(judge([up(0), up(1, peers=peers), up(2), up(3)], PARAMETERS))
+    assert line.endswith("""to replica 0: "refused" (it dials "old:1'); replace it")""")
+
+
 def test_a_missing_connection_between_running_replicas_is_reported():
     peers = [{"id": 0, "connected": False, "error": "certificate not accepted"}]
     verdict = judge([up(0), up(1, peers=peers), up(2), up(3)], PARAMETERS)

@@ -104,7 +104,7 @@
       loop: "{{ bft_new_directories }}"
 
     # Ansible prints a file's contents only as a diff.
-    - name: Send the files of new replicas
+    - name: Send the files of new replicas, and any overridden addresses
       diff: false
       ansible.builtin.copy:
         src: "{{ item.source }}"

@@ -9,6 +9,7 @@ from shlex import quote
 from typing import Final
 
 from bft.config import Address, ReplicaEntry, load_replica, short_id
+from bft.config.address_overrides import ADDRESSES_FILE
 from bft.config.replica import FIRST_START
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
@@ -58,6 +59,7 @@ class Installer:
         self._directory: Final = quote(str(cluster.directory))
         self._quorums: Final = Quorums.of(len(cluster.config.replicas))
         self._observations: Final = observe(cluster)
+        self._entries: Final = list(map(cluster.config.overrides.apply, expected_replicas(cluster.directory)))
         self._replicas: Final = self._own_replicas()
         self._checked: list[_Host] = []
 
@@ -140,7 +142,7 @@ class Installer:
             check_certificate(cluster, self._observations)  # otherwise running replicas would seem to be down
         paths = replicas_by_key(cluster.directory)
         by_host: dict[str, list[Replica]] = {}
-        for entry in expected_replicas(cluster.directory):
+        for entry in self._entries:
             if entry.member == member or entry.public_key not in cluster.config.replica_keys:
                 replica = self._describe(entry, paths.get(entry.public_key))
                 by_host.setdefault(replica.host, []).append(replica)
@@ -192,7 +194,7 @@ class Installer:
             return dict(zip(hosts, pool.map(ask, hosts), strict=True))
 
     def _peers_of(self, host: str) -> list[Address]:
-        return [entry.peer for entry in expected_replicas(self._cluster.directory) if entry.peer.host != host]
+        return [entry.peer for entry in self._entries if entry.peer.host != host]
 
     def _warn_of_firewalls(self, host: _Host) -> None:
         """Only warn, because the other machine may be down, or belong to a member that is not ready yet."""
@@ -238,7 +240,7 @@ class Installer:
             "bft_release": links.get(_SERVICE_LINK, f"{_SOFTWARE}/{_SERVICE_LINK}"),
             "bft_links": [{"name": name, "target": target} for name, target in links.items()],
             "bft_new_directories": [str(each.unit.directory / part) for each in new for part in (".", "data")],
-            "bft_files": [file for each in new for file in self._files_of(each)],
+            "bft_files": [file for each in host.placed for file in self._files_of(each)],
             "bft_unowned_directories": [str(unit.directory) for unit in unowned],
             "bft_units": [each.unit.name for each in host.placed],
         }
@@ -249,9 +251,14 @@ class Installer:
         return variables | {"bft_links": [{"name": "current", "target": host.survey.previous}]}
 
     def _files_of(self, placed: Placed) -> Iterator[dict[str, str]]:
-        local = self._cluster.directory.absolute() / placed.unit.directory_name
-        for path in placed.replica.digests:
-            yield {"source": str(local / path), "target": str(placed.unit.directory / plan.name_on_arrival(path))}
+        directory = self._cluster.directory.absolute()
+        sources = {}
+        if (directory / ADDRESSES_FILE).exists():
+            sources[ADDRESSES_FILE] = directory / ADDRESSES_FILE
+        if placed.step is Step.SEND:
+            sources |= {path: directory / placed.unit.directory_name / path for path in placed.replica.digests}
+        for path, source in sources.items():
+            yield {"source": str(source), "target": str(placed.unit.directory / plan.name_on_arrival(path))}
 
     # --- after the playbook
 

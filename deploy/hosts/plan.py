@@ -183,7 +183,7 @@ def _missing(replica: Replica, directory: str) -> EnvironmentFailure:
         remedy = f"run `bft cluster reconfigure {directory} --cancel`, and add a replica again"
     return EnvironmentFailure(
         f"{replica.host} does not have the key of replica {number}; if its directory is on another disk or machine, "
-        f"move it to {REPLICAS}; if the machine was wiped, {remedy}"
+        f"disable its unit there and move it to {REPLICAS}; if the machine was wiped, {remedy}"
     )
 
 

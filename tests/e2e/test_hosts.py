@@ -159,6 +159,12 @@ def test_four_hosts_are_installed_rebooted_wiped_and_measured_as_the_manual_says
         assert replacing.returncode == 0, output
         healthy(network)
         network.type("bft cluster restart prod --replica 3")
+
+    for host in HOSTS:
+        network.move(host, f"10.0.0.1{host}")
+    network.type("bft cluster addresses prod " + " ".join(f"10.0.0.{host}=10.0.0.1{host}" for host in HOSTS))
+    network.type(f"bft cluster down prod && {INSTALL}")
+    network.type("bft cluster reconfigure prod --move 3 --host 10.0.0.14")
     assert "hello" in network.type("bft kv get greeting --cluster prod")
 
 

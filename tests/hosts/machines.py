@@ -160,6 +160,10 @@ class Network:
         for group in self._control_groups(host):
             group.rmdir()
 
+    def move(self, host: int, address: str) -> None:
+        _run("ip", "-n", f"{self._name}-{host}", "address", "flush", "dev", "eth0")
+        _run("ip", "-n", f"{self._name}-{host}", "address", "add", f"{address}/24", "dev", "eth0")
+
     def wipe(self, host: int) -> None:
         self.power_off(host)
         shutil.rmtree(self.disk(host).parent)

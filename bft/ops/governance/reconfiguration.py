@@ -43,7 +43,7 @@ from bft.ops.founding.provisioning import (
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.first_start import FirstStarts
 from bft.ops.governance.membership import enact_card, next_card, own_replicas, planned
-from bft.ops.hosts import forget_directory, load_directories
+from bft.ops.hosts import Unit, forget_directory, load_directories
 from bft.ops.journal.reach import endangered, fetching
 from bft.ops.moved_replicas import check_destination, copy_overrides, keep_listen_addresses, proposed_peer
 from bft.ops.placement import Placement
@@ -219,7 +219,12 @@ class OwnReplicas:
             return
         if path is None or launcher.find(path) is None or peer.host != located.host:
             assignments = ", ".join([f'{name} = "{value}"' for name, value in settings.items()])
-            self._report(f"stop it, move its directory there, put {assignments} into its replica.toml, and start it")
+            steps = f"move its directory there, put {assignments} into its replica.toml"
+            if name := load_directories(self._directory).get(entry.public_key):
+                stop = f"systemctl disable --now {Unit(located.host, name).name}"
+                self._report(f"run `{stop}` on its old machine, {steps}, leave no copy behind, and run install.sh")
+            else:
+                self._report(f"stop it, {steps}, and start it")
             return
         await asyncio.to_thread(launcher.stop, [path])
         earlier = read_toml(path / "replica.toml")

@@ -39,7 +39,7 @@ class Units:
         self._report: Final = report
         self._directory: Final = quote(str(cluster.directory))
         names = load_directories(cluster.directory)
-        own = [entry for entry in cluster.config.replicas if entry.public_key in names]
+        own = [entry for entry in cluster.config.located if entry.public_key in names]
         self._units: Final = {entry.id: Unit(entry.peer.host, names[entry.public_key]) for entry in own}
 
     def installed(self, only: int | None) -> list[int]:

@@ -1,7 +1,9 @@
 """`python -m bft_bench.janitor DIR`: kill a run's processes and remove DIR as soon as the run finishes or is killed.
 
 The janitor waits on a pipe that only the run can write to.  A process belongs to the run if it is a session leader and
-one of its arguments contains DIR, a path that no other program could know.
+one of its arguments contains DIR, a path that no other program could know.  Its process group is killed with it.
+
+This file imports only the standard library, because `--hosts` runs it on machines where nothing is installed yet.
 """
 
 import contextlib
@@ -45,7 +47,7 @@ def clean(directory: Path) -> None:
         quiet = 0 if left else quiet + 1
         for pid in left:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+                os.killpg(pid, signal.SIGKILL)
         time.sleep(_POLL_S)
     shutil.rmtree(directory, ignore_errors=True)
 

@@ -1,5 +1,6 @@
 """The options of a benchmark run.  Invalid combinations are rejected before anything is started."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -43,6 +44,7 @@ class BenchOptions:
     system: str = PBFT
     replicas: int = 4
     cluster: Path | None = None  # an already running cluster; if None, one is created for the run
+    hosts: tuple[str, ...] = ()  # for ssh; replica N runs on host N; if empty, all replicas run on this machine
     clients: int = 4
     identities: int = 1  # certificates, each for a different tenant; assigned to the clients in rotation
     concurrency: int = 64  # operations in flight, across all clients; with a `rate`, at most
@@ -67,6 +69,7 @@ class BenchOptions:
     def __post_init__(self) -> None:
         self._check_load()
         self._check_system()
+        self._check_hosts()
         self._check_sessions()
         check(self.faults, replicas=self.replicas, duration_s=self.duration_s)
 
@@ -101,6 +104,7 @@ class BenchOptions:
             "--behaviour": self.faults and not (self.system == ETCD and self.has_faults_for_etcd),
             "--durability": self.durability != "fsync",
             "--full-history": self.full_history_mib,
+            "--hosts": self.hosts,
             "--protocol": self.protocol,
         }
         if self.cluster is not None:
@@ -115,6 +119,20 @@ class BenchOptions:
                 raise ConfigurationError(f"--system {self.system} does not support {given}")
         if self.service is not None and (self.full_history_mib or self.ordered_reads):
             raise ConfigurationError("--full-history and --ordered-reads apply only to the store, not to --service")
+
+    def _check_hosts(self) -> None:
+        if not self.hosts:
+            return
+        for host in self.hosts:
+            if not re.fullmatch(r"[^\s-]\S*", host):
+                raise ConfigurationError(f"invalid host {host!r} in --hosts: expected names for ssh, as in a,b,me@c,d")
+        if len(self.hosts) < self.replicas:
+            raise ConfigurationError(
+                f"--hosts requires a host for each of the {self.replicas} replicas, got {len(self.hosts)}; "
+                "name a host twice to run two replicas on it"
+            )
+        if self.network is not None:
+            raise ConfigurationError("--hosts measures the real network between the hosts: omit --network")
 
     def _check_sessions(self) -> None:
         most = self.parameters.sessions_per_client_max
@@ -163,7 +181,8 @@ class BenchOptions:
         network = given["network"] and Profile(**given["network"])
         disk = given["disk"] and SlowDisk(**given["disk"])
         cluster = given["cluster"] and Path(given["cluster"])
-        return cls(**given | {"faults": (), "cluster": cluster, "network": network, "disk": disk})
+        hosts = tuple(given["hosts"])
+        return cls(**given | {"faults": (), "hosts": hosts, "cluster": cluster, "network": network, "disk": disk})
 
     def document(self) -> dict[str, Any]:
         """Return the options in the form used in result.json."""
@@ -171,6 +190,7 @@ class BenchOptions:
             "system": self.system,
             "replicas": self.replicas,
             "cluster": None if self.cluster is None else str(self.cluster),
+            "hosts": list(self.hosts),
             "clients": self.clients,
             "identities": self.identities,
             "concurrency": self.concurrency,

@@ -241,7 +241,7 @@ def distribution(rows: Sequence[Row], load: Callable[[str], Result]) -> Figure:
 
 
 def _draw_distribution(axes: Axes, runs: Sequence[Result], look: Mapping[str, Any]) -> None:
-    measured = [calls.in_flight_between(0.0, document["figures"]["seconds"]) for document, calls in runs]
+    measured = [calls.in_flight_between(0.0, document["figures"]["seconds"]) for document, calls, _ in runs]
     total = sum(map(len, measured))
     latencies = np.sort(np.concatenate([calls.elapsed_ms[calls.is_ok] for calls in measured]))
     # The x axis is "one call in how many is at least this slow".

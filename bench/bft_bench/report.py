@@ -29,7 +29,7 @@ def report(directory: Path, *, p99_ms: float | None, suffix: str = "png") -> Ben
             f"{directory} contains neither {results.RESULT_FILE} nor {sweep.SWEEP_FILE}: specify a directory that "
             "`bft bench run` has written"
         )
-    document, calls = results.load(directory)
+    document, calls, _ = results.load(directory)
     if document["figures"] and document["figures"]["latency_ms"]:
         plots.timeline(document, calls).savefig(directory / f"run.{suffix}")
     return BenchReport(document, show.summary(document) + "\n", _exit_code([document]))

@@ -18,6 +18,8 @@ def save(result: Result, directory: Path) -> None:
     """Save a run.  Raises OSError."""
     directory.mkdir(parents=True, exist_ok=True)
     result.calls.save(directory / CALLS_FILE)
+    for replica, log in enumerate(result.logs):
+        (directory / f"replica-{replica}.log").write_bytes(log)
     write_json(directory / RESULT_FILE, result.document)
 
 

@@ -18,7 +18,7 @@ from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
 from bft_bench.load import LoadGenerator, connected
 from bft_bench.options import BenchOptions
-from bft_bench.systems import System, started
+from bft_bench.systems import Start, System, started
 from bft_bench.systems.statuses import Status
 from bft_bench.usage import ResourceUse
 from bft_bench.verdict import Check, Verdict, checks, verdict_of
@@ -42,15 +42,18 @@ class Result(NamedTuple):
 
     document: dict[str, Any]
     calls: Calls
+    logs: Sequence[bytes] = ()  # by replica
 
 
-async def run(sides: Sequence[BenchOptions], step: Step, *, turns: int | None = None) -> list[list[Result]]:
+async def run(
+    sides: Sequence[BenchOptions], step: Step, *, turns: int | None = None, start: Start = started
+) -> list[list[Result]]:
     """Start a system for each of the options, and continue as `run_on`."""
     async with AsyncExitStack() as stack:
         running = []
         for options in sides:
             scratch = stack.enter_context(workplace())
-            running.append((options, await stack.enter_async_context(started(options, scratch, step))))
+            running.append((options, await stack.enter_async_context(start(options, scratch, step))))
         return await run_on(running, step, turns=turns)
 
 
@@ -81,7 +84,8 @@ async def run_on(
         step("checking safety")
         for options, system, load, own in loaded:
             verdict = await checks(options, system, load.prefix, await load.finish())
-            results.append([_result(options, system, measurement, verdict, began) for measurement in own])
+            logs = await system.logs()
+            results.append([_result(options, system, measurement, verdict, began, logs) for measurement in own])
     return results
 
 
@@ -156,7 +160,7 @@ def _measurement(
     seconds: float,
 ) -> Measurement:
     before, after = statuses
-    origins = [begin_s + system.wall_clock_lead_s(status) for status in after]
+    origins = [begin_s + system.wall_clock_lead_s(replica, status) for replica, status in enumerate(after)]
     events = RunEvents(after, origins, [injection.fault for injection in injections])
     found = figures.of_calls(calls, seconds, [events.of_fault(injection) for injection in injections])
     found["view_changes"] = [asdict(change) for change in events.changes_until(seconds)]
@@ -165,7 +169,12 @@ def _measurement(
 
 
 def _result(
-    options: BenchOptions, system: System, measurement: Measurement, found: Sequence[Check], began: datetime
+    options: BenchOptions,
+    system: System,
+    measurement: Measurement,
+    found: Sequence[Check],
+    began: datetime,
+    logs: Sequence[bytes],
 ) -> Result:
     verdict = verdict_of(found)
     document = {
@@ -173,9 +182,10 @@ def _result(
         "began": began.isoformat(timespec="seconds"),
         "options": options.document() | system.actual_options(measurement.statuses),
         "machine": machine.describe(),
+        "hosts": system.hosts,
         "verdict": verdict.value,
         "safe": verdict is Verdict.SAFE,
         "checks": [check.document() for check in found],
         "figures": None if verdict is Verdict.VIOLATED else measurement.figures,
     }
-    return Result(document, measurement.calls)
+    return Result(document, measurement.calls, logs)

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from bft.ops.escaping import plain
 from bft_bench.costs import BUSY_CORES
 from bft_bench.events import MISDEEDS
 from bft_bench.figures import PERCENTILES
@@ -66,6 +67,7 @@ def summary(document: Mapping[str, Any]) -> str:
     lines += ["", f"{'verdict':12}{_verdict(document)}"]
     if document["figures"] is not None:
         lines += [f"{title:12}{text}" for title, text in _figures(document["figures"], document["options"])]
+        lines += [f"{'host':12}{_host(host)}" for host in document.get("hosts", ())]
         lines += [f"{'note':12}{note}" for note in notes(document).values()]
     return "\n".join(lines)
 
@@ -129,6 +131,15 @@ def _verdict(document: Mapping[str, Any]) -> str:
         reasons = dict.fromkeys(check["found"] for check in document["checks"] if not check["holds"])
         return f"unchecked: {'; '.join(reasons)}"
     return "safe" if document["safe"] else _VIOLATED
+
+
+def _host(host: Mapping[str, Any]) -> str:
+    machine = host["machine"]
+    return (
+        f"{host['host']}: {plain(machine['cpu'][:80])}, {machine['cores']} cores, {machine['memory_mb']:,} MiB; "
+        f"round trip {host['load_round_trip_ms']:.2f} ms from the load, "
+        f"up to {max(host['round_trips_ms']):.2f} ms to its peers"
+    )
 
 
 def _setup(options: Mapping[str, Any]) -> str:

@@ -11,6 +11,7 @@ from bft_bench.helper import Step
 from bft_bench.options import BenchOptions
 from bft_bench.run import Result, in_turns, run
 from bft_bench.show import one_line
+from bft_bench.systems import Start, started
 
 SCHEMA: Final = "bft-bench-sweep/1"
 SWEEP_FILE: Final = "sweep.json"
@@ -40,7 +41,7 @@ class Sweep:
         self._entries: list[dict[str, Any]] = [{"values": point.values, "runs": [], "errors": []} for point in points]
         self._documents: Documents = [[] for _ in points]
 
-    async def measure(self, step: Step, *, keeps_going: bool = False) -> Documents:
+    async def measure(self, step: Step, *, keeps_going: bool = False, start: Start = started) -> Documents:
         """Give each run a new system.  Every point is measured once before any is repeated.
 
         Raises BftError or OSError.  If `keeps_going`, a run that fails is only noted, unless it is the first.
@@ -55,7 +56,7 @@ class Sweep:
                 progress += f", about {left_s // 60}:{left_s % 60:02} left"
             step(f"{progress}: {label_of(point.values)}".removesuffix(": "))
             try:
-                [[result]] = await run([point.options], lambda _: None)
+                [[result]] = await run([point.options], lambda _: None, start=start)
             except (BftError, OSError) as error:
                 if not (keeps_going and done):
                     raise

@@ -25,10 +25,10 @@ from bft_bench.verdict import checks
 
 def check(options: BenchOptions) -> None:
     """Check that the load can be run in turns.  Raises ConfigurationError otherwise."""
-    if options.faults or options.cluster is not None or options.rate is not None:
+    if options.faults or options.hosts or options.cluster is not None or options.rate is not None:
         raise ConfigurationError(
-            "--cluster, --behaviour and --rate cannot be used in a comparison, which runs a closed loop on its own "
-            "clusters without faults"
+            "--cluster, --hosts, --behaviour and --rate cannot be used in a comparison, which runs a closed loop on "
+            "its own local clusters without faults"
         )
 
 

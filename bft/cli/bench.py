@@ -4,7 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from pathlib import Path
@@ -26,6 +26,9 @@ OUT_OPTION: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
 JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+_REPLICAS_MIN: Final = 4
+_REPLICAS_MAX: Final = 16
+_REPLICAS: Final = click.IntRange(_REPLICAS_MIN, _REPLICAS_MAX)
 _P99_OPTION: Final = click.option(
     "--p99",
     "p99_ms",
@@ -53,10 +56,15 @@ _OPTIONS: Final = (
     click.option(
         "--replicas",
         "-n",
-        type=click.IntRange(4, 16),
+        type=_REPLICAS,
         default=4,
         show_default=True,
-        help="Number of replicas, all on this machine.",
+        help="Number of replicas. With --hosts, the default is one for each host.",
+    ),
+    click.option(
+        "--hosts",
+        metavar="A,B,...",
+        help="Run the replicas on these machines, through ssh and in temporary directories. The load comes from here.",
     ),
     cluster_option("Measure a cluster that is already running, locally or elsewhere.", metavar="DIR", envvar=None),
     click.option("--clients", type=click.IntRange(1, 256), help="Number of sessions.  [default: 4, or --identities]"),
@@ -170,6 +178,7 @@ def options_of(
     duration: float,
     warmup: float,
     behaviours: tuple[str, ...],
+    hosts: str | None,
     network: str | None,
     disk: str | None,
     clients: int | None,
@@ -189,6 +198,7 @@ def options_of(
     clients = clients or max(4, identities)
     usual = concurrency_for(clients=clients, bundle=bundle, rate=same["rate"], value_size=same["value_size"])
     options = BenchOptions(
+        hosts=_hosts_in(hosts),
         clients=clients,
         identities=identities,
         concurrency=concurrency or usual,
@@ -205,6 +215,13 @@ def options_of(
     class_for(options)
     workload_named(options.workload)
     return options
+
+
+def _hosts_in(text: str | None) -> tuple[str, ...]:
+    hosts = () if text is None else tuple(map(str.strip, text.split(",")))
+    if len(hosts) > _REPLICAS_MAX:
+        raise ConfigurationError(f"--hosts accepts at most {_REPLICAS_MAX} hosts, got {len(hosts)}")
+    return hosts
 
 
 def _setting(text: str) -> tuple[str, int]:
@@ -224,6 +241,8 @@ def _points_of(varied: Sequence[str], load: Mapping[str, Any]) -> "list[Point]":
     context = click.get_current_context()
     parameters = {max(each.opts, key=len).lstrip("-"): each for each in context.command.params if each.name in load}
     del parameters["protocol"]
+    if context.get_parameter_source("replicas") is click.core.ParameterSource.DEFAULT:
+        load = {**load, "replicas": max(_REPLICAS_MIN, len(_hosts_in(load["hosts"])))}
     points = []
     for values in combinations(varied, [*parameters, *ALL_KEYS]):
         given = dict(load)
@@ -246,6 +265,8 @@ def _varied_value(context: click.Context, parameter: click.Parameter, text: str,
     from bft_bench.faults import NONE
 
     name = str(parameter.name)
+    if name == "hosts":
+        raise click.UsageError("--hosts cannot be varied: list all hosts in it, and use --vary replicas")
     if context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
         raise click.UsageError(f"{parameter.opts[0]} is both given and varied: list all its values in --vary")
     if text == NONE:
@@ -275,6 +296,7 @@ def bench() -> None:
         "bft bench run --vary rate=500,1000,2000,4000 --vary behaviour=none,0=equivocate --repeat 3",
         "bft bench run --service bft_bench.invoices:Invoices --workload bft_bench.workloads:invoices",
         "bft bench run --clients 1 --concurrency 1 --network ms=1 --disk ms=5 --system etcd",
+        "bft bench run --hosts a,b,c,d --rate 200 --behaviour 0=equivocate@4s",
         "bft bench run --cluster mycluster",
     )
 )
@@ -304,21 +326,24 @@ def run(
     """
     _require_extra()
     from bft_bench import results
+    from bft_bench.hosts.installations import Installations
     from bft_bench.run import run as measure
     from bft_bench.sweep import SWEEP_FILE, Sweep
+    from bft_bench.systems import Start, started
 
     points = _points_of(varied, load)
-    with results_directory(out) as directory:
+    with results_directory(out) as directory, closing(Installations(print_step)) as installations:
+        start: Start = installations.started if load["hosts"] else started
         if varied or repeat > 1:
             try:
-                asyncio.run(Sweep(points, repeat, directory).measure(print_step, keeps_going=True))
+                asyncio.run(Sweep(points, repeat, directory).measure(print_step, keeps_going=True, start=start))
             except KeyboardInterrupt:
                 if (directory / SWEEP_FILE).exists():
                     print_step("interrupted: reporting the finished runs")
                     _report(directory, p99_ms=p99_ms, as_json=as_json)
                 raise
         else:
-            [[result]] = asyncio.run(measure([points[0].options], print_step))
+            [[result]] = asyncio.run(measure([points[0].options], print_step, start=start))
             results.save(result, directory)
     return _report(directory, p99_ms=p99_ms, as_json=as_json)
 
@@ -463,7 +488,7 @@ def scale(
     "sizes",
     multiple=True,
     default=(4, 7, 10, 13, 16),
-    type=click.IntRange(4, 16),
+    type=_REPLICAS,
     help="A cluster size to measure. May be repeated.  [default: 4, 7, 10, 13 and 16]",
 )
 @OUT_OPTION

@@ -32,12 +32,16 @@ def _imported_names(nodes: list[ast.AST]) -> set[str]:
     return names
 
 
+def imported_modules(release: Release) -> set[str]:
+    """Return the other top-level modules that the release's source imports."""
+    return {module_of(name) for name in _imported_names(_nodes_of(release))} - {release.name}
+
+
 def neighbouring_libraries(release: Release) -> list[str]:
     """Return the modules next to the release that its source imports."""
     if release.place is None:
         return []
-    imported = {module_of(name) for name in _imported_names(_nodes_of(release))} - {release.name}
-    neighbours = neighbours_of(release.place, among=imported)
+    neighbours = neighbours_of(release.place, among=imported_modules(release))
     return sorted({module_of(each) for each in neighbours if not is_part_of_python(each)})
 
 

@@ -1,11 +1,13 @@
 """`bft bench` on real processes: its figures and verdict are correct, and it leaves nothing behind."""
 
 import json
+import os
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +15,12 @@ import pytest
 
 from bft.cli import main
 from bft.client import connect
-from bft.errors import ConfigurationError, ExitCode
+from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
+from bft.ops import launcher
 from bft_bench import gateway, suite
 from bft_bench.scale import ROWS
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, redirected, wait_until
+from tests.hosts.loopback import LoopbackHosts, loopback_hosts
 
 pytestmark = pytest.mark.e2e
 LIGHT = ("--warmup", "0", "--clients", "1", "--concurrency", "4", "--keys", "50")
@@ -319,3 +323,55 @@ def test_the_leader_of_either_system_can_be_taken_down_and_brought_back(
     document = run(tmp_path / "out", "--system", system, "--rate", "50", "--duration", "2", "--behaviour", fault)
     assert document["verdict"] != "violated"
     assert document["figures"]["faults"][0]["end_s"] is not None
+
+
+@pytest.fixture
+def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackHosts]:
+    with loopback_hosts(tmp_path / "hosts") as hosts:
+        monkeypatch.setitem(ENVIRONMENT, "PATH", hosts.path)
+        yield hosts
+
+
+@pytest.mark.slow
+def test_a_sweep_on_hosts_installs_a_custom_service_once_and_recovers_from_outages(tmp_path, monkeypatch, hosts):
+    shutil.copy(ROOT / "docs/examples/counter.py", tmp_path)
+    workload = "from counter import Counter\nasync def add(caller): await caller.service(Counter).add('n', 1)\n"
+    (tmp_path / "mine.py").write_text(workload)
+    monkeypatch.chdir(tmp_path)
+    own = ("--service", "counter:Counter", "--workload", "mine:add", "--disk", "ms=1")
+    outages = "behaviour=2=crash@0.2s..0.4s,2=freeze@0.2s..0.4s"
+    process = start(tmp_path / "out", "--hosts", "a,a,a,a", *SHORT, *own, "--vary", outages)
+    _, err = process.communicate()
+    assert process.returncode == ExitCode.OK, err
+    assert err.count("installing") == 1
+    for point in (1, 2):
+        same_state = json.loads((tmp_path / f"out/point-{point}/run-1/result.json").read_text())["checks"][1]
+        assert same_state["holds"]
+        assert "replica 2" in same_state["found"]
+    assert hosts.leftovers() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("how", "code"), [("SIGINT", 130), ("SIGKILL", -9), ("lost", EnvironmentFailure.exit_code)])
+def test_a_terminated_run_leaves_no_frozen_replica_on_its_hosts(tmp_path, scratch, hosts, how, code):
+    process = start(tmp_path / "out", "--hosts", "a,a,a,a", *LIGHT, "--duration", "600", "--behaviour", "3=freeze@0s")
+
+    def is_frozen() -> bool:
+        assert process.poll() is None, process.communicate()
+        replicas = map(launcher.find, hosts.scratch.glob("*/bft-bench-*/replica-3"))
+        return any(replica and launcher.is_stopped(replica) for replica in replicas)
+
+    try:
+        wait_until(is_frozen)
+        assert [key.name for key in hosts.scratch.rglob("*.key")] == ["replica.key"] * 4
+        if how == "lost":
+            os.kill(next(pid for pid, line in hosts.processes().items() if "BatchMode" in line), signal.SIGKILL)
+        else:
+            process.send_signal(signal.Signals[how])
+        _, err = process.communicate()
+    finally:
+        process.kill()
+    assert process.returncode == code, err
+    assert "Traceback" not in err
+    wait_until(lambda: hosts.leftovers() == [])
+    assert_nothing_is_left(scratch)

@@ -1,9 +1,9 @@
 """The systems that can be measured: PBFT, etcd, the gateway, or a custom subclass of `System`."""
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from bft.config import load_cluster
 from bft.config.cluster import KEY_VALUE
@@ -15,7 +15,10 @@ from bft_bench.systems.base import StoreSession, System
 from bft_bench.systems.pbft import ExistingCluster
 from bft_bench.user_code import imported
 
-__all__ = ["StoreSession", "System", "class_for", "find", "started"]
+__all__ = ["Start", "StoreSession", "System", "class_for", "find", "started"]
+
+# `started` or, for `--hosts`, its counterpart in `bft_bench.hosts`, which cannot be imported with a build of 0.3.
+Start: TypeAlias = Callable[[BenchOptions, Path, Step], contextlib.AbstractAsyncContextManager[System]]
 
 _KNOWN: Final = {  # imported on demand, because the last two need the extra `etcd`
     PBFT: "bft_bench.systems.pbft:PbftSystem",
@@ -70,7 +73,7 @@ def _check_service(options: BenchOptions) -> None:
 
 @contextlib.asynccontextmanager
 async def started(options: BenchOptions, scratch: Path, step: Step = lambda _: None) -> AsyncIterator[System]:
-    """Start the system specified in `options`, unless it is already running.  Raises BftError or OSError."""
+    """Start the system of `options` on this machine, unless it is already running.  Raises BftError or OSError."""
     system: System
     if options.cluster is not None:
         system = ExistingCluster(options.cluster, options)

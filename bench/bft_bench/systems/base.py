@@ -44,7 +44,7 @@ class BulkSession(StoreSession, Protocol):
 
 
 class System(ABC):
-    """Base class for a key-value store under test on the local machine.  Its methods raise BftError or OSError.
+    """Base class for a key-value store under test.  Its methods raise BftError or OSError.
 
     To measure your own subclass, pass `--system your.module:Class`.  See `bft_bench.systems.etcd` for an example.
 
@@ -58,6 +58,7 @@ class System(ABC):
         self.options = options or BenchOptions()
         self.store_bytes = store_bytes  # the capacity that the store must have; None: its default limit
         self.links: Links | None = None  # the proxies for `options.network`, while the system runs
+        self.hosts: list[dict[str, Any]] = []  # for result.json: the machine of each replica, with `options.hosts`
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[None]:
@@ -82,9 +83,13 @@ class System(ABC):
         """Return the status of each replica of bft, with None for one that does not respond."""
         return []
 
-    def wall_clock_lead_s(self, status: Status) -> float:
+    def wall_clock_lead_s(self, replica: int, status: Status) -> float:
         """Return how far the wall clock of the replica with this status is ahead of our CLOCK_MONOTONIC."""
         return time.time() - time.monotonic()
+
+    async def logs(self) -> list[bytes]:
+        """Return the log of each replica on another machine, to be saved with the result."""
+        return []
 
     def actual_options(self, statuses: Sequence[Status]) -> dict[str, Any]:
         """Return the options for result.json that the system knows better than the command line."""

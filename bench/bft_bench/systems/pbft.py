@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import shutil
 import signal
 from collections import Counter
@@ -20,11 +19,11 @@ from bft.config.settings import parameter_tables
 from bft.errors import ApplicationError, BftError
 from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
-from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, FREEZE, Fault
 from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, POLL_S, WAIT_MAX_S, ManagedSystem, System
+from bft_bench.systems.processes import ReplicaControl, ReplicaProcesses
 from bft_bench.systems.statuses import Status, StatusReader
 from bft_bench.user_code import environment_for
 from bft_crypto.ca import CertificateAuthority
@@ -33,7 +32,6 @@ from bft_crypto.keys import PrivateKey
 _VICTIM: Final = 2  # not the primary, unless the view changes twice
 _BATCHES_SHORT: Final = 10  # the margin before a checkpoint, to leave room for writes that are still in flight
 _STORE_MIB_MIN: Final = 1024
-_GONE_S: Final = 0.01
 
 
 class SdkSession:
@@ -91,12 +89,7 @@ class PbftSystem(ManagedSystem):
         async with contextlib.AsyncExitStack() as stack:
             if self.options.network is not None:
                 self.links = await stack.enter_async_context(proxied(self.directory, self.options.network))
-            behaviours: list[str] = []
-            for fault in self.options.faults:
-                if not fault.is_outage:
-                    # The first signal begins the behaviour, and the second signal ends it.
-                    behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}@signal"]
-            await self._up(*behaviours)
+            await self._start()
             self._reader = await asyncio.to_thread(StatusReader, self.directory)
             stack.push_async_callback(self._reader.aclose)
             counts = [status["executed_operations"] for status in await self.statuses() if status is not None]
@@ -123,14 +116,9 @@ class PbftSystem(ManagedSystem):
     def replicas(self) -> range:
         return range(self.options.replicas)
 
-    def pid(self, replica: int) -> int | None:
-        """Return the process ID of a replica, or None if it is not running."""
-        process = launcher.find(self._replica_directory(replica))
-        return None if process is None else process.pid
-
     def pids(self) -> list[int | None]:
         """Return the process ID of each replica."""
-        return [self.pid(replica) for replica in self.replicas]
+        return [ReplicaProcesses(self.directory).pid(replica) for replica in self.replicas]
 
     async def statuses(self, *, needs_root: bool = False) -> list[Status]:
         return await self._reader.read(needs_root=needs_root)
@@ -140,30 +128,21 @@ class PbftSystem(ManagedSystem):
 
     async def begin(self, fault: Fault) -> None:
         """Start a fault by crashing or freezing the replica, or by activating its behaviour."""
-        pid = self.pid(fault.replica)
-        if pid is None:
+        number = {CRASH: signal.SIGKILL, FREEZE: signal.SIGSTOP}.get(fault.behaviour, signal.SIGUSR1)
+        if not await self._control_of(fault.replica).send_signal(fault.replica, number):
             raise BftError(f"could not inject the fault {fault.behaviour}: replica {fault.replica} has already exited")
-        if fault.behaviour == CRASH:
-            await self.kill(fault.replica)
-        else:
-            os.kill(pid, signal.SIGSTOP if fault.behaviour == FREEZE else signal.SIGUSR1)
 
     async def end(self, fault: Fault) -> None:
-        """End a fault by restarting or thawing the replica, or by deactivating its behaviour.  Raises ProcessFailed."""
+        """End a fault by restarting or thawing the replica, or by deactivating its behaviour.  Raises BftError."""
+        control = self._control_of(fault.replica)
         if fault.behaviour == CRASH:
-            await self._up("--replica", fault.replica)
-            return
-        pid = self.pid(fault.replica)
-        if pid is not None:
-            os.kill(pid, signal.SIGCONT if fault.behaviour == FREEZE else signal.SIGUSR1)
+            await self._up(control, "--replica", fault.replica)
+        else:
+            await control.send_signal(fault.replica, signal.SIGCONT if fault.behaviour == FREEZE else signal.SIGUSR1)
 
     async def kill(self, replica: int) -> None:
         """Kill a replica with SIGKILL, and wait until its process is gone."""
-        pid = self.pid(replica)
-        if pid is not None:
-            os.kill(pid, signal.SIGKILL)
-        while self.pid(replica) is not None:  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(_GONE_S)
+        await self._control_of(replica).send_signal(replica, signal.SIGKILL)
 
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator[SdkSession]:
@@ -187,7 +166,7 @@ class PbftSystem(ManagedSystem):
 
     async def bring_back_victim(self) -> None:
         executed = max([status["last_executed"] for status in await self.statuses() if status is not None])
-        await self._up("--replica", _VICTIM, "--timeout", WAIT_MAX_S)
+        await self._up(self._control_of(_VICTIM), "--replica", _VICTIM, "--timeout", WAIT_MAX_S)
         async with asyncio.timeout(WAIT_MAX_S):
             while True:
                 status = (await self.statuses())[_VICTIM]
@@ -222,13 +201,13 @@ class PbftSystem(ManagedSystem):
             arguments += ["--service-option", f"history_bytes={options.full_history_mib << 20}"]
         environment = environment_for(options.service) | {"BFT_DURABILITY": "fsync"}
         await output_of(await spawn(*BFT, "cluster", "init", self.directory, *arguments, **environment))
-        if options.protocol:
-            self._set_parameters()
+        if options.protocol:  # no command writes the internal settings
+            self._save(replace(load_cluster(self.directory), parameters=options.parameters))
         self._add_identities()
 
-    def _set_parameters(self) -> None:
-        """Edit the configuration, because no command writes the internal settings."""
-        text = replace(load_cluster(self.directory), parameters=self.options.parameters).dump()
+    def _save(self, config: ClusterConfig) -> None:
+        """Replace every copy of the configuration."""
+        text = config.dump()
         for home in (self.directory, *map(self._replica_directory, self.replicas)):
             (home / "cluster.toml").write_text(text)
 
@@ -242,11 +221,28 @@ class PbftSystem(ManagedSystem):
             key.save(home / KEY_FILE)
             (home / CERTIFICATE_FILE).write_bytes(authority.issue_client(name, key.public, days=1))
 
-    async def _up(self, *arguments: object) -> None:
+    def _control_of(self, replica: int) -> ReplicaControl:
+        return ReplicaProcesses(self.directory)
+
+    def _service_environment(self) -> dict[str, str]:
+        return environment_for(self.options.service)
+
+    async def _start(self) -> None:
+        """Start all replicas, and wait until the cluster makes progress."""
+        await self._up(ReplicaProcesses(self.directory), *self._behaviours_of(self.replicas))
+
+    def _behaviours_of(self, replicas: Sequence[int]) -> list[str]:
+        """Return the arguments with which a first signal begins a replica's behaviour, and a second one ends it."""
+        faults = [fault for fault in self.options.faults if fault.replica in replicas and not fault.is_outage]
+        return [f"--behaviour={fault.replica}={fault.behaviour}@signal" for fault in faults]
+
+    async def _up(self, control: ReplicaControl, *arguments: object) -> None:
         """Run `bft cluster up` with the run's durability and disk, and with the journal's throttle disabled."""
-        command = (*prefix_for(self.options.disk), *BFT, "cluster", "up", self.directory, *arguments)
-        environment = {"BFT_DURABILITY": self.options.durability, "BFT_JOURNAL_MINUTES": "0"}
-        await output_of(await spawn(*command, **environment, **environment_for(self.options.service)))
+        options = self.options
+        environment = {"BFT_DURABILITY": options.durability, "BFT_JOURNAL_MINUTES": "0"} | self._service_environment()
+        await control.up(
+            list(map(str, arguments)), environment, None if options.disk is None else options.disk.delay_ms
+        )
 
     @contextlib.asynccontextmanager
     async def _connect(
@@ -280,7 +276,7 @@ class ExistingCluster(System):
             return [None] * len(self._config.replicas)
         return await self._reader.read(needs_root=needs_root)
 
-    def wall_clock_lead_s(self, status: Status) -> float:
+    def wall_clock_lead_s(self, replica: int, status: Status) -> float:
         """Estimate the lead of a remote clock.  The result is too low by the time that the status took to arrive."""
         return 0.0 if status is None else float((status["time"] or 0.0) - status["received"])
 

@@ -72,6 +72,12 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"system": "etcd", "durability": "os"}, "does not support --durability"),
         ({"system": "etcd", "faults": (Fault(0, "silent"),)}, "does not support --behaviour"),
         ({"system": "etcd", "faults": (Fault(3, "crash", 1.0),)}, "does not support --behaviour"),
+        ({"hosts": tuple("abc")}, "each of the 4 replicas, got 3"),
+        ({"hosts": (*"abc", "")}, "invalid host"),
+        ({"hosts": (*"abc", "-oProxyCommand=x")}, "invalid host"),
+        ({"hosts": tuple("abcd"), "network": Profile(20)}, "omit --network"),
+        ({"hosts": tuple("abcd"), "system": "etcd"}, "does not support --hosts"),
+        ({"hosts": tuple("abcd"), "cluster": Path()}, "cannot be combined with --hosts"),
         ({"system": "ectd"}, "expected pbft, etcd, gateway, or module:Class"),
         ({"system": "no.such:Thing"}, "No module named"),
         ({"system": "bft_bench.options:BenchOptions"}, "not a subclass"),
@@ -107,6 +113,7 @@ def test_a_network_profile_is_parsed_from_a_name_or_explicit_values():
         Profile.parse("moon")
 
 
-def test_faults_are_not_allowed_in_a_comparison():
+@pytest.mark.parametrize("given", [{"faults": (Fault(0, "silent"),)}, {"hosts": tuple("abcd")}])
+def test_faults_and_hosts_are_not_allowed_in_a_comparison(given):
     with pytest.raises(ConfigurationError, match="cannot be used in a comparison"):
-        check(BenchOptions(faults=(Fault.parse("0=silent"),)))
+        check(BenchOptions(**given))

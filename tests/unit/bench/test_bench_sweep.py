@@ -30,7 +30,7 @@ class Bench:
     def document(self):
         return json.loads((self.out / "sweep.json").read_text())
 
-    async def run(self, sides, step):
+    async def run(self, sides, step, start):
         [options] = sides
         self.runs.append(options)
         if len(self.runs) in self.failures:
@@ -58,6 +58,12 @@ def test_commas_inside_a_behaviour_or_a_network_do_not_separate_values():
 def test_every_point_is_measured_once_before_any_is_repeated(bench):
     assert bench("--vary batch_requests_max=1,8 --rate 5 --repeat 2") == ExitCode.OK
     assert [options.parameters.batch_requests_max for options in bench.runs] == [1, 8, 8, 1]
+
+
+@pytest.mark.parametrize(("given", "sizes"), [("--repeat 2", [5, 5]), ("--vary replicas=4,5", [4, 5])])
+def test_each_host_gets_a_replica_unless_their_number_is_specified(bench, given, sizes):
+    assert bench(f"--hosts a,b,c,d,e --rate 1 {given}") == ExitCode.OK
+    assert [options.replicas for options in bench.runs] == sizes
 
 
 def test_each_series_gets_the_highest_rate_that_meets_the_target(bench):

@@ -108,6 +108,19 @@ def assert_second_run_changes_nothing(network: Network, directory: str = "prod")
     assert healthy(network, directory=directory) == pids
 
 
+def assert_benchmark_spares_production(network: Network) -> None:
+    command = re.findall(
+        r"^bft bench run --hosts .*", (ROOT / "docs/reference/benchmark.md").read_text(), re.MULTILINE
+    )[0]
+    pids = healthy(network)
+    network.type(command.replace("a,b,c,d", ",".join(f"10.0.0.{host}" for host in HOSTS)))
+    result = json.loads(next(network.home.glob("bench-results/*/result.json")).read_text())
+    assert result["safe"]
+    assert result["figures"]["faults"][0]["convicted_after_s"] is not None
+    assert healthy(network) == pids
+    assert not any(list(network.disk(host).glob("var/tmp/bft-bench-*")) for host in HOSTS)
+
+
 def test_a_member_of_a_consortium_installs_and_controls_only_its_own_replica(network: Network) -> None:
     network.boot(1)
     network.type("bft member init north --host 10.0.0.1 && bft member init south --host 10.0.0.254 --replicas 3")
@@ -136,6 +149,7 @@ def test_four_hosts_are_installed_rebooted_wiped_and_measured_as_the_manual_says
     secrets = secrets_in(network.home / "prod")
     network.type(install)
     network.type(put)
+    as_root(network, 1, "du -shL /opt/bft/current/lib")
     for host in HOSTS:
         assert_has_only_key(network, host, host - 1, secrets)
     assert_second_run_changes_nothing(network)
@@ -159,6 +173,8 @@ def test_four_hosts_are_installed_rebooted_wiped_and_measured_as_the_manual_says
         assert replacing.returncode == 0, output
         healthy(network)
         network.type("bft cluster restart prod --replica 3")
+
+    assert_benchmark_spares_production(network)
 
     for host in HOSTS:
         network.move(host, f"10.0.0.1{host}")

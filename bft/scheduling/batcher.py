@@ -147,6 +147,9 @@ class Batcher:
         The batch exceeds ``bytes_max`` only if it consists of a single request.  No more requests are taken from the
         queues once those already taken from there are expected to write ``written_max`` bytes to disk.  A request that
         execution would probably leave out stays in its queue, because every copy of it would stay in the journal.
+
+        The expected duration limits only what is taken from the queues.  If it divided the relays, each hostile tenant
+        could put an expensive batch of its own ahead of a small request.
         """
         taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
@@ -158,12 +161,13 @@ class Batcher:
             own = declared(request)
             size = size + len(request.payload)
             cost = cost + own
-            is_full = cost > cost_max or affordable <= 0 or len(taken) == self._parameters.batch_requests_max
-            if taken and (is_full or size > bytes_max):
+            is_full = cost > cost_max or size > bytes_max or len(taken) == self._parameters.batch_requests_max
+            is_too_slow = affordable <= 0 and request.digest not in self._relays
+            if taken and (is_full or is_too_slow):
                 break
             taken.append((request, tenant, own))
             budget.admit(tenant, own)
-            surplus = self._expected.usual_surplus(tenant)
+            surplus = self._expected.usual_surplus(tenant, now_ns)
             budget.spend(tenant, own, surplus)
             affordable -= own + surplus
             self.on_proposed((request.message.id,))
@@ -184,7 +188,7 @@ class Batcher:
         while tenants and written_max > 0:
             tenant = tenants.popleft()
             pending = pool.head(tenant)
-            if not budget.has_room(tenant, declared(pending.request) + self._expected.usual_surplus(tenant)):
+            if not budget.has_room(tenant, declared(pending.request) + self._expected.usual_surplus(tenant, now_ns)):
                 continue
             written_max -= pending.disk_estimate.written if pending.disk_estimate else 0
             yield pending.request, tenant

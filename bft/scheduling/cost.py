@@ -103,9 +103,15 @@ class ExpectedCosts:
         for tenant, own in by_tenant.items():
             self._usual[tenant] = sum(own) // len(own)
 
-    def usual_surplus(self, tenant: Tenant | None) -> int:
-        """Return the mean surplus in the tenant's latest batch.  It sizes batches, and no timer depends on it."""
-        return self._usual.get(tenant, 0)
+    def usual_surplus(self, tenant: Tenant | None, now_ns: int) -> int:
+        """Return the mean surplus in the tenant's latest batch.  It sizes batches, and no timer depends on it.
+
+        It is forgotten after a timeout, so that one batch tries all tenants that have waited for that long, and shows
+        which of them are still expensive.  Otherwise they would stop counting as expensive one after another, and each
+        would get a batch of its own ahead of small requests.
+        """
+        is_recent = self._surplus(tenant, now_ns + (_REMEMBERED_TIMEOUTS - 1) * self.timeout_ns) > 0
+        return self._usual.get(tenant, 0) if is_recent else 0
 
     def is_expensive(self, tenant: Tenant | None, now_ns: int) -> bool:
         """Return whether the tenant's recent surplus is so high that none of its requests is expected to be small."""

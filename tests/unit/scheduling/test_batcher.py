@@ -203,3 +203,32 @@ def test_a_request_that_is_both_queued_and_relayed_counts_once(throttled: set[st
     primary.ask("a1")
     primary.relay("a1")
     assert primary.batcher.ready_count(0) == 1
+
+
+# --- tenants whose requests each fill a batch
+
+
+def after_expensive_requests(tenants: str) -> Primary:
+    primary = Primary()
+    for _ in range(10):
+        primary.expected.speed.on_executed(100 * SMALL)
+        primary.expected.speed.on_measured(300 * MS)
+    for tenant in tenants:
+        primary.expected.note(tenant, 100 * SMALL, 0)
+        primary.expected.note_batch([(tenant, 100 * SMALL)])
+    return primary
+
+
+def test_slow_execution_does_not_divide_the_relays_among_several_batches() -> None:
+    primary = after_expensive_requests("abc")
+    for backup, name in enumerate(["a1", "b1", "c1"], start=1):
+        assert primary.relay(name, by=backup)
+    primary.ask("d1")
+    assert primary.take() == "a1 b1 c1"
+
+
+@pytest.mark.parametrize(("waited_ns", "batch"), [(0, "a1"), (TIMEOUT_NS, "a1 b1 c1")])
+def test_expensive_tenants_that_have_waited_for_a_timeout_are_tried_in_one_batch(waited_ns: int, batch: str) -> None:
+    primary = after_expensive_requests("abc")
+    primary.ask("a1 b1 c1")
+    assert primary.take(now_ns=waited_ns) == batch

@@ -49,7 +49,7 @@ class Result:
 
     def failures(self) -> list[str]:
         failed = {
-            "goodput": min(self.goodput(TIMEOUT_S, self.overload_s), self.thirds[-1]) <= _GOODPUT_MIN,
+            "goodput": min(self.thirds) <= _GOODPUT_MIN,
             "view change": self.view > 0,
             "silent replica": self.silent_replicas > 0,
             "lease": self.has_lost_lease,

@@ -6,8 +6,8 @@
     new_peer = "10.1.0.1:7100"         # and the same for client and admin
 
 The file is optional, and is in the same directory as cluster.toml.  It needs no signature, because keys are pinned: a
-wrong address can only make a connection fail.  An override names the address that it replaces, so it does not hide an
-address that the members agree on later.  It also names the key, so replicas can swap their addresses.
+wrong address can only make a connection fail.  An override names the address that it replaces, so it does not hide any
+other address that the members agree on later.  It also names the key, so replicas can swap their addresses.
 """
 
 from collections.abc import Mapping

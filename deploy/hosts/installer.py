@@ -280,6 +280,8 @@ class Installer:
                     self._activate(each, is_late=has_begun and not each.replica.is_joining)
 
     def _has_begun(self) -> bool:
+        if self._cluster.config.epoch:
+            return True
         parameters = self._cluster.config.parameters
         observations = observe(self._cluster)
         return plan.has_begun(
@@ -313,17 +315,16 @@ class Installer:
         ssh.run(placed.unit.host, [*SUDO, "sh", "-c", " && ".join(steps)])
 
     def _start(self) -> None:
-        members = []
-        for host in self._hosts:
-            with self._isolated(host.name):
-                for replica, unit, _ in host.placed:
-                    if replica.is_joining:
-                        unit.systemctl("start")
-                        self._report(f"{unit.name} runs on {host.name}, and takes part once the members have added it")
-                    else:
-                        members.append(replica.entry.id)
-        if not members:
-            return
+        """Start joining replicas last, because the epoch may then end at any moment."""
+        placed = [each for host in self._hosts for each in host.placed]
+        if members := [each.replica.entry.id for each in placed if not each.replica.is_joining]:
+            self._bring_up(members)
+        for unit in [each.unit for each in placed if each.replica.is_joining]:
+            with self._isolated(unit.host):
+                unit.systemctl("start")
+                self._report(f"{unit.name} runs on {unit.host}, and takes part once the members have added it")
+
+    def _bring_up(self, members: Sequence[int]) -> None:
         verdict = Units(self._cluster, report=self._report).bring_up(members, timeout_s=self._timeout_s)
         upgrade = ReleaseUpgrade(self._cluster, identity="admin", timeout_s=self._timeout_s, report=self._report)
         upgrade.publish_once_working()

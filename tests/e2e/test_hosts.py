@@ -149,7 +149,6 @@ def test_four_hosts_are_installed_rebooted_wiped_and_measured_as_the_manual_says
     secrets = secrets_in(network.home / "prod")
     network.type(install)
     network.type(put)
-    as_root(network, 1, "du -shL /opt/bft/current/lib")
     for host in HOSTS:
         assert_has_only_key(network, host, host - 1, secrets)
     assert_second_run_changes_nothing(network)

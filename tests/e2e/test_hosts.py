@@ -247,6 +247,7 @@ def test_an_own_service_is_installed_despite_mishaps_and_then_upgraded_and_corre
     wait_until(lambda: network.type("bft query rules --cluster prod").strip() == "2")
 
     network.type("bft call refund item=vase --cluster prod --timeout 5", code=ExitCode.UNAVAILABLE)
+    network.type("bft cluster down prod")  # the crash may have lost the request, and then the cluster would recover
     write_release(refund="pass")
     network.type(f"{INSTALL} --unapproved")
     network.type("bft cluster restart prod --together --override --timeout 120")

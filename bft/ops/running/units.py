@@ -12,12 +12,14 @@ from contextlib import ExitStack, suppress
 from shlex import quote
 from typing import Final
 
+from bft.core.quorum import Quorums
 from bft.errors import EnvironmentFailure
 from bft.ops import ssh
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
 from bft.ops.hosts import CURRENT, USER, Unit, load_directories
 from bft.ops.progress import Report, ignore
+from bft.ops.releases import installed_release
 from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with
 from bft.ops.running.rolling_restart import override_note, release_to_override
 from bft.ops.status.health import Verdict, judge
@@ -150,6 +152,9 @@ class Units:
         replicas = self.select(only)
         observations = observe(self._cluster, needs_root=overriding)
         unapproved = release_to_override(self._cluster, replicas, observations, is_allowed=overriding)
+        if overriding and sum(o.reachable for o in observations) < Quorums.of(len(observations)).weak:
+            # Too few can say whether it is approved.  If it is, the replicas discard the override.
+            unapproved = installed_release(self._cluster.config.service)
         self.stop(replicas)
         if unapproved is not None:
             _for_each(replicas, lambda replica: self._units[replica].bft_replica("override", unapproved.digest))

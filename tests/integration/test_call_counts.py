@@ -69,6 +69,7 @@ async def test_the_python_call_count_is_within_ten_percent_of_the_baseline(case:
     monkeypatch.setattr("bft.node.node.time", clock)
     monkeypatch.setattr("bft.net.schedule.time", clock)
     monkeypatch.setattr(SpareTime, "expected_ns", lambda _: sys.maxsize)  # no thread decides how rounds interleave
+    monkeypatch.setattr("bft.client.protocol.congestion._TARGET_S", _SLOWDOWN)  # a slow answer splits no bundle
     is_typed = case.startswith("typed")
     service = f"{__name__}:Counter" if is_typed else KEY_VALUE
     make_cluster(tmp_path, service=service, versions=Versions(NEWEST, 1), **PATIENT)

@@ -20,7 +20,7 @@ class Flooded:
         monkeypatch.setattr(_replica_connection, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         self.owner = Mock(on_frames=lambda _, frames: self.handled.extend(frames))
         settings: Any = SimpleNamespace(traffic=Traffic(), limits=SimpleNamespace(n=4))
-        self.reader: Any = ReplicaConnection(Mock(replicas=[Mock()]), 0, list, settings, self.owner)
+        self.reader: Any = ReplicaConnection(Mock(located=[Mock()]), 0, list, settings, self.owner)
 
     @property
     def is_readable(self) -> bool:

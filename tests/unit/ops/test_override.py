@@ -11,7 +11,9 @@ from bft.ops.status.observation import Observation
 from tests.unit.ops.reports import PARAMETERS, down, up
 
 FIX: Any = SimpleNamespace(digest="fix")
-CLUSTER: Any = SimpleNamespace(directory="west", is_in_pods=False, config=SimpleNamespace(parameters=PARAMETERS))
+CLUSTER: Any = SimpleNamespace(
+    directory="west", is_in_pods=False, is_on_hosts=False, config=SimpleNamespace(parameters=PARAMETERS)
+)
 
 
 @pytest.fixture(autouse=True)

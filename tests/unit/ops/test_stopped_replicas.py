@@ -19,7 +19,9 @@ PID = 1 << 30  # no process has it
 def explained(directory: Path, monkeypatch: pytest.MonkeyPatch, last: LastActivity, replicas: int = 1) -> str:
     monkeypatch.setattr(stopped_replicas, "last_activity", lambda _: last)
     (directory / launcher.LOG_FILE).touch()
-    cluster: Any = SimpleNamespace(directory=directory, replica=lambda _: directory, is_in_pods=False, local=range(4))
+    cluster: Any = SimpleNamespace(
+        directory=directory, replica=lambda _: directory, is_in_pods=False, is_on_hosts=False, local=range(4)
+    )
     return str(stopped_replicas.explain_silence(cluster, list(range(replicas)))[0])
 
 

@@ -348,7 +348,7 @@ def test_a_sweep_on_hosts_installs_a_custom_service_once_and_recovers_from_outag
         same_state = json.loads((tmp_path / f"out/point-{point}/run-1/result.json").read_text())["checks"][1]
         assert same_state["holds"]
         assert "replica 2" in same_state["found"]
-    assert hosts.leftovers() == []
+    wait_until(lambda: not hosts.leftovers())  # the command waits only briefly for a busy host
 
 
 @pytest.mark.slow

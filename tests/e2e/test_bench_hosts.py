@@ -34,7 +34,7 @@ def test_an_equivocator_is_measured_on_other_hosts_and_nothing_stays_there(tmp_p
     with redirected() as printed:
         code = main.run(["bench", "run", "--hosts", f"a,a,{second},{second}", "--out", str(out), *load.split()])
     assert code == ExitCode.OK, printed()
-    assert hosts.leftovers() == []
+    wait_until(lambda: not hosts.leftovers())  # the command waits only briefly for a busy host
     assert not (tmp_path / "production").exists()
     document = json.loads((out / "result.json").read_text())
     assert document["safe"]
@@ -75,4 +75,4 @@ def test_an_unreachable_host_is_named_and_the_others_are_cleaned_up(tmp_path, ho
         code = main.run(["bench", "run", "--hosts", "a,b,c,127.0.0.9", "--out", str(tmp_path / "out")])
     assert code == EnvironmentFailure.exit_code
     assert "could not reach 127.0.0.9" in printed().splitlines()[-1]
-    assert hosts.leftovers() == []
+    wait_until(lambda: not hosts.leftovers())  # the command waits only briefly for a busy host

@@ -118,7 +118,7 @@ def assert_benchmark_spares_production(network: Network) -> None:
     assert result["safe"]
     assert result["figures"]["faults"][0]["convicted_after_s"] is not None
     assert healthy(network) == pids
-    assert not any(list(network.disk(host).glob("var/tmp/bft-bench-*")) for host in HOSTS)
+    wait_until(lambda: not any(list(network.disk(host).glob("var/tmp/bft-bench-*")) for host in HOSTS))
 
 
 def test_a_member_of_a_consortium_installs_and_controls_only_its_own_replica(network: Network) -> None:

@@ -85,6 +85,7 @@ WITH_A_REPLICA: Final = (
 ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
     *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
+    "cluster addresses",  # it is for replicas that cannot be reached, so it reads only local files
     *("member card", "bench", "sim", "journal show", "journal export", "journal replay"),
     *("release", "replica override", "journal releases", "receipt make"),
 )

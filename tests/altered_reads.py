@@ -1,9 +1,9 @@
 """A replicated state that executes correctly, and whose answers to reads a test may alter."""
 
+from bft.contract.store_hooks import Poll
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import ReadContext, StateMachine
-from bft.service.store_hooks import Poll
 
 
 class AlteredReads(ReplicatedState):

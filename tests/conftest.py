@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import settings
 
-from bft.config.release_path import Isolation
+from bft.releases.search_path import Isolation
 from tests.programs import need
 
 # Property tests are deterministic by default, so a failure means a change. HYPOTHESIS_PROFILE=explore searches.

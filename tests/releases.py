@@ -1,6 +1,6 @@
 """For tests that need the digest of a service's code."""
 
-from bft.config.release import find_release
+from bft.releases.release import find_release
 
 
 def code_digest(service: str) -> str:

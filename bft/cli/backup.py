@@ -198,10 +198,10 @@ def _opened(
 def _describe(found: "BackedUpState") -> list[str]:
     """Describe what the backups contain and what they cannot prove."""
     from bft.config import short_id
-    from bft.config.runtime import runtime_of
-    from bft.core.quorum import Quorums
     from bft.ops.descriptions.commands import moment
     from bft.ops.releases import installed_release
+    from bft.protocol.quorum import Quorums
+    from bft.releases.runtime import runtime_of
 
     config = found.config
     later = found.seq - found.checkpoint

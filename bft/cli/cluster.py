@@ -457,11 +457,11 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     shares a state.
     """
     from bft.cli.output import print_json, print_table
-    from bft.core.quorum import Quorums
     from bft.ops.status.health import describe, judge_with_markers
     from bft.ops.status.observation import answers, check_certificate, observe, open_present
     from bft.ops.status.service import migration_notes, service_report
     from bft.ops.status.slowness import slow_primary_notes
+    from bft.protocol.quorum import Quorums
     from bft_crypto.names import OWNER
 
     cluster = open_present(directory, identity)
@@ -778,13 +778,13 @@ def upgrade(
     For a new version of bft, and for any service under execution version 1, first install the new code and restart the
     replicas. They continue to execute requests exactly like the old code until you run this command.
     """
-    from bft.core.quorum import Quorums
     from bft.ops.governance.release_upgrade import ReleaseUpgrade
     from bft.ops.governance.upgrade import upgrade_cluster
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped
     from bft.ops.status.observation import check_certificate, observe, open_present
     from bft.ops.status.releases import approved_releases
     from bft.ops.status.versions import claimed_code, claimed_versions
+    from bft.protocol.quorum import Quorums
 
     cluster = open_present(directory, identity)
     of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)

@@ -16,7 +16,7 @@ from bft.cli.output import Group, clear_progress, examples, on_trust, print_json
 from bft.errors import BftError, ExitCode, VerificationFailed
 
 if TYPE_CHECKING:
-    from bft.ops.journal.archive import ArchiveExtent
+    from bft.ops.journal.archive.opening import ArchiveExtent
     from bft.ops.journal.sync import Synced
     from bft.ops.journal.verification import VerifiedArchive
     from bft.ops.journal.witnesses import Witness
@@ -265,7 +265,7 @@ def verify(
     Exits with 8 if anything was modified or the replicas signed two different histories, and with 13 if the archive is
     valid but has a gap.
     """
-    from bft.ops.journal.archive import trusted_epochs
+    from bft.ops.journal.archive.opening import trusted_epochs
     from bft.ops.journal.verification import verify_archive
     from bft.proofs.journal_roots import signers_of
 

@@ -14,9 +14,9 @@ from bft.cli.journal_reading import archive_keys_option, open_for_reading
 from bft.cli.options import PATH, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.config.cluster import KEY_VALUE
+from bft.contract.canonical import loads, readable_call
 from bft.errors import OtherFormat, VerificationFailed
 from bft.ops.escaping import field, shortened
-from bft.service.canonical import loads, readable_call
 
 if TYPE_CHECKING:
     from bft.client import Client
@@ -236,8 +236,8 @@ def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
 
 def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
     """Return the operation and its result as readable text."""
+    from bft.contract.results import Ok
     from bft.ops.journal.descriptions import call_text, describe_call, json_text
-    from bft.service.results import Ok
 
     result = verified.result
     value = result.value if isinstance(result, Ok) else b""
@@ -338,7 +338,7 @@ def _vouching(proven: "Verified | VerifiedEvent | ProvenState") -> dict[str, Any
 
 def document(verified: "Verified") -> dict[str, Any]:
     """Return the JSON representation of a verified result, with bytes encoded in base64."""
-    from bft.service.results import Ok
+    from bft.contract.results import Ok
 
     result = verified.result
     return _vouching(verified) | {

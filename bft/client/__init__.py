@@ -31,6 +31,8 @@ from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
 from bft.client._status import ClientStatus, ReplicaStatus
 from bft.config import ClusterConfig
+from bft.contract.events import EventsGone, Offset, ServiceEvent
+from bft.contract.results import NotOk, Ok
 from bft.errors import (
     ApplicationError,
     BftError,
@@ -65,8 +67,6 @@ from bft.kv import (
     TxnResult,
 )
 from bft.proofs.envelope import Provenance
-from bft.service.events import EventsGone, Offset, ServiceEvent
-from bft.service.results import NotOk, Ok
 
 if TYPE_CHECKING:
     from bft.client.on_demand import (

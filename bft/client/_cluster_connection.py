@@ -27,13 +27,13 @@ from bft.codec import Limits, MessageType, WatchAnswer, decode_body
 from bft.codec.replies import open_early_reply, open_refusal, open_replies
 from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
+from bft.contract.canonical import DECLARATIONS
 from bft.errors import BftError, NoQuorum, RolledBack, Timeout
 from bft.net.connection import ConnectionSettings
 from bft.net.forks import OwningProcess
 from bft.proofs.epochs import Epochs
+from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
-from bft.service.canonical import DECLARATIONS
 
 if TYPE_CHECKING:
     from bft.client._journal_receipts import JournalReceipts

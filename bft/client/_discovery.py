@@ -7,9 +7,9 @@ from typing import Final
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits
 from bft.config import ReplicaEntry
-from bft.core.quorum import Quorums
 from bft.net.connection import ConnectionSettings, TlsConnection
 from bft.proofs.epochs import Epochs
+from bft.protocol.quorum import Quorums
 
 _WAIT_S: Final = 2.0  # for each step
 

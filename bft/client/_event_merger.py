@@ -6,8 +6,8 @@ from typing import Generic, TypeVar
 
 from bft.client._feeds import Item, position_of
 from bft.client.protocol.disagreement import cannot_agree
-from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId
+from bft.protocol.quorum import Quorums
 
 T = TypeVar("T", bound=Item)
 

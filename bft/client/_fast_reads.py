@@ -19,8 +19,8 @@ from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
-from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.quorum import Quorums
 
 FLIGHTS_MAX: Final = 2  # further reads are queued for the next flight
 TIMEOUT_S: Final = 1.0  # per attempt; after that the reads are ordered

@@ -24,7 +24,6 @@ from bft.client._errors import JournalGap, NotAuthorised, by_reason
 from bft.client._journal_download import Download, Window
 from bft.client._journal_sources import JournalSource, JournalSources
 from bft.client._stragglers import wait_for_answers
-from bft.core.quorum import Quorums
 from bft.errors import NoQuorum, RolledBack, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.hashes import Run, unit_of
@@ -33,6 +32,7 @@ from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch, verify_checkpoint
 from bft.proofs.journal_roots import ProvenRoot, compare
 from bft.protocol.messages import Seq
+from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
 from bft_crypto.merkle import Edge
 

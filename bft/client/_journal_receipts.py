@@ -16,12 +16,12 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 from bft.client._errors import NotSignedYet, ReceiptGone, by_reason
 from bft.client._ports import ReplicaConnections
 from bft.codec import AskEventReceipt, AskReceipt, ReceiptAnswer, Unproven, encode_frame
-from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, NoQuorum, VerificationFailed
 from bft.proofs.epochs import Epochs
 from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.receipt import Receipt, Verified
 from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.quorum import Quorums
 from bft.rules.refusals import DENIED
 from bft_crypto.digests import sha256
 

@@ -25,11 +25,11 @@ from bft.codec import (
     decode_body,
 )
 from bft.config import ClusterConfig
+from bft.contract.canonical import DECLARATIONS
 from bft.errors import InvalidMessage
 from bft.net.tcp import explain
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import ReplicaId, Seq
-from bft.service.canonical import DECLARATIONS
 
 ANSWER_S: Final = 10.0  # including the time to connect
 _UNANSWERED_MAX: Final = 128  # requests on one connection, including cancelled ones

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from bft.service.newer_values import as_json
+from bft.values.newer_values import as_json
 
 
 def jsonable(value: object) -> Any:

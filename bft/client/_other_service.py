@@ -4,9 +4,9 @@ The client cannot refuse such an operation itself, because a service with any na
 """
 
 from bft.config.cluster import KEY_VALUE
+from bft.contract.canonical import malformed_call
 from bft.errors import ApplicationError
 from bft.rules.refusals import BAD_OPERATION
-from bft.service.canonical import malformed_call
 
 
 def not_typed() -> ApplicationError:

@@ -11,13 +11,13 @@ from bft.client._stragglers import wait_for_answers
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
 from bft.core.recovery.state_transfer import Pace
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
 from bft.net.resolver import unanswered
 from bft.net.tcp import explain
 from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
 from bft.protocol.parameters import SECOND
+from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
 from bft.state.blocks import Blocks
 from bft.state.remnants import Remnants

@@ -16,9 +16,9 @@ from bft.config import ClusterConfig
 from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, tables_need_upgrade
 from bft.rules.refusals import DENIED, RefusalKind, TypedRefusal
-from bft.service.call_encoding import encode_call
-from bft.service.scalars import scalar_writer
-from bft.service.table_calls import ARGUMENTS, LIST
+from bft.values.call_encoding import encode_call
+from bft.values.scalars import scalar_writer
+from bft.values.table_calls import ARGUMENTS, LIST
 
 _NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)

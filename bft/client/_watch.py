@@ -18,10 +18,10 @@ from bft.client._event_merger import EventMerger, T
 from bft.client._feeds import Feed, position_of
 from bft.client._ports import ReplicaConnections
 from bft.codec import Watch, WatchAnswer, WatchProgress, encode_frame
-from bft.core.quorum import Quorums
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.errors import ApplicationError, BftError, Overloaded
 from bft.protocol.messages import ReplicaId
-from bft.service.results import NotOk, Ok, decode_result
+from bft.protocol.quorum import Quorums
 
 PROGRESS_S: Final = 1.0  # how often an idle watch with `progress` checks its position
 PAUSE_S: Final = 1.0  # the minimum delay before asking a replica again after an error

@@ -18,6 +18,7 @@ from bft.client._journal_sources import JournalSources, PresentReplicas
 from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
 from bft.client._state_reader import NoRight, StateReader
+from bft.contract.canonical import DECLARATIONS
 from bft.errors import ApplicationError, InvalidArgument
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy
@@ -25,8 +26,7 @@ from bft.governance.settings import decode_settings
 from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
-from bft.service.canonical import DECLARATIONS
-from bft.service.declarations import Declarations
+from bft.values.declarations import Declarations
 from bft_crypto.keys import SigningKey
 from bft_crypto.signatures import MemberStatement
 
@@ -198,7 +198,7 @@ class Admin:
         request size.
 
         >>> async def publish_installed() -> None:
-        ...     from bft.config.release import find_release
+        ...     from bft.releases.release import find_release
         ...     await admin.publish(find_release(client.cluster.service).encode())
         """
         try:

@@ -4,7 +4,12 @@ Only a call of the application causes such an import, never a message from a rep
 its start, because a newer release may be installed while it runs.
 """
 
-from bft.client import _journal, _journal_receipts, _typed  # noqa: F401 (they have no public names)
+from bft.client import (  # noqa: F401 (they have no public names)
+    _journal,
+    _journal_receipts,
+    _typed,
+    stand_ins,
+)
 from bft.client._executed import ExecutedBatch, ExecutedOperation
 from bft.client._jsonable import jsonable
 from bft.client._lease import Lease
@@ -18,7 +23,6 @@ from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
 from bft.proofs.journal_path import JournalPath
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
-from bft.service import stand_ins  # noqa: F401 (it has no public names)
 
 __all__ = [
     "EventReceipt",

@@ -23,7 +23,6 @@ from bft.codec.signer import (
 )
 from bft.core.evidence import proves
 from bft.core.new_view import valid_new_view, valid_view_change
-from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     Authenticated,
@@ -46,6 +45,7 @@ from bft.protocol.messages import (
     StableCheckpoint,
     ViewChange,
 )
+from bft.protocol.quorum import Quorums
 from bft_crypto import merkle
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.signatures import Domain

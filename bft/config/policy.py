@@ -29,10 +29,10 @@ from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from bft.config.table import UNITS, Table, read_toml
+from bft.contract.grants import ACCESSES, Range
 from bft.errors import ApplicationError, ConfigurationError
 from bft.governance.policy import Policy, Rule, require_rule
 from bft.kv import prefix_end
-from bft.service.grants import ACCESSES, Range
 
 _PLAIN: Final = "".join([character for character in punctuation if character not in '%*"\\'])
 

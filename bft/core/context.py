@@ -9,7 +9,6 @@ from bft.core.effects import Broadcast, Effect, EvidenceFound, Persist, Proven, 
 from bft.core.events import Instant
 from bft.core.evidence import EvidenceBook, proves
 from bft.core.ports import Signer
-from bft.core.quorum import Quorums
 from bft.invariants import invariant
 from bft.protocol.messages import (
     Authenticated,
@@ -24,6 +23,7 @@ from bft.protocol.messages import (
     View,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
 
 S = TypeVar("S", bound=SignedMessage)

@@ -7,7 +7,6 @@ from typing import Any
 
 from bft.core.effects import Record
 from bft.core.new_view import valid_view_change
-from bft.core.quorum import Quorums
 from bft.core.statements import statements_in
 from bft.protocol.messages import (
     Authenticated,
@@ -22,6 +21,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 
 
 def _position(statement: Statement) -> tuple[object, ...]:

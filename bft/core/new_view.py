@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from bft.core.quorum import Quorums
 from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
@@ -23,6 +22,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 
 
 def valid_view_change(view_change: ViewChange, quorums: Quorums, parameters: Parameters) -> bool:

@@ -5,6 +5,7 @@ from functools import cache
 from hashlib import sha256
 from typing import Final
 
+from bft.contract.state_machine import StateMachine
 from bft.execution.own_release import OwnRelease, encode_declarations
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
@@ -14,10 +15,9 @@ from bft.governance.settings import encode_settings
 from bft.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES, Rules
-from bft.service import StateMachine
-from bft.service.typed import declarations_of
 from bft.state.store import Store, SystemRecords
 from bft.state.system_records import SystemRecord
+from bft.values.declarations import declarations_of
 
 
 class InForce:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import msgspec.json
 
 from bft.protocol.messages import Seq
-from bft.service.declarations import Declarations
+from bft.values.declarations import Declarations
 
 
 class OwnRelease(NamedTuple):

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
+from bft.contract.state_machine import StateMachine
 from bft.execution.checkpoints import HeldCheckpoints
 from bft.execution.in_force import InForce
 from bft.execution.operations import Operations
@@ -18,7 +19,6 @@ from bft.governance.settings import decode_settings
 from bft.governance.versions import Versions
 from bft.journal.tree import Emitted
 from bft.messagepack import bytes_of
-from bft.service import StateMachine
 from bft.state.snapshot import Snapshot
 from bft.state.store import Store
 from bft.state.system_records import SystemRecord

@@ -4,15 +4,15 @@ from collections.abc import Callable, Iterator
 from sys import getrecursionlimit, setrecursionlimit
 from typing import Final, ParamSpec, TypeVar
 
-from bft.service import ReadWriteStore
-from bft.service.call_stack import FRAMEWORK_DEPTH
+from bft.contract.call_stack import FRAMEWORK_DEPTH
+from bft.contract.state_machine import ReadWriteStore
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 def never_counted(function: Callable[P, T]) -> Callable[P, T]:
-    """Wrap a function as `bft.service.call_stack.uncounted` does, but for every version of execution."""
+    """Wrap a function as `bft.contract.call_stack.uncounted` does, but for every version of execution."""
 
     def call(*arguments: P.args, **named: P.kwargs) -> T:
         limit = getrecursionlimit()

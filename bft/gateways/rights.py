@@ -8,14 +8,14 @@ from typing import Final, TypeVar
 from bft.client import Client
 from bft.client.admin import Admin
 from bft.config.cluster import KEY_VALUE
+from bft.contract.grants import Grants
+from bft.contract.wording import sentence_for
 from bft.errors import ApplicationError, Timeout
 from bft.gateways.shared_read import SharedRead
 from bft.governance.policy import Policy
 from bft.kv.permissions import permit_keys
 from bft.rules.messages import fields_of
 from bft.rules.refusals import DENIED
-from bft.service import Grants
-from bft.service.wording import sentence_for
 
 _SMALL_BYTES: Final = 1024  # any request adds about this much to the journal
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from bft.contract.results import encode_ok, encode_refusal
 from bft.errors import ApplicationError
 from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
 from bft.governance.ports import GovernedState
@@ -12,7 +13,6 @@ from bft.governance.roll_call import RollCall
 from bft.protocol.messages import Digest, Request, RequestKind
 from bft.rules.limits import PROPOSAL_BYTES_PER_MEMBER_MAX, PROPOSALS_PER_MEMBER_MAX, VALID_NS_MAX
 from bft.rules.refusals import RefusalKind
-from bft.service.results import encode_ok, encode_refusal
 from bft.state.system_records import SystemRecord
 
 

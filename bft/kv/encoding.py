@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, SupportsIndex
 
 from msgspec import Meta, Raw
 
+from bft.contract.events import Offset
 from bft.kv.types import (
     CasResult,
     Compare,
@@ -57,7 +58,6 @@ from bft.rules.limits import (
     TXN_NESTED_MAX,
     TXN_OPERATIONS_MAX,
 )
-from bft.service.events import Offset
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVENTS_MAX  # in one answer
 

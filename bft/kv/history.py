@@ -15,11 +15,13 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from bft.contract.grants import Grants
+from bft.contract.state_machine import ReadStore
 from bft.kv.records import COMPACTION_OF_TENANT, FLOORS, INDEX, LOG, NUMBER, SEGMENTS, StoreHead, position_of, within
 from bft.kv.types import first_position
 from bft.messagepack import typed_reader
 from bft.rules.limits import INDEXED_BYTES
-from bft.service import Grants, ReadStore, tenant_of
+from bft_crypto.names import tenant_of
 
 Change = tuple[bytes, bytes, bytes | None]  # an event: key, stored entry, and the previous stored entry, if any
 

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from bft.contract.state_machine import Context, ReadStore
 from bft.kv.history import (
     Change,
     Floor,
@@ -68,7 +69,7 @@ from bft.rules.limits import (
     SHORT_VALUE_BYTES_MAX,
 )
 from bft.rules.refusals import RefusalKind
-from bft.service import Context, ReadStore, tenant_of
+from bft_crypto.names import tenant_of
 
 _SHARED: Final = ""  # the account that further tenants share once there are `HISTORY_ACCOUNTS_MAX` accounts
 

@@ -2,10 +2,11 @@
 
 from typing import Final
 
+from bft.contract.grants import ROOT, Access, Grants
+from bft.errors import ApplicationError
 from bft.kv import operations as op
 from bft.kv.table import KeyTable
 from bft.rules.refusals import RefusalKind
-from bft.service import ROOT, Access, ApplicationError, Grants
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)

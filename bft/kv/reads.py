@@ -2,6 +2,7 @@
 
 from itertools import groupby, islice
 
+from bft.contract.store_hooks import Changes
 from bft.kv import operations as op
 from bft.kv.records import TABLE, entry_of, header_of, is_tombstone, size_of, within
 from bft.kv.table import KeyTable
@@ -26,7 +27,6 @@ from bft.rules.limits import (
     REVISION_BYTES_MAX,
     SEARCH_WORK_MAX,
 )
-from bft.service.store_hooks import Changes
 
 
 def get(table: KeyTable, asked: op.Get) -> Entry | None:

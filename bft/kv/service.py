@@ -6,6 +6,8 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from bft.contract.state_machine import Context, ReadContext, ReadStore, StateMachine
+from bft.contract.store_hooks import Changes, Poll, Quiet, StoreHooks
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
 from bft.kv.expiry import leases_by_tenant, next_turn_ns
@@ -17,8 +19,6 @@ from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
 from bft.rules.limits import HISTORY_BYTES, KEY_VALUE_SETTINGS, LEASES_PER_TENANT
 from bft.rules.refusals import RefusalKind
-from bft.service import Context, ReadContext, ReadStore, StateMachine
-from bft.service.store_hooks import Changes, Poll, Quiet, StoreHooks
 
 _Handler = Callable[[KeyTable, Any], Any]
 _READS: Final[dict[type, _Handler]] = {

@@ -14,6 +14,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from bft.contract.state_machine import Context, ReadContext, ReadStore, ReadWriteStore
 from bft.kv.expiry import Expiry, StoredLease
 from bft.kv.history import Change, History
 from bft.kv.history_writer import HistoryWriter, Retention, part_of, require_room
@@ -53,7 +54,6 @@ from bft.rules.limits import (
     SPENT_WORK,
 )
 from bft.rules.refusals import RefusalKind
-from bft.service import Context, ReadContext, ReadStore, ReadWriteStore
 
 
 def head_of(store: ReadStore) -> StoreHead:

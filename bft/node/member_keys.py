@@ -3,11 +3,11 @@
 from contextlib import suppress
 
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, InvalidMessage
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.proofs.changes import MemberChange, is_approval
 from bft.protocol.messages import ClientKey, Digest
+from bft.protocol.quorum import Quorums
 from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import InvalidCertificate, Role, verify_certificate
 from bft_crypto.cutoffs import Validity

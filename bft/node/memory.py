@@ -17,10 +17,9 @@ from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
 from bft.rounds.accounts import clients_bytes_max, peers_bytes_max
 from bft.rounds.outgoing import LATE_BYTES_MAX, SYNCS_MAX
-from bft.rules.limits import MESSAGE_FOOTPRINT_BYTES, RECORDED_BYTES_MAX, RESULT_BYTES_MAX
+from bft.rules.limits import MESSAGE_FOOTPRINT_BYTES, OPERATION_WORK_MAX, RECORDED_BYTES_MAX, RESULT_BYTES_MAX
 from bft.rules.prices import RESULT_BYTE_COST, SMALL
 from bft.scheduling.admission import TENANTS
-from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import CACHE_BYTES_MAX
 from bft.state.garbage import WAITING_BYTES_MAX
 from bft.state.working_tree import HOT_BYTES_MAX

@@ -22,7 +22,6 @@ from bft.codec import AskReady, Begin, Inspection, Limits, decode_body, encode_f
 from bft.codec.signer import KeySigner
 from bft.config import Member, ReplicaConfig
 from bft.config.cards import Card
-from bft.config.release_import import LoadedService
 from bft.config.status import ProcessStatus
 from bft.errors import BftError, InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
@@ -39,6 +38,7 @@ from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.voting import Obstacle
+from bft.releases.importer import LoadedService
 from bft.rounds.remote import Remote
 from bft.rounds.rounds import NEED_NO_STATE
 from bft.rules.versions import NEWEST, RULES

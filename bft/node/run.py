@@ -18,9 +18,7 @@ import structlog
 import uvloop
 
 from bft.config import ReplicaConfig, load_replica
-from bft.config.release import top_level_of
-from bft.config.release_import import LoadedService
-from bft.config.release_path import RELEASE_PATH, imported_neighbours
+from bft.contract.loader import ServiceNotFound
 from bft.core.replica import Replica
 from bft.errors import BftError, ExitCode, Outdated, ServiceError, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
@@ -36,7 +34,9 @@ from bft.node.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, Repl
 from bft.node.non_member import NonMember
 from bft.node.service_watch import STACK_SIGNAL
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
-from bft.service.loader import ServiceNotFound
+from bft.releases.importer import LoadedService
+from bft.releases.release import top_level_of
+from bft.releases.search_path import RELEASE_PATH, imported_neighbours
 from bft.state.blocks import StateDamage
 from bft.storage.directory import note_lost
 from bft.storage.snapshot import DAMAGE_REPORT, report_damage

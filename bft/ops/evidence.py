@@ -10,7 +10,6 @@ from bft.codec import Limits
 from bft.codec.auth import Authenticator
 from bft.config import load_replica
 from bft.core.evidence import proofs_in
-from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError, NoQuorum, OtherFormat, VerificationFailed
 from bft.ops.directory import ClusterDirectory
 from bft.ops.launcher import replica_environment
@@ -20,6 +19,7 @@ from bft.proofs.envelope import Provenance
 from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs
 from bft.proofs.evidence import EvidenceFile, ProvenFault
 from bft.protocol.messages import Checkpoint, Evidence, ViewChange
+from bft.protocol.quorum import Quorums
 from bft.storage.records import decode_records, of_epoch
 from bft.storage.wal_format import Identity
 from bft.storage.wal_segments import load, read

@@ -21,10 +21,10 @@ from typing import Final, NamedTuple
 
 from bft.config import load_replica
 from bft.config.cluster import KEY_VALUE
-from bft.config.release import top_level_of
-from bft.config.release_path import isolated_environment
+from bft.contract.loader import ServiceNotFound
 from bft.errors import BftError
-from bft.service.loader import ServiceNotFound
+from bft.releases.release import top_level_of
+from bft.releases.search_path import isolated_environment
 from bft_crypto.passphrases import SECRET_VARIABLES
 
 PID_FILE: Final = "replica.pid"

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple, Self
 
 from bft.codec.wire import blob, digest, natural, text
 from bft.config import ClusterConfig
+from bft.contract.results import Ok, decode_result
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.governance.pending_commands import CommandKind
 from bft.proofs.envelope import FILE_BYTES_MAX, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.proofs.receipt import Receipt, Verified
 from bft.protocol.messages import ReplicaId, RequestKind
-from bft.service.results import Ok, decode_result
 from bft_crypto.digests import sha256
 
 _RECORDS_MAX: Final = 1 << 16

@@ -5,11 +5,11 @@ from typing import Final, TypeAlias
 from bft.codec import Limits, MessageType
 from bft.codec.wire import blob, fixed
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
 from bft.errors import VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, blobs, flat_items, statement_in
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, Digest, ReplicaId, Seq
+from bft.protocol.quorum import Quorums
 from bft.state.merkle_proof import PROOF_PARTS_MAX, verify_proof
 from bft_crypto.signatures import verify
 

@@ -13,12 +13,12 @@ from typing import Final, Self
 from bft.config import ClusterConfig, ReplicaEntry
 from bft.config.cards import Card
 from bft.config.members import Member, validate_members
-from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Digest, View
 from bft.protocol.parameters import Beginning
+from bft.protocol.quorum import Quorums
 from bft.rules.refusals import RefusalKind
 from bft_crypto.names import is_member_name
 from bft_crypto.signatures import MemberStatement, verify

@@ -10,6 +10,7 @@ from typing import Final, Self
 
 from bft.codec.wire import blob
 from bft.config import ClusterConfig
+from bft.contract.events import Offset, ServiceEvent
 from bft.errors import VerificationFailed
 from bft.journal.records import JournalEvent
 from bft.proofs.envelope import FILE_BYTES_MAX, ProofFile, ProofKind, Provenance, flat_items
@@ -17,7 +18,6 @@ from bft.proofs.epochs import Epochs, keys_of
 from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_path import FIELDS, JournalPath, SignedEntry
 from bft.protocol.messages import ReplicaId, Seq
-from bft.service.events import Offset, ServiceEvent
 
 _KIND: Final = ProofKind("an event receipt", "bft-event-receipt", b"bft-event-receipt-v1")
 

@@ -12,11 +12,11 @@ from bft.codec.auth import Authenticator
 from bft.codec.wire import blob
 from bft.config import ClusterConfig
 from bft.core.evidence import proves
-from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.proofs.envelope import FILE_BYTES_MAX, ProofFile, ProofKind, Provenance, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import Evidence, ReplicaId
+from bft.protocol.quorum import Quorums
 
 _KIND: Final = ProofKind("evidence", "bft-evidence", b"bft-evidence-file-v1")
 

@@ -6,7 +6,6 @@ from typing import NamedTuple, cast
 
 from bft.codec import Limits, MessageType, decode_payload
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.notes import JournalCheckpoint, key_id, origin_of, read_note
@@ -14,6 +13,7 @@ from bft.journal.records import JournalEvent, NewOutcome, decode_record
 from bft.proofs.envelope import SIGNATURE_BYTES
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Batch, Digest, Evidence, Outcome, ReplicaId, Request, Seq, Statement
+from bft.protocol.quorum import Quorums
 from bft_crypto import merkle
 from bft_crypto.verifier import verify
 

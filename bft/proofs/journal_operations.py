@@ -5,11 +5,11 @@ A batch may also contain requests that were skipped, refused, only partly execut
 
 from typing import NamedTuple
 
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.errors import VerificationFailed
 from bft.journal.records import JournalEvent
 from bft.proofs.journal import JournalBatch
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind, Seq
-from bft.service.results import NotOk, Ok, decode_result
 
 
 class JournalOperation(NamedTuple):

@@ -16,7 +16,7 @@ from bft.codec import Limits, MessageType
 from bft.codec.sizes import PATH_BYTES_MAX
 from bft.codec.wire import blob, fixed, natural, text
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import (
@@ -45,7 +45,7 @@ from bft.protocol.messages import (
     Seq,
     SessionId,
 )
-from bft.service.results import NotOk, Ok, decode_result
+from bft.protocol.quorum import Quorums
 from bft_crypto import merkle
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.keys import InvalidKey, PublicKey

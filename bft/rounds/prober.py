@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from bft.codec import Probe, introduced_in
-from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS
+from bft.protocol.quorum import Quorums
 from bft.protocol.voting import ClockLead
 from bft.rounds.accounts import OUTGOING, AccountedConnection
 from bft.rounds.clock import Clock

@@ -18,6 +18,8 @@ from itertools import islice
 from typing import Final
 
 from bft.codec import Watch, WatchAnswer, WatchProgress
+from bft.contract.results import encode_refusal, has_code
+from bft.contract.store_hooks import Changes, Quiet
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Seq
@@ -25,10 +27,7 @@ from bft.protocol.parameters import SECOND
 from bft.range_index import RangeIndex
 from bft.rounds.accounts import WAITING, AccountedConnection, Accounts
 from bft.rounds.outgoing import Outgoing
-from bft.rules.refusals import RefusalKind
-from bft.service import DENIED
-from bft.service.results import encode_refusal, has_code
-from bft.service.store_hooks import Changes, Quiet
+from bft.rules.refusals import DENIED, RefusalKind
 
 PROGRESS_NS: Final = SECOND  # the minimum interval between two WATCH_PROGRESS messages on a connection
 RECHECKED_MAX: Final = 4  # how many of a connection's quiet subscriptions are polled with each WATCH_PROGRESS

@@ -1,30 +1,69 @@
 """The public API for writing a replicated service.  See `bft.testing` for the tools to test one."""
 
-# A client needs only the encodings in this package, so the framework is imported when a public name is first used.
-# That binds all names at once.  A replica does it at its start, so a service's calls never reach `__getattr__` for one.
+from msgspec import Meta
 
-from typing import TYPE_CHECKING
+from bft.contract.events import EventRetention, Offset, ServiceEvent
+from bft.contract.grants import ROOT, Access, Grants
+from bft.contract.state_machine import Context, DueTimes, ReadContext, ReadStore, ReadWriteStore, StateMachine
+from bft.contract.users import ACT_FOR_USERS
+from bft.errors import ApplicationError
+from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
+from bft.rules.refusals import DENIED
+from bft.service.key_directory import KeyDirectory
+from bft.service.pages import Item, Page
+from bft.service.sealed import Opening, PublicKey, Seal, Sealed
+from bft.service.tables import Index, Table
+from bft.service.time_zones import TimeZones
+from bft.service.timers import Timer, timer
+from bft.service.topics import Topic, TopicEvent
+from bft.service.typed import Service, operation, query
+from bft.values.marks import retired, since
+from bft.values.newer_values import OlderClassWarning, Unknown
+from bft.values.scalars import places
+from bft.values.schema import Record
+from bft_crypto.names import tenant_of
 
-if TYPE_CHECKING:
-    from bft.service._public import *  # noqa: F403 (the one list is in that module)
-    from bft.service._public import __all__ as __all__
-else:
-    _FUNCTIONS = ("operation", "places", "query", "retired", "since", "tenant_of", "timer")
-
-    def __getattr__(name: str) -> object:
-        # `from bft.service import scalars` also calls this function first, and must not load the framework.
-        if name[:1].isupper() or name in _FUNCTIONS or name == "__all__":
-            _bind_public_names()
-        if name not in globals():
-            raise AttributeError(f"module 'bft.service' has no attribute {name!r}")
-        return globals()[name]
-
-    def __dir__() -> list[str]:
-        _bind_public_names()
-        return sorted(globals())
-
-    def _bind_public_names() -> None:
-        from bft.service import _public  # noqa: PLC0415 (see above)
-
-        for name in (*_public.__all__, "__all__"):
-            globals()[name] = getattr(_public, name)
+__all__ = [
+    "ACT_FOR_USERS",
+    "CLOCK_ERROR_NS",
+    "DENIED",
+    "OPERATION_WORK_MAX",
+    "ROOT",
+    "Access",
+    "ApplicationError",
+    "Context",
+    "DueTimes",
+    "EventRetention",
+    "Grants",
+    "Index",
+    "Item",
+    "KeyDirectory",
+    "Meta",
+    "Offset",
+    "OlderClassWarning",
+    "Opening",
+    "Page",
+    "PublicKey",
+    "ReadContext",
+    "ReadStore",
+    "ReadWriteStore",
+    "Record",
+    "Seal",
+    "Sealed",
+    "Service",
+    "ServiceEvent",
+    "StateMachine",
+    "Table",
+    "TimeZones",
+    "Timer",
+    "Topic",
+    "TopicEvent",
+    "Unknown",
+    "operation",
+    "places",
+    "query",
+    "retired",
+    "since",
+    "tenant_of",
+    "timer",
+]

@@ -9,12 +9,8 @@ from typing import Any, ClassVar, Final, get_type_hints
 import msgspec.json
 from msgspec import UNSET, Struct, defstruct
 
-from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX
-from bft.rules.refusals import TypedRefusal
-from bft.service.call_encoding import encode_call
-from bft.service.call_stack import own_code
-from bft.service.canonical import (
+from bft.contract.call_stack import own_code
+from bft.contract.canonical import (
     BACKSLASH,
     checking_work_of,
     dumps,
@@ -24,13 +20,17 @@ from bft.service.canonical import (
     malformed_call,
     strings_in,
 )
-from bft.service.marks import require_version
-from bft.service.newer_values import as_json, has_received_newer, holds_newer
-from bft.service.python_values import require_python_type
-from bft.service.scalars import with_scalars
-from bft.service.schema import Mismatch, Schema, summary_of, without_later_fields
-from bft.service.state_machine import ReadContext
-from bft.service.values import Codec
+from bft.contract.state_machine import ReadContext
+from bft.errors import ApplicationError
+from bft.rules.limits import DIGITS_MAX
+from bft.rules.refusals import TypedRefusal
+from bft.values.call_encoding import encode_call
+from bft.values.codec import Codec
+from bft.values.marks import require_version
+from bft.values.newer_values import as_json, has_received_newer, holds_newer
+from bft.values.python_values import require_python_type
+from bft.values.scalars import with_scalars
+from bft.values.schema import Mismatch, Schema, summary_of, without_later_fields
 
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 

@@ -12,9 +12,10 @@ or the next version of the service converts it.  Version 2 of execution waits at
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from bft.contract.state_machine import Context, ReadStore
+from bft.contract.typed_hooks import MigrationReport
 from bft.rules.limits import MIGRATION_RETRY_DOUBLINGS_MAX, MIGRATION_ROWS_MAX, MIGRATION_WORK_MAX, TIMER_RETRY_NS
 from bft.service.migration_progress import Progress, keys_set_aside, list_as_set_aside, note_progress, progress_of
-from bft.service.state_machine import Context, ReadStore
 from bft.service.tables import Table
 
 _SHOWN_KEY_BYTES: Final = 120
@@ -92,21 +93,7 @@ def _set_aside(ctx: Context, pending: Pending) -> Progress:
     return progress._replace(start=key + b"\0", rows=progress.rows + 1, set_aside=progress.set_aside + 1, failures=0)
 
 
-class Report(NamedTuple):
-    """The status of a table's migration, for display to operators."""
-
-    table: str
-    version: int  # the version of the service that the migration belongs to
-    is_complete: bool
-    rows_done: int
-    rows_left: int
-    duplicates: int
-    failing_key: str  # the store key of the row that the migration is stuck on, or "" if it is not stuck
-    set_aside: int  # the rows that it has passed over; one that was corrected since is subtracted only if it is listed
-    set_aside_keys: list[str]  # the store keys of the first of them
-
-
-def report_on(table: Table[Any, Any], store: ReadStore, version: int) -> Report | None:
+def report_on(table: Table[Any, Any], store: ReadStore, version: int) -> MigrationReport | None:
     """Return the status of a table's migration, or None if the table needs no migration."""
     generation = table._generation(version)
     if generation == 1:
@@ -116,7 +103,7 @@ def report_on(table: Table[Any, Any], store: ReadStore, version: int) -> Report 
     left = 0 if pending is None else table._count_stored(store, progress.start)
     listed = keys_set_aside(store, table.name, progress)
     behind = [key for key in listed if table._is_behind(store, key, version)]
-    return Report(
+    return MigrationReport(
         table=table.name,
         version=generation,
         is_complete=pending is None,

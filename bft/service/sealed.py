@@ -8,13 +8,13 @@ from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Meta
 
+from bft.contract.call_stack import own_code, uncounted
+from bft.contract.canonical import NAME, dumps_in_order, loads, values_in, work_of
+from bft.contract.state_machine import ReadContext
 from bft.rules.limits import MEMBERS_MAX, SEALED_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.call_stack import own_code, uncounted
-from bft.service.canonical import NAME, dumps_in_order, loads, values_in, work_of
-from bft.service.schema import Mismatch, Record, conform
-from bft.service.state_machine import ReadContext
-from bft.service.values import Codec
+from bft.values.codec import Codec
+from bft.values.schema import Mismatch, Record, conform
 from bft_crypto.digests import tagged
 
 T = TypeVar("T")

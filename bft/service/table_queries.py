@@ -4,38 +4,36 @@ A replica answers them itself, so a service cannot be tricked into forwarding on
 docs/reference/typed-encoding.md.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Annotated, Any, Final
 
 from msgspec import Meta, Raw
 from msgspec.structs import asdict
 
+from bft.contract.canonical import NAME, dumps_in_order, malformed_call, work_of
+from bft.contract.grants import ALL_TABLES
+from bft.contract.state_machine import ReadContext
+from bft.contract.typed_hooks import TablesOfRoles
+from bft.contract.users import ACT_FOR_USERS, split_roles, split_user
 from bft.rules.limits import SELECTED_PARTS_MAX
 from bft.rules.refusals import TypedRefusal, quoted_name
 from bft.service.calls import Method
-from bft.service.canonical import NAME, dumps_in_order, malformed_call, work_of
-from bft.service.grants import ALL_TABLES
 from bft.service.migrations import report_on
 from bft.service.pages import Page, after_cursor, page_of
-from bft.service.state_machine import ReadContext, StateMachine
-from bft.service.table_calls import page_size
 from bft.service.table_selection import Part, index_range, key_as_json, key_parts
 from bft.service.tables import Index, Table, split_stamp
-from bft.service.typed import Service
-from bft.service.users import ACT_FOR_USERS, Roles, split_roles, split_user
-
-TABLE_QUERY: Final = b'["$tables.'  # the beginning of each of these queries
+from bft.values.table_calls import page_size
 
 _Parts = Annotated[tuple[Part, ...], Meta(max_length=SELECTED_PARTS_MAX)]
 _AnyTable = Table[Any, Any]
 
 
 def answer_table_query(
-    service: StateMachine,
+    tables: Mapping[str, _AnyTable],
     ctx: ReadContext,
     call: bytes,
+    tables_of_roles: TablesOfRoles,
     *,
-    tables_of_roles: Callable[[Roles | None], list[Collection[str]]],
     releases_may_differ: bool,
 ) -> bytes:
     """Answer any bytes that begin with `TABLE_QUERY`.  Raises ApplicationError.
@@ -43,9 +41,6 @@ def answer_table_query(
     `tables_of_roles` is `Policy.readable_tables` for the client.
     """
     prices = ctx.store.rules.prices
-    ctx.store.charge(prices.call)
-    if not isinstance(service, Service):
-        raise TypedRefusal.NO_TABLES.error()
     method = next((each for each in (LIST, GET, PAGE) if call.startswith(each.head)), None)
     if method is None:
         raise malformed_call()
@@ -62,7 +57,7 @@ def answer_table_query(
     ctx.store.charge(prices.selected_rule * len(granted))
     if not any(granted):
         raise TypedRefusal.TABLES_DENIED.error(name=caller)
-    reader = _Reader(service, caller, granted, releases_may_differ=releases_may_differ)
+    reader = _Reader(tables, caller, granted, releases_may_differ=releases_may_differ)
     answer: bytes = method.function(reader, ctx, **asdict(method.arguments_of(ctx, call)))
     return answer
 
@@ -76,11 +71,16 @@ class _Reader:
     """
 
     def __init__(
-        self, service: Service, caller: str, granted: Iterable[Collection[str]], *, releases_may_differ: bool
+        self,
+        tables: Mapping[str, _AnyTable],
+        caller: str,
+        granted: Iterable[Collection[str]],
+        *,
+        releases_may_differ: bool,
     ) -> None:
-        self._tables: Final = service._tables
+        self._tables: Final = tables
         self._caller: Final = caller
-        self._granted: Final = [tables for tables in granted if tables]
+        self._granted: Final = [names for names in granted if names]
         self._releases_may_differ: Final = releases_may_differ
 
     def list(self, ctx: ReadContext) -> bytes:

@@ -13,16 +13,16 @@ from math import inf
 from sys import setrecursionlimit
 from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin, overload
 
+from bft.contract.call_stack import own_code, stop_counting, uncounted, uncounted_steps
+from bft.contract.state_machine import Context, ReadContext, ReadStore
 from bft.rules.limits import STORE_KEY_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.call_stack import own_code, stop_counting, uncounted, uncounted_steps
-from bft.service.keys import KeyPart, key_part, sortable
-from bft.service.marks import require_version
 from bft.service.migration_progress import progress_of
 from bft.service.pages import Page, after_cursor, page_of
-from bft.service.state_machine import Context, ReadContext, ReadStore
-from bft.service.table_calls import page_size
-from bft.service.values import Codec
+from bft.values.codec import Codec
+from bft.values.keys import KeyPart, key_part, sortable
+from bft.values.marks import require_version
+from bft.values.table_calls import page_size
 
 K = TypeVar("K")
 V = TypeVar("V")

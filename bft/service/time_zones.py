@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import tzinfo
 from typing import TYPE_CHECKING, Final
 
-from bft.service.state_machine import ReadContext
+from bft.contract.state_machine import ReadContext
 
 if TYPE_CHECKING:
     from importlib.resources.abc import Traversable

@@ -3,13 +3,13 @@
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
 
-from bft.service.call_stack import uncounted
-from bft.service.events import Offset, ServiceEvent
-from bft.service.keys import escaped, unescaped
-from bft.service.marks import require_version
-from bft.service.newer_values import Unknown
-from bft.service.state_machine import Context
-from bft.service.values import Codec
+from bft.contract.call_stack import uncounted
+from bft.contract.events import Offset, ServiceEvent
+from bft.contract.state_machine import Context
+from bft.values.codec import Codec
+from bft.values.keys import escaped, unescaped
+from bft.values.marks import require_version
+from bft.values.newer_values import Unknown
 
 if TYPE_CHECKING:
     import bft  # the proxies of a client return the receipts of the SDK

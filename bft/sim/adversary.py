@@ -9,7 +9,6 @@ from typing import Any
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import ClientRequest, Event, Received
-from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import (
     Authenticated,
@@ -33,6 +32,7 @@ from bft.protocol.messages import (
     Status,
     View,
 )
+from bft.protocol.quorum import Quorums
 from bft.sim.attacks import RequestStream, Sabotage
 from bft.sim.behaviours.base import Behaviour, own_statement
 from bft.sim.behaviours.context import BehaviourContext

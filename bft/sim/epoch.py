@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from bft.codec import QueryAnswer
-from bft.core.quorum import Quorums
 from bft.protocol.messages import CheckpointCertificate, ClientKey, ReplicaId, Seq
+from bft.protocol.quorum import Quorums
 from bft.rounds.epoch_end import Succession
 from bft.rounds.in_transit import LARGE_BYTES
 from bft.sim.behaviours.base import Behaviour

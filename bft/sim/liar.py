@@ -22,7 +22,6 @@ from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import Event, Received
 from bft.core.new_view import headers
-from bft.core.quorum import Quorums
 from bft.core.replica import Replica
 from bft.errors import InvalidMessage
 from bft.governance.releases import IsApproved, Override, Runs
@@ -63,6 +62,7 @@ from bft.protocol.messages import (
     ViewChange,
     ViewChangeAck,
 )
+from bft.protocol.quorum import Quorums
 from bft.rules.limits import CLOCK_ERROR_NS, CODE_DIGITS
 from bft.sim.behaviours.base import Behaviour, receivers
 from bft.sim.behaviours.context import BehaviourContext

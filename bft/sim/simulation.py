@@ -12,7 +12,6 @@ from typing import Any
 
 from bft.client.protocol.collector import AcceptedOutcome
 from bft.codec import WatchAnswer, WatchProgress
-from bft.core.quorum import Quorums
 from bft.core.replica import Replica
 from bft.governance.pending_commands import CommandKind
 from bft.governance.settings import encode_settings
@@ -25,6 +24,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import Beginning
+from bft.protocol.quorum import Quorums
 from bft.rounds.epoch_end import Succession
 from bft.rules.limits import TIMEOUTS
 from bft.sim.adversary import Adversary, Saboteur

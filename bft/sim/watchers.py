@@ -12,10 +12,10 @@ from itertools import count
 from typing import Final
 
 from bft.codec import Watch, WatchAnswer, WatchProgress
+from bft.contract.results import Ok, decode_result
 from bft.kv.encoding import decode_events, encode_events
 from bft.kv.types import Event
 from bft.protocol.messages import ClientKey
-from bft.service.results import Ok, decode_result
 from bft.sim.linearizability.history import PutAction, RecordedCall
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.transport import SimulatedTransport

@@ -34,7 +34,6 @@ from bft.codec.shapes import SIGNED, Shape, array
 from bft.codec.statements import Decoder, prepared_fields
 from bft.codec.wire import blob, natural
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
 from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import Provenance, blobs, flat_items
@@ -52,6 +51,7 @@ from bft.protocol.messages import (
     StableCheckpoint,
     View,
 )
+from bft.protocol.quorum import Quorums
 from bft.state.blocks import Blocks
 from bft.state.nodes import GENERATION_BYTES
 from bft.state.snapshot import Snapshot, named_blocks

@@ -23,12 +23,12 @@ import structlog
 from msgspec import Struct
 from msgspec.structs import replace
 
-from bft.config.runtime import Runtime
 from bft.errors import ServiceError, StorageFailure
 from bft.execution.activity import and_others, name_of
 from bft.execution.trace import BatchTrace, Step, first_difference
 from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Seq
+from bft.releases.runtime import Runtime
 from bft.storage import files
 
 _NAME: Final = "results-"  # followed by the first sequence number; there is one file per checkpoint interval

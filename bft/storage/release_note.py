@@ -12,10 +12,9 @@ from typing import Final
 import msgspec.json
 from msgspec import Struct
 
+from bft.contract.state_machine import StateMachine
 from bft.protocol.messages import Seq
-from bft.service import StateMachine
-from bft.service.declarations import Declarations, conflicts_between
-from bft.service.typed import declarations_of
+from bft.values.declarations import Declarations, conflicts_between, declarations_of
 from bft_crypto import files
 
 FILE_NAME: Final = "release.json"

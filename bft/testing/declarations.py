@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from bft.config.release import find_release
-from bft.config.release_import import loaded
+from bft.contract.typed_hooks import typed_hooks_of
+from bft.releases.importer import loaded
+from bft.releases.release import find_release
 from bft.service import StateMachine
-from bft.service.declarations import Declarations, conflicts_between
-from bft.service.typed import declarations_of, objections_to
+from bft.values.declarations import Declarations, conflicts_between, declarations_of
 
 
 class DeclarationsDiffer(AssertionError):
@@ -26,7 +26,7 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
     >>> check_declarations(KeyValue, KeyValue)
     """
     version, declared = _declared_by(in_force, f"{service.__module__}:{service.__qualname__}")
-    reasons = objections_to(service)
+    reasons = typed_hooks_of(service).objections()
     if service.version < version:
         reasons.append(f"it has the older `version = {service.version}`: to undo a change, add a new version")
     else:

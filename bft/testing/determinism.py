@@ -21,16 +21,16 @@ from pathlib import Path
 from traceback import format_exception
 from typing import Any, NamedTuple
 
-from bft.config.release_dependencies import ZONES_ADVICE
-from bft.config.release_import import LoadedService
-from bft.config.release_path import RELEASE_PATH
+from bft.contract.loader import load_service
+from bft.contract.results import Ok, decode_result
+from bft.contract.typed_hooks import typed_hooks_of
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
+from bft.releases.dependencies import ZONES_ADVICE
+from bft.releases.importer import LoadedService
+from bft.releases.search_path import RELEASE_PATH
 from bft.service import StateMachine
-from bft.service.loader import load_service
-from bft.service.results import Ok, decode_result
-from bft.service.typed import objections_to
 from bft.state.tree_keys import application_key
 from bft.testing.harness import grant, set_version
 from bft.testing.machine_zones import report_machine_zones, reported_zone
@@ -310,7 +310,7 @@ def main() -> None:
     report_machine_zones()
     # Import the service only once, so that each fork starts with the freshly imported module.
     with closing(LoadedService(name, as_cached=is_cached)) as code:
-        if objections := objections_to(code.cls):
+        if objections := typed_hooks_of(code.cls).objections():
             sys.exit(objections[0])
         answer.write(pack_strict(_run(name, [_Step(*step) for step in steps], senders, restart_every, items=items)))
     answer.flush()

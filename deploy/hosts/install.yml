@@ -79,7 +79,10 @@
           - -Ic
           - |
             import sys, bft.node
-            from bft.config.release_import import loaded
+            try:
+                from bft.releases.importer import loaded
+            except ModuleNotFoundError:  # 0.3
+                from bft.config.release_import import loaded
             with loaded(sys.argv[1]): pass
           - "{{ bft_service }}"
       changed_when: false

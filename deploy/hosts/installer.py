@@ -11,7 +11,6 @@ from typing import Final
 from bft.config import Address, ReplicaEntry, load_replica, short_id
 from bft.config.address_overrides import ADDRESSES_FILE
 from bft.config.replica import FIRST_START
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
 from bft.ops import ssh
 from bft.ops.directory import ClusterDirectory, replicas_by_key
@@ -26,6 +25,7 @@ from bft.ops.status.health import judge
 from bft.ops.status.observation import administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_of
 from bft.ops.status.versions import versions_in_force
+from bft.protocol.quorum import Quorums
 from bft.storage.files import sync_directory
 from bft.storage.first_start import Marker
 from deploy.hosts import plan, probe, software, survey

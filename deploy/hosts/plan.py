@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 from bft.config import Address, ReplicaEntry
 from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.core.quorum import Quorums
 from bft.errors import EnvironmentFailure, Outdated
 from bft.ops.escaping import plain
 from bft.ops.hosts import DIRECTORY_NAME, REPLICAS, Unit
+from bft.protocol.quorum import Quorums
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
 
 

@@ -29,10 +29,10 @@ from pathlib import Path
 
 import bft
 from bft.config import Address, ClusterConfig, ReplicaEntry, load_cluster
+from bft.contract.results import Ok
 from bft.errors import VerificationFailed
 from bft.protocol.parameters import Parameters
 from bft.service import ApplicationError, Context, ReadWriteStore, StateMachine
-from bft.service.results import Ok
 
 COMMIT, ABORT = b"commit", b"abort"
 _ACCOUNT, _PROMISE, _DECISION, _DONE, _HOME = b"account/", b"promise/", b"decision/", b"done/", b"home"

@@ -10,7 +10,6 @@ from bft.core import effects
 from bft.core.effects import Proposed, Useful
 from bft.core.events import ClientRequest, Event, Instant, Received, SnapshotSaved, Start, Tick, TransferLeadership
 from bft.core.new_view import headers
-from bft.core.quorum import Quorums
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
@@ -45,6 +44,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import MS, Parameters
+from bft.protocol.quorum import Quorums
 from bft.sim.signatures.symbolic import (
     ClientSigner,
     Registry,

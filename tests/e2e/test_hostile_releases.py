@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from bft.config.release_import import loaded
 from bft.errors import ExitCode
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.releases import command_for
+from bft.releases.importer import loaded
 from bft.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call, make_shop

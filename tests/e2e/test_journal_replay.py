@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from bft.ops.journal.archive import open_archive
+from bft.ops.journal.archive.opening import open_archive
 from tests.e2e import harness
 from tests.e2e.harness import ProcessCluster
 from tests.unit.ops.journaled import PAYMENTS, bft, shown

@@ -23,7 +23,7 @@ PROGRAMS = ["replica-0", "etcd", "http"]
 PAGES = ["/healthz", "/livez", "/readyz", "/health", "/version", "/status", "/metrics", "/openapi.json"]
 COMPUTED = "a computed name"
 # `bft` loads the SDK for applications, and the loader imports the service before the replica serves.
-IMPORTS_BY_NAME = {("bft", COMPUTED), ("bft.service.loader", COMPUTED)}
+IMPORTS_BY_NAME = {("bft", COMPUTED), ("bft.contract.loader", COMPUTED)}
 
 
 class Program(NamedTuple):

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-import bft.service
 from tests.e2e.harness import ENVIRONMENT, make
 
 pytestmark = [pytest.mark.e2e, pytest.mark.essential]
@@ -54,7 +53,7 @@ def test_kv_get_loads_no_library_that_it_does_not_use(kv_get):
 
 
 @pytest.mark.parametrize(
-    "module", ["client._journal", "client._lease", "proofs.receipt", "proofs.state_proof", "service.schema"]
+    "module", ["client._journal", "client._lease", "proofs.receipt", "proofs.state_proof", "values.schema"]
 )
 def test_kv_get_loads_no_feature_that_it_does_not_use(kv_get, module):
     assert find_spec(f"bft.{module}") is not None
@@ -67,17 +66,14 @@ def test_the_annotations_of_a_feature_resolve_before_its_first_use():
 
 
 def test_the_blocking_client_loads_no_code_that_executes_a_service():
-    assert "bft.service.state_machine" not in modules_after("import bft.sync")
+    assert "bft.contract.state_machine" not in modules_after("import bft.sync")
 
 
-def test_any_public_name_of_the_framework_can_be_used_first(monkeypatch):
-    for name in bft.service.__all__:
-        value = getattr(bft.service, name)
-        monkeypatch.delattr(bft.service, name)
-        assert getattr(bft.service, name) is value
+def test_a_replica_of_the_key_value_store_does_not_load_the_typed_framework():
+    assert "bft.service" not in modules_after("import bft.node.run; from bft.kv import KeyValue")
 
 
 def test_a_replica_binds_all_public_names_before_a_service_runs():
     """Otherwise the first call that uses one would need more frames than it does on the other replicas."""
-    script = "import bft.node.run; assert all({*vars(each)} >= {*each.__all__} for each in (bft.service, bft.kv))"
+    script = "import bft.node.run; assert {*vars(bft.kv)} >= {*bft.kv.__all__}"
     subprocess.run([sys.executable, "-c", script], env=ENVIRONMENT, check=True)

@@ -8,14 +8,14 @@ from unittest.mock import patch
 import msgspec
 from msgpack import unpackb
 
+from bft.contract.events import EventPage, Subscription, decode_answer
+from bft.contract.results import NotOk, decode_result
 from bft.core.ports import BatchOutcomes
 from bft.errors import ApplicationError
 from bft.protocol.messages import Batch, Request, RequestKind
 from bft.rules.limits import EVENT_OVERHEAD_BYTES, STORE_KEY_OVERHEAD_BYTES
 from bft.rules.versions import NEWEST
-from bft.service.events import EventPage, Subscription, decode_answer
 from bft.service.migration_progress import progress_of
-from bft.service.results import NotOk, decode_result
 from tests.fuzz.model import SECOND, Call, Model, Refused, Row, as_json, require, tenant_of
 from tests.fuzz.replicas import Replicas
 from tests.fuzz.services import Plan, TablePlan

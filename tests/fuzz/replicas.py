@@ -21,11 +21,11 @@ from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.node.member_keys import CertifiedMemberKeys
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.release_periods import Standing
 from bft.ops.journal.replay import replay_archive
 from bft.protocol.messages import Batch, Request, RequestKind
 from bft.service import Context, Service
-from bft.storage.archive import Archive
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.fuzz.model import Violation, require
 from tests.fuzz.services import SERVICE, Plan

@@ -11,7 +11,7 @@ from random import Random
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from bft.config.release import Release
+from bft.releases.release import Release
 from tests.fuzz.shapes import (
     BOOLEAN,
     NEVER,

@@ -17,10 +17,10 @@ from bft.rules.limits import KEY_VALUE_SETTINGS, TIMEOUTS
 from bft.rules.prices import Prices
 from bft.rules.versions import NEWEST, RULES, Rules
 from bft.service import Index
-from bft.service.keys import key_part
-from bft.service.marks import leaves_of
-from bft.service.scalars import SCALARS
-from bft.service.values import Codec
+from bft.values.codec import Codec
+from bft.values.keys import key_part
+from bft.values.marks import leaves_of
+from bft.values.scalars import SCALARS
 from tests.golden import interface
 from tests.golden.executions.depot.samples import SAMPLES
 from tests.golden.promises import unrecorded

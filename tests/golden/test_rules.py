@@ -24,7 +24,7 @@ PRODUCT = Path(bft.__file__).parent
 EXECUTION = [
     *[
         path
-        for package in ("execution", "governance", "kv", "service", "state")
+        for package in ("contract", "execution", "governance", "kv", "service", "state", "values")
         for path in (PRODUCT / package).glob("*.py")
     ],
     *[PRODUCT / name for name in ("config/cards.py", "config/members.py", "node/member_keys.py", "proofs/changes.py")],
@@ -43,13 +43,13 @@ NOT_RULES = {
     "governance/policy.py": "_GRANTS_MAX",
     "governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
-    "service/call_stack.py": "FRAMEWORK_DEPTH",
-    "service/canonical.py": "BACKSLASH _QUOTE",
-    "service/encoder.py": "_NUMBER_END",  # follows from a limit
-    "service/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
+    "contract/call_stack.py": "FRAMEWORK_DEPTH",
+    "contract/canonical.py": "BACKSLASH _QUOTE",
+    "values/encoder.py": "_NUMBER_END",  # follows from a limit
+    "values/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
     "service/migrations.py": "_SHOWN_KEY_BYTES",
-    "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
-    "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
+    "contract/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
+    "values/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
     "service/typed.py": "_HEAD_BYTES_MAX",
     "state/blocks.py": "CACHE_BYTES_MAX _OFFERED_PART",
     "state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
@@ -114,7 +114,7 @@ def place(path: Path, node: ast.expr | ast.stmt) -> str:
 
 
 def test_every_refusal_is_defined_in_the_rules_package() -> None:
-    encoder = PRODUCT / "service" / "results.py"
+    encoder = PRODUCT / "contract" / "results.py"
     made = [
         place(path, call)
         for path in EXECUTION

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
 from bft.config import ClusterConfig
+from bft.contract.results import encode_ok
 from bft.net.connection import ConnectionSettings, TlsConnection
 from bft.net.listener import Listener
 from bft.net.tcp import listen
@@ -22,7 +23,6 @@ from bft.protocol.messages import (
     Request,
     RequestKind,
 )
-from bft.service.results import encode_ok
 from tests.integration.harness import replica_identity
 
 SESSION = 77

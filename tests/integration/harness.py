@@ -20,6 +20,7 @@ from bft.client.identity import ClientIdentity, load_identity
 from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, WatchAnswer, decode_body, encode_frame
 from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
+from bft.contract.results import Ok, decode_result
 from bft.core.effects import Effect
 from bft.core.events import Event, Instant
 from bft.core.replica import Replica
@@ -32,7 +33,6 @@ from bft.node.identity import OwnIdentity
 from bft.ops.free_addresses import free_base_port
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
-from bft.service.results import Ok, decode_result
 from bft.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Role

@@ -12,9 +12,9 @@ import pytest
 import bft
 import bft.client
 from bft import kv
+from bft.contract.results import encode_ok
 from bft.execution.replicated_state import ReplicatedState
 from bft.proofs.state_proof import StateProof
-from bft.service.results import encode_ok
 from bft.sim.linearizability.checks import check
 from bft.sim.linearizability.history import (
     Action,

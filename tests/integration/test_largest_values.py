@@ -4,9 +4,9 @@ from contextlib import AsyncExitStack, aclosing
 
 import bft
 from bft import kv
+from bft.contract.results import Ok, decode_result
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import StateMachine
-from bft.service.results import Ok, decode_result
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.sdk_clients import client_of

@@ -11,10 +11,10 @@ import pytest
 
 import bft
 from bft import kv
+from bft.contract.results import Ok, decode_result, encode_error, encode_ok
+from bft.contract.store_hooks import Poll
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import StateMachine
-from bft.service.results import Ok, decode_result, encode_error, encode_ok
-from bft.service.store_hooks import Poll
 from tests.altered_reads import AlteredReads
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.sdk_clients import client_of

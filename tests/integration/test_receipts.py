@@ -14,10 +14,10 @@ from msgspec.structs import replace
 import bft
 from bft import kv
 from bft.cli import main
+from bft.contract.results import Ok
 from bft.core import effects as fx
 from bft.errors import ExitCode
 from bft.protocol.messages import Reply
-from bft.service.results import Ok
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
 

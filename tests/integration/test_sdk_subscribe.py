@@ -9,10 +9,10 @@ import pytest
 import bft
 from bft.cli import main
 from bft.client import _watch
+from bft.contract.events import EventPage, Subscription, encode_answer
+from bft.contract.results import encode_ok
+from bft.contract.store_hooks import Poll
 from bft.service import Offset, ServiceEvent
-from bft.service.events import EventPage, Subscription, encode_answer
-from bft.service.results import encode_ok
-from bft.service.store_hooks import Poll
 from tests.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster

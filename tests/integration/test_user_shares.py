@@ -198,7 +198,7 @@ async def test_a_waiting_call_keeps_no_parsed_values(stall, method, body):
 )
 async def test_a_finished_call_leaves_neither_its_body_nor_its_operation_behind(gateway, start):
     await gateway.status("mallory", "POST /write", LARGE.replace(b'"x', start))
-    files = ("json/decoder.py", "web_request.py", "http/interface.py", "service/users.py")
+    files = ("json/decoder.py", "web_request.py", "http/interface.py", "contract/users.py")
     async with asyncio.timeout(60):  # the replicas run in this process, and the slowest may still be decoding the call
         await until(lambda: bytes_from(*files) < 50_000)
 

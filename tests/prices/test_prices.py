@@ -11,11 +11,11 @@ import pytest
 from msgpack import packb
 
 from bft import kv
+from bft.contract.canonical import dumps_in_order
+from bft.contract.results import Ok, decode_result
 from bft.kv import Opcode
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.rules.versions import NEWEST, RULES
-from bft.service.canonical import dumps_in_order
-from bft.service.results import Ok, decode_result
 from tests.prices.measure import CLIENT, Replica, reference
 from tests.prices.plans import Choices, Scene
 from tests.prices.run import GENERATORS, RATIO_MAX, SHARES, main

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Annotated, Any
 from uuid import UUID
 
+from bft.contract.canonical import DESCRIBE, dumps_in_order
 from bft.service import (
     ApplicationError,
     Context,
@@ -23,8 +24,6 @@ from bft.service import (
     since,
     timer,
 )
-from bft.service.canonical import dumps_in_order
-from bft.service.typed import DESCRIBE
 from tests.prices.plans import Choices, Scene, one_request
 
 _MOMENT = datetime(2027, 1, 1, 1, 1, 1, 1, UTC)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from bft.errors import BftError
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.replay import replay_archive
 from bft.ops.journal.sync import sync_archive
@@ -15,7 +16,6 @@ from bft.ops.journal.verification import verify_archive
 from bft.ops.restore.backup import open_backups
 from bft.proofs.epochs import Epochs
 from bft.storage import files
-from bft.storage.archive import Archive
 from tests.archives import History, Replica, files_in, make_world, sync, with_west_replaced
 from tests.unit.ops.journaled import putting
 

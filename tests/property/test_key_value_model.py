@@ -9,11 +9,11 @@ import pytest
 from msgspec import structs
 
 from bft import kv
+from bft.contract.results import NotOk, Ok
 from bft.kv import Compare, Delete, DeleteRange, EventKind, Get, Put, Range, Relation, Target, Txn, records
 from bft.kv.types import first_position, last_position, revision_at
 from bft.rules.limits import SHORT_VALUE_BYTES_MAX
 from bft.service import CLOCK_ERROR_NS
-from bft.service.results import NotOk, Ok
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 

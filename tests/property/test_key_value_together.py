@@ -6,9 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft import kv
+from bft.contract.results import Ok, decode_result
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import Context
-from bft.service.results import Ok, decode_result
 
 SECOND = 10**9
 KEYS = st.sampled_from([b"a", b"b", b"c"])

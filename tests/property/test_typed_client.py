@@ -13,9 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from bft.service import Meta, Record, calls, newer_values, places, retired, scalars, since
-from bft.service.newer_values import Unknown
-from bft.service.values import Codec
+from bft.service import Meta, Record, calls, places, retired, since
+from bft.values import newer_values, scalars
+from bft.values.codec import Codec
+from bft.values.newer_values import Unknown
 from tests.property.typed_arguments import TYPES, operation_with
 from tests.registry import Circle, Colour, Place, Size, Square
 

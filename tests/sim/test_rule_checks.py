@@ -23,7 +23,6 @@ from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.slow_primary import SlowPrimaryDetector
 from bft.core.liveness.suspicion import Suspicion
 from bft.core.ordering import Ordering
-from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import AmnesiaGuard
 from bft.core.recovery.rejoin_help import AmnesiacHelper
 from bft.core.recovery.restart import Recovery
@@ -33,6 +32,7 @@ from bft.core.replica import Replica
 from bft.core.view_change import ViewChanges
 from bft.core.view_change_acks import ViewChangeAcks
 from bft.protocol import messages as m
+from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
 from bft.rounds.accounts import AccountedConnection
 from bft.rounds.answers import Answers

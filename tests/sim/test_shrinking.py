@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from bft.core.quorum import Quorums
+from bft.protocol.quorum import Quorums
 from bft.sim.checkers.invariants import Checker
 from bft.sim.options import Family, SimOptions
 from bft.sim.shrinking import attempt, report_of, shrink

@@ -13,10 +13,10 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.ops.copy.tables import id_of, typed_tables
 from bft.ops.copy.writer import CopyWriter, Head
 from bft.service import Table
-from bft.service.schema import alternatives, without_later_fields
 from bft.service.typed import tables_of
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
+from bft.values.schema import alternatives, without_later_fields
 from tests.sql.databases import Reports
 
 

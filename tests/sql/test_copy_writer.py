@@ -14,10 +14,10 @@ from bft.errors import ConfigurationError
 from bft.ops.copy.tables import Migrating, SetAside, typed_tables
 from bft.ops.copy.writer import CopyWriter
 from bft.service import Context, Record, Service, Table, operation, places, since
-from bft.service.typed import declarations_of
 from bft.state.blocks import Blocks
 from bft.state.working_tree import WorkingTree
 from bft.testing import ServiceHarness
+from bft.values.declarations import declarations_of
 from tests.sql.comparison import DirectCopy
 from tests.sql.databases import Postgres, Reports
 

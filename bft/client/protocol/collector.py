@@ -5,7 +5,6 @@ from collections.abc import Callable, Collection
 from msgspec import Struct
 
 from bft.client.protocol.disagreement import cannot_agree
-from bft.core.quorum import Quorums
 from bft.protocol.messages import (
     Authenticated,
     Digest,
@@ -18,6 +17,7 @@ from bft.protocol.messages import (
     Seq,
     View,
 )
+from bft.protocol.quorum import Quorums
 
 
 class AcceptedOutcome(Struct, frozen=True):

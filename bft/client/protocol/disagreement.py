@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping
 
-from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId
+from bft.protocol.quorum import Quorums
 
 
 def cannot_agree(

@@ -5,8 +5,8 @@ therefore ordered after the batch, and every quorum of answers to a later read c
 it. A lagging replica breaks neither rule, and f faulty replicas cannot raise the number.
 """
 
-from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.quorum import Quorums
 
 
 class LatestSeen:

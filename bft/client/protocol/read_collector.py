@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from bft.client.protocol.disagreement import cannot_agree
-from bft.core.quorum import Quorums
+from bft.contract.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
 from bft.protocol.messages import ReplicaId, Seq
-from bft.service.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
+from bft.protocol.quorum import Quorums
 
 ATTEMPTS_MAX: Final = 4  # for a read on which the replicas disagree; after that the read is ordered
 CHEAP_ATTEMPTS: Final = 2  # in later attempts every replica sends large results in full

@@ -4,8 +4,8 @@ from typing import Final
 
 from bft.ops.interface import Interface, Signature
 from bft.service.calls import Method
-from bft.service.schema import Schema
 from bft.service.table_queries import GET, LIST, PAGE
+from bft.values.schema import Schema
 
 _STRING: Final[Schema] = {"type": "string"}
 _STRINGS: Final[Schema] = {"type": "array", "items": _STRING}

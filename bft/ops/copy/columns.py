@@ -12,9 +12,9 @@ from uuid import UUID
 import msgspec.json
 
 from bft.ops.sql.database import ColumnType, with_digest
-from bft.service import scalars
-from bft.service.keys import key_part
-from bft.service.schema import Schema, alternatives, with_defaults
+from bft.values import scalars
+from bft.values.keys import key_part
+from bft.values.schema import Schema, alternatives, with_defaults
 
 _NAME_BYTES_MAX: Final = 63  # in PostgreSQL
 _KEY_TYPES: Final = {

@@ -23,6 +23,7 @@ from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity, watch_identity
 from bft.config import short_id
 from bft.config.cluster import KEY_VALUE
+from bft.contract.canonical import DECLARATIONS, DESCRIBE
 from bft.errors import (
     ApplicationError,
     ConfigurationError,
@@ -41,8 +42,6 @@ from bft.ops.copy.writer import CopyWriter, Head
 from bft.ops.directory import local_epochs
 from bft.ops.progress import Report
 from bft.ops.sql.database import Database, DatabaseUnavailable
-from bft.service.canonical import DECLARATIONS
-from bft.service.typed import DESCRIBE
 from bft.state.blocks import StateDamage
 from bft.state.snapshot import Snapshot
 from bft.storage.backup import open_certificate

@@ -12,14 +12,14 @@ from bft.errors import ApplicationError, BftError
 from bft.kv import records
 from bft.ops.copy.columns import key_column, sql_names, value_column
 from bft.ops.sql.database import ColumnType, Row, SqlTable
-from bft.service.declarations import Declarations
 from bft.service.migration_progress import progress_of
-from bft.service.schema import Schema, alternatives
 from bft.service.tables import split_stamp
 from bft.state.keyspace import KeySpace
 from bft.state.snapshot import Snapshot
 from bft.state.tree_keys import application_key
 from bft.state.working_tree import WorkingTree
+from bft.values.declarations import Declarations
+from bft.values.schema import Schema, alternatives
 
 ID: Final = "bft_id"
 _OWN_TABLES: Final = ("bft_copy", "bft_tables", "bft_set_aside")

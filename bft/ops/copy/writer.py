@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from bft.contract.units import moment_at
 from bft.errors import ConfigurationError
 from bft.execution.position import position_in
 from bft.kv.types import prefix_end
@@ -12,7 +13,6 @@ from bft.ops.copy.columns import timestamp
 from bft.ops.copy.tables import ID, SetAside, SourceTable, id_of
 from bft.ops.progress import ignore
 from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Format, Row, SqlTable
-from bft.service.scalars import moment_at
 from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecord
 

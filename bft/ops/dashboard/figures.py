@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from bft.config.status import OpenProposal, StoreSize
-from bft.core.quorum import Quorums
 from bft.ops.descriptions.commands import ID_BYTES
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.messages import ReplicaId, View
+from bft.protocol.quorum import Quorums
 from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
 
 _Fact = TypeVar("_Fact", bound=Hashable)

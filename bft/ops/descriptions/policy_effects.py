@@ -11,10 +11,10 @@ from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
 from bft.config.policy import key_text, keys_text, size_text
+from bft.contract.grants import ACCESSES, ALL_TABLES, ROOT, Range
+from bft.errors import ApplicationError
 from bft.governance.policy import Policy, PolicyChange
 from bft.kv import prefix_end
-from bft.service import ApplicationError
-from bft.service.grants import ACCESSES, ALL_TABLES, ROOT, Range
 from bft.state.quotas import Limits
 from bft_crypto.names import OWNER, member_of, prefix_of
 

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Sequence
 
 from bft.config.status import ReplicaStatus
-from bft.core.quorum import Quorums
 from bft.ops.status.finding import Finding, Kind, named
+from bft.protocol.quorum import Quorums
 
 _REMEDY = (
     "stop the clone or cut it off from the cluster's network; if nobody has copied the machine or its directory, treat "

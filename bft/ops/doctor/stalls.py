@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from bft.core.quorum import Quorums
 from bft.ops.status.finding import Finding, Kind, quoted
 from bft.ops.status.observation import Observation
+from bft.protocol.quorum import Quorums
 
 _MANY_REJECTIONS: Final = 100  # per second; every view change causes a few
 

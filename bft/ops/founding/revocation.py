@@ -10,13 +10,13 @@ from shlex import quote
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import identity_directory, load_identity
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
 from bft.ops.directory import OLD_CA_DIRECTORY
 from bft.ops.founding.certificates import CertificateRegistry, unknown_client
 from bft.ops.progress import Report, ignore
 from bft.ops.status.observation import observe, open_present
 from bft.ops.status.versions import versions_in_force
+from bft.protocol.quorum import Quorums
 from bft.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList

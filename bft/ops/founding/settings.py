@@ -6,13 +6,13 @@ from typing import Final, NamedTuple
 
 from bft.bounds import Bounds
 from bft.config import ClusterConfig
-from bft.config.release_import import LoadedService, loaded
 from bft.config.settings import PROTOCOL, Option, value_of
+from bft.contract.loader import ServiceNotFound
+from bft.contract.store_hooks import StoreHooks
 from bft.errors import ConfigurationError
 from bft.governance.settings import decode_settings
+from bft.releases.importer import LoadedService, loaded
 from bft.rules.limits import TIMEOUTS
-from bft.service.loader import ServiceNotFound
-from bft.service.store_hooks import StoreHooks
 
 _EFFECTS: Final = {
     "history_seconds": "older history is REMOVED permanently, unless the value is 0",

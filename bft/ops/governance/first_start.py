@@ -21,7 +21,6 @@ from bft.codec import Begin, Limits, MessageType, decode_body
 from bft.codec.sizes import STATE_PIECE
 from bft.config import ClusterConfig, ReplicaEntry
 from bft.config.status import ReplicaStatus
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
 from bft.net.tcp import explain
 from bft.ops.directory import local_epochs, replicas_by_key
@@ -35,6 +34,7 @@ from bft.ops.status.replica_status import read_process, read_status
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs
 from bft.proofs.first_start import FirstStartOrder
+from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
 from bft.state.snapshot import Snapshot
 from bft.storage.backup import read_genesis

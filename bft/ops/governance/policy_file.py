@@ -5,12 +5,11 @@ from pathlib import Path
 from bft.client import Client
 from bft.client.admin import Admin
 from bft.config.policy import load_policy
-from bft.errors import ConfigurationError
+from bft.contract.grants import ALL_TABLES
+from bft.errors import ApplicationError, ConfigurationError
 from bft.governance.policy import Policy, PolicyChange
 from bft.rules.limits import COMMAND_BYTES_MAX
 from bft.rules.refusals import DENIED
-from bft.service import ApplicationError
-from bft.service.grants import ALL_TABLES
 
 
 async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:

@@ -21,7 +21,6 @@ from bft.client.identity import identity_directory, load_identity
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.config.cards import CardReplica
 from bft.config.table import Table, read_toml
-from bft.core.quorum import Quorums
 from bft.errors import InvalidArgument, InvalidMessage, NoQuorum, Outdated
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
@@ -55,6 +54,7 @@ from bft.ops.status.replica_status import read_process
 from bft.ops.status.versions import versions_in_force
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import KNOWN_EPOCHS
+from bft.protocol.quorum import Quorums
 from bft.state.blocks import Blocks
 from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot

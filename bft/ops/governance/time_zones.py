@@ -8,9 +8,9 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from bft.config.release import Release
+from bft.contract.loader import parts_of
 from bft.errors import ConfigurationError
-from bft.service.loader import parts_of
+from bft.releases.release import Release
 from bft.service.time_zones import FOLDER, SINCE
 
 _NAME: Final = re.compile(r"[\w+-]+(/[\w+-]+)*")

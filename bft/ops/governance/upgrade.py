@@ -7,7 +7,6 @@ from collections.abc import Collection, Sequence
 from shlex import quote
 from typing import Final
 
-from bft.core.quorum import Quorums
 from bft.errors import ServiceError
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import UpgradeCommand, Versions, is_code_digest
@@ -25,6 +24,7 @@ from bft.ops.status.versions import (
     older_bft_advice,
     versions_in_force,
 )
+from bft.protocol.quorum import Quorums
 from bft.rules.versions import NEWEST, RULES
 
 _POLL_S: Final = 0.2

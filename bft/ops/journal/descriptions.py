@@ -15,6 +15,8 @@ from msgspec import Struct
 
 from bft.config import ClusterConfig
 from bft.config.cluster import KEY_VALUE
+from bft.contract.canonical import call_in, loads, on_behalf
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.errors import ApplicationError, InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
 from bft.governance.releases import Published
@@ -26,8 +28,6 @@ from bft.ops.descriptions.commands import describe_command, identifier
 from bft.ops.escaping import plain, shortened
 from bft.proofs.journal_operations import JournalOperation
 from bft.protocol.messages import SERVICE_KINDS, RequestKind
-from bft.service.canonical import call_in, loads, on_behalf
-from bft.service.results import NotOk, Ok, decode_result
 from bft_crypto.names import member_of
 
 _VOTES: Final = ("propose", "approve", "second", "reject")

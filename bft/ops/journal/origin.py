@@ -16,12 +16,12 @@ from bft.journal.hashes import HashTree
 from bft.journal.segments import NotKept, Segments
 from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.directory import local_epochs
+from bft.ops.journal.archive.files import PRIVATE, load_proofs, read_bounded
 from bft.ops.progress import Report, ignore
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs
 from bft.proofs.journal_roots import with_proofs
 from bft.protocol.messages import Seq
 from bft.storage import journal
-from bft.storage.archive_files import PRIVATE, load_proofs, read_bounded
 from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto.merkle import Edge, consistency_proof
 

@@ -8,11 +8,11 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 
 from bft.config.status import ArchiveLag, JournalExtent, JournalRisks
-from bft.core.quorum import Quorums
 from bft.ops.descriptions.commands import moment
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import SECOND
+from bft.protocol.quorum import Quorums
 
 
 def journal_notes(observations: Sequence[Observation]) -> list[str]:

@@ -8,6 +8,8 @@ from typing import Final
 from bft.errors import BftError, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.sizes import NOTE_BYTES_MAX
+from bft.ops.journal.archive.files import CHECKPOINT, PUBLIC, read_bounded
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.replay import MissingBatches
 from bft.proofs.envelope import Provenance
 from bft.proofs.event_receipt import EventReceipt, receipt_of_event
@@ -15,8 +17,6 @@ from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_path import JournalPath, SignedEntry
 from bft.proofs.receipt import Receipt, calls_of, receipt_of_call
 from bft.protocol.messages import Outcome, Seq
-from bft.storage.archive import Archive
-from bft.storage.archive_files import CHECKPOINT, PUBLIC, read_bounded
 from bft_crypto import merkle
 
 _HEADER: Final = b"c2sp.org/tlog-proof@v1"

@@ -5,13 +5,13 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bft.config.release import Release, find_release
-from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.releases import Correction, ReleaseHistory
 from bft.ops.releases import installed_release
 from bft.protocol.messages import Seq
+from bft.protocol.quorum import Quorums
+from bft.releases.release import Release, find_release
 
 
 class Standing(StrEnum):

@@ -18,13 +18,14 @@ from typing import Final, NamedTuple
 from bft.codec import Limits, MessageType, encode_body
 from bft.config import ClusterConfig
 from bft.config.cluster import KEY_VALUE
-from bft.config.runtime import Runtime, runtime_of
 from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
 from bft.governance.versions import Versions
 from bft.journal.entries import JournalEntry
 from bft.journal.tree import edge_in
 from bft.ops.descriptions.commands import moment
 from bft.ops.escaping import plain
+from bft.ops.journal.archive.files import without
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import describe, event_line, operation_lines
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.release_periods import ReleaseChoice, ReleasePeriod
@@ -36,11 +37,10 @@ from bft.proofs.evidence import open_evidence
 from bft.proofs.journal import JournalBatch, read_batch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
+from bft.releases.runtime import Runtime, runtime_of
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.storage import backup as backups
-from bft.storage.archive import Archive
-from bft.storage.archive_files import without
 from bft.storage.backup import StoredBatch
 from bft.storage.block_file import scratch_blocks
 from bft_crypto.verifier import verify

@@ -17,12 +17,12 @@ from bft.journal.records import JournalEvent
 from bft.kv.summaries import Keys
 from bft.kv.types import prefix_end
 from bft.ops.descriptions.commands import describe_release_in_force
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import Described, describe
 from bft.ops.journal.releases import overrides_in, release_put_in_force
 from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Seq
-from bft.storage.archive import Archive
 
 Moment: TypeAlias = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive
 

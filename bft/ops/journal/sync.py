@@ -14,8 +14,11 @@ from bft.client import NotAuthorised, connect
 from bft.client.admin import POLL_S, Admin, JournalReader, NotServed, ProvenHead
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.errors import BftError, EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
-from bft.ops.journal.archive import ArchiveExtent, Progress
-from bft.ops.journal.archive_repair import ArchiveRepair
+from bft.ops.journal.archive.files import PRIVATE, PUBLIC
+from bft.ops.journal.archive.opening import ArchiveExtent, Progress
+from bft.ops.journal.archive.reader import Archive
+from bft.ops.journal.archive.repair import ArchiveRepair
+from bft.ops.journal.archive.writer import ArchiveWriter
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.witnesses import Witness, WitnessClient
 from bft.ops.progress import Report, ignore
@@ -23,9 +26,6 @@ from bft.proofs.journal import ProvenCheckpoint
 from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.protocol.messages import Seq
 from bft.storage import files
-from bft.storage.archive import Archive
-from bft.storage.archive_files import PRIVATE, PUBLIC
-from bft.storage.archive_writer import ArchiveWriter
 from bft.storage.directory import DirectoryLock
 
 _COMMIT_S: Final = 5.0  # at most this much work is lost in a crash

@@ -19,16 +19,7 @@ from bft.journal.hashes import HashTree, Run
 from bft.journal.segments import NotKept
 from bft.journal.sizes import NOTE_BYTES_MAX
 from bft.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
-from bft.ops.journal.archive import ArchiveExtent, Progress
-from bft.ops.progress import ignore
-from bft.proofs.cosignatures import NoteKey, split_note
-from bft.proofs.envelope import FILE_BYTES_MAX
-from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
-from bft.proofs.journal import ProvenCheckpoint, validate_entry, verify_checkpoint
-from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare
-from bft.protocol.messages import ReplicaId, Seq
-from bft.storage.archive import Archive
-from bft.storage.archive_files import (
+from bft.ops.journal.archive.files import (
     CHECKPOINT,
     EPOCHS,
     KEYS,
@@ -46,9 +37,18 @@ from bft.storage.archive_files import (
     read_bounded,
     without,
 )
-from bft.storage.archive_segments import partial_widths, read_tile
-from bft.storage.archive_tiles import known_hashes, lower_tiles, proven_leaves, upper_tiles
-from bft.storage.archive_writer import published_keys
+from bft.ops.journal.archive.opening import ArchiveExtent, Progress
+from bft.ops.journal.archive.reader import Archive
+from bft.ops.journal.archive.segments import partial_widths, read_tile
+from bft.ops.journal.archive.tiles import known_hashes, lower_tiles, proven_leaves, upper_tiles
+from bft.ops.journal.archive.writer import published_keys
+from bft.ops.progress import ignore
+from bft.proofs.cosignatures import NoteKey, split_note
+from bft.proofs.envelope import FILE_BYTES_MAX
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
+from bft.proofs.journal import ProvenCheckpoint, validate_entry, verify_checkpoint
+from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare
+from bft.protocol.messages import ReplicaId, Seq
 from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge

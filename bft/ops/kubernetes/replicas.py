@@ -17,7 +17,6 @@ from typing import Final
 from bft.config import Address, ClusterConfig, ReplicaEntry, read_file, short_id
 from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.config.replica import FILE_NAME, IMAGE_VARIABLE, WANTED_IMAGE
-from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError
 from bft.ops.kubernetes.objects import (
     INSTANCE,
@@ -35,6 +34,7 @@ from bft.ops.kubernetes.objects import (
     stateful_set,
     to_label,
 )
+from bft.protocol.quorum import Quorums
 
 REPLICA_LABEL: Final = "bft/replica"
 _RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}}

@@ -35,6 +35,8 @@ from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import unusable_is_misconfigured
 from bft.ops.founding.new_cluster import Genesis, Terms
 from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
+from bft.ops.journal.archive.files import without
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.replay import MissingBatches
 from bft.ops.journal.restored_state import Inputs, first_state, lists_in, revocations_after
 from bft.ops.journal.selection import Moment, last_before
@@ -46,8 +48,6 @@ from bft.state.blocks import Blocks
 from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.storage import backup as files
-from bft.storage.archive import Archive
-from bft.storage.archive_files import without
 from bft.storage.block_file import scratch_blocks
 from bft.storage.data_copy import copy_state, copy_wal, later_batches, saved_seq
 from bft.storage.scratch import scratch_directory

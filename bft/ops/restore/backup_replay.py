@@ -27,6 +27,7 @@ from typing import Final
 
 from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, VerificationFailed
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, load_signed, require_same_journal
 from bft.ops.journal.restored_state import OldState
@@ -36,7 +37,6 @@ from bft.proofs.journal import JournalBatch
 from bft.protocol.messages import ReplicaId, Seq
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
-from bft.storage.archive import Archive
 from bft.storage.backup import Backup, StoredBatch
 
 _TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen; omit the backup that you distrust"

@@ -13,14 +13,14 @@ from typing import NamedTuple
 
 from bft.errors import InvalidArgument, VerificationFailed
 from bft.governance.audit_trail import Restore
-from bft.ops.journal.archive import Progress, open_archive
+from bft.ops.journal.archive.opening import Progress, open_archive
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.replay import Code, MissingBatches, Replay, Replayed, load_genesis, replaying
 from bft.ops.journal.restored_state import OldState, first_difference, first_state, inputs_in
 from bft.ops.progress import ignore
 from bft.ops.restore.backup_replay import choose_batches
 from bft.protocol.messages import Seq
 from bft.storage import backup as backups
-from bft.storage.archive import Archive
 from bft.storage.block_file import scratch_blocks
 
 

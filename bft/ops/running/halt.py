@@ -15,7 +15,6 @@ from bft.client import connect
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.codec import Resume
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, InvalidMessage
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
@@ -25,6 +24,7 @@ from bft.ops.running.repair import accept_results
 from bft.ops.running.rolling_restart import override_all, release_to_override
 from bft.ops.running.units import Units
 from bft.ops.status.observation import check_certificate, observe
+from bft.protocol.quorum import Quorums
 from bft_crypto.certificates import Role
 
 _POLL_S: Final = 0.3

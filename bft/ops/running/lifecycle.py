@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 from bft.config import Address, load_cluster, load_replica
 from bft.config.first_values import first_values
 from bft.config.status import PeerLink
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
@@ -23,6 +22,7 @@ from bft.ops.status.observation import Observation, fetch_json, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings, release_of
 from bft.ops.status.replica_status import read_process
 from bft.proofs.epochs import load_epochs
+from bft.protocol.quorum import Quorums
 from bft.rounds.greeting import differences_between
 
 BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import Final
 
-from bft.config.release import Release
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
@@ -24,6 +22,8 @@ from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others, release_of
 from bft.ops.status.versions import claimed_code, claimed_versions
+from bft.protocol.quorum import Quorums
+from bft.releases.release import Release
 
 _POLL_S: Final = 0.2
 

@@ -12,7 +12,6 @@ from contextlib import ExitStack, suppress
 from shlex import quote
 from typing import Final
 
-from bft.core.quorum import Quorums
 from bft.errors import EnvironmentFailure
 from bft.ops import ssh
 from bft.ops.directory import ClusterDirectory
@@ -24,6 +23,7 @@ from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_pr
 from bft.ops.running.rolling_restart import override_note, release_to_override
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, check_certificate, observe
+from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.5
 _KILL_S: Final = 10.0  # how long a killed process may take to end

@@ -27,14 +27,14 @@ from bft.client.identity import ClientIdentity
 from bft.codec import Examine
 from bft.codec.sizes import PROVE_KEY
 from bft.config import ClusterConfig, load_replica
-from bft.core.quorum import Quorums
+from bft.contract.canonical import readable_call
 from bft.errors import BftError, InvalidMessage
 from bft.execution.activity import and_others, name_of
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
-from bft.service.canonical import readable_call
+from bft.protocol.quorum import Quorums
 from bft.state.tree_keys import application_key
 from bft.storage.recent_results import read_trace
 

@@ -8,7 +8,6 @@ from typing import Any
 from msgspec import to_builtins
 
 from bft.config.status import DISK_HANGS_MS, ReplicaStatus
-from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.finding import Finding, Kind, listed, named
 from bft.ops.status.first_start import awaiting_first_start
@@ -20,6 +19,7 @@ from bft.ops.status.slowness import causes_of_slowness
 from bft.ops.status.symptoms import find_symptoms
 from bft.ops.status.waits import Overdue, find_overdue, request_timeout_ms
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
 
 

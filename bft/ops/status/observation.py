@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Final
 from bft.config import Address, ClusterConfig
 from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.config.status import ReplicaStatus
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.net.resolver import resolve_blocking, unanswered
 from bft.ops import launcher
@@ -30,6 +29,7 @@ from bft.ops.escaping import plain
 from bft.ops.status.accusations import verify_accusations
 from bft.ops.status.replica_status import read_process, read_status
 from bft.proofs.epochs import store_beside
+from bft.protocol.quorum import Quorums
 
 if TYPE_CHECKING:
     from bft.client.identity import ClientIdentity

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from bft.config.status import PeerLink, ReplicaStatus
-from bft.core.quorum import Quorums
 from bft.ops.status.observation import CONNECTION_TIMEOUT_S, Observation, answers
 from bft.protocol.parameters import SECOND, Parameters
+from bft.protocol.quorum import Quorums
 from bft.protocol.voting import ClockLead, Obstacle
 
 _SILENT_MS: Final = 3000  # six probes

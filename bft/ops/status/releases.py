@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from bft.config.status import ApprovedTerms, ReleaseStatus, ReplicaStatus
-from bft.core.quorum import Quorums
 from bft.governance.releases import ReleaseCommand
 from bft.ops.status.finding import Finding, Kind, named, only, quoted
 from bft.ops.status.observation import Observation, answers
+from bft.protocol.quorum import Quorums
 
 
 class Approved(NamedTuple):

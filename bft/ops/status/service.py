@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from msgspec import Struct
 
 from bft.config.status import MigrationStatus, OperationCounts
-from bft.core.quorum import Quorums
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
+from bft.protocol.quorum import Quorums
 
 
 class ServiceReport(Struct, frozen=True):

@@ -11,8 +11,8 @@ from typing import Final
 
 from bft.config.status import ReplicaStatus
 from bft.core.liveness.slow_primary import REPORTED
-from bft.core.quorum import Quorums
 from bft.ops.status.finding import Finding, Kind, quoted
+from bft.protocol.quorum import Quorums
 
 _SLOW_SYNC_MS: Final = 100  # a spinning disk takes about 10 ms; BftSlowDisk in alerts.yml has the same limit
 _SLOW_ROUND_TRIP_MS: Final = 200

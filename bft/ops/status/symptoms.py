@@ -10,12 +10,12 @@ from datetime import UTC, datetime
 from typing import Final
 
 from bft.config.status import ReplicaStatus, TransferFigures
-from bft.core.quorum import Quorums
 from bft.ops.status.finding import Finding, Kind, listed, named, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken
 from bft.ops.status.releases import release_findings, release_of
 from bft.ops.status.service import migration_findings
+from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
 
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals that are 30 s off; querying all replicas takes a few seconds

@@ -4,10 +4,10 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from shlex import quote
 
-from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
 from bft.governance.versions import Versions, is_code_digest
 from bft.ops.status.observation import Observation
+from bft.protocol.quorum import Quorums
 from bft.rules.versions import NEWEST
 
 

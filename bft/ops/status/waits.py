@@ -7,9 +7,9 @@ invent nor hide a wait, and every tenant name that is shown comes from a correct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from bft.core.quorum import Quorums
 from bft.ops.status.observation import Observation
 from bft.protocol.parameters import MS, Parameters
+from bft.protocol.quorum import Quorums
 
 
 @dataclass(frozen=True, slots=True)

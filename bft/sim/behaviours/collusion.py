@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.new_view import headers
-from bft.core.quorum import Quorums
 from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
@@ -33,6 +32,7 @@ from bft.protocol.messages import (
     Status,
     ViewChange,
 )
+from bft.protocol.quorum import Quorums
 from bft.sim.behaviours.base import MS, Behaviour, own_statement, receivers, send_each
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.behaviours.context import BehaviourContext

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from bft.config.status import LieCounts, LieSubject
+from bft.contract.store_hooks import Poll
 from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause, ViewChangeStarted
 from bft.core.events import Event, Instant, Received, Start, TransferLeadership
 from bft.core.ports import Executor, Signer, TransferableState, WrittenBatches
@@ -17,7 +18,6 @@ from bft.execution.workspace import Workspace
 from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
 from bft.service import ReadContext, StateMachine
-from bft.service.store_hooks import Poll
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.behaviours.context import BehaviourContext

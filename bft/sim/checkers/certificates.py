@@ -1,6 +1,6 @@
 """Check that every certificate persisted by a correct replica has a quorum, and that no two certificates conflict.
 
-This module deliberately counts quorums itself instead of relying on `bft.core.quorum`.
+This module deliberately counts quorums itself instead of relying on `bft.protocol.quorum`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,6 @@ from typing import Any, Self, TypeVar, cast
 from bft.codec import FrameMessage, Replies
 from bft.codec.frames import frame_type
 from bft.core.effects import Record
-from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.ports import CertifiedClient, RevokedCertificates
@@ -45,6 +44,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 from bft.rounds.ports import Opener
 from bft.rounds.remote import Remote
 from bft.rules.limits import VALID_NS_MAX

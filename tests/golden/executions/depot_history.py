@@ -16,6 +16,8 @@ from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from bft.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
+from bft.contract.events import EventPage, Subscription, decode_answer
 from bft.execution.own_release import OwnRelease
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Rule
@@ -27,9 +29,6 @@ from bft.protocol.parameters import SECOND
 from bft.rules.versions import RULES
 from bft.sealing import SealingKey, seal, unseal
 from bft.service import ACT_FOR_USERS, OlderClassWarning, Sealed, TopicEvent, Unknown
-from bft.service.canonical import DECLARATIONS
-from bft.service.events import EventPage, Subscription, decode_answer
-from bft.service.typed import DESCRIBE, WITH_OFFSET
 from tests.golden.executions.depot import first, probes, second
 from tests.golden.executions.depot.common import PLACE, PRICE
 from tests.golden.executions.depot.samples import SAMPLES, TAG
@@ -291,7 +290,7 @@ def _older_client(script: Transcript) -> None:
     (raw,) = page.events
     script.note("event", b"%d %s %s" % (raw.offset, raw.topic, raw.data))
     # The SDK remembers the classes that it has seen outgrown, and a later recording must not inherit that.
-    with patch("bft.service.newer_values._outgrown", set()), warnings.catch_warnings(record=True) as caught:
+    with patch("bft.values.newer_values._outgrown", set()), warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         event: TopicEvent[Any] = topic.decode(raw)
         assert isinstance(event.value.stage, Unknown)

@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from bft.contract.canonical import WITH_OFFSET
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
 from bft.governance.versions import Versions
@@ -30,7 +31,6 @@ from bft.service import (
     query,
     timer,
 )
-from bft.service.typed import WITH_OFFSET
 from tests.golden.executions.depot import first, probes, second
 from tests.golden.executions.depot_history import POLICY
 from tests.golden.executions.typed import encoded

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
+from bft.contract.canonical import dumps_in_order
+from bft.contract.users import for_user
 from bft.service import ACT_FOR_USERS, KeyDirectory
-from bft.service.canonical import dumps_in_order
-from bft.service.typed import declarations_of
-from bft.service.users import for_user
+from bft.values.declarations import declarations_of
 from tests.golden.executions.transcript import Transcript
 
 

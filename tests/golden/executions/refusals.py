@@ -11,6 +11,7 @@ from bft import kv
 from bft.config.addresses import Address
 from bft.config.cards import Card, CardReplica
 from bft.config.members import Member
+from bft.contract.events import Subscription
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
@@ -24,7 +25,6 @@ from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.service import ApplicationError, Context, EventRetention, Service, StateMachine, retired
 from bft.service import operation as typed_operation
-from bft.service.events import Subscription
 from bft_crypto.ca import _self_signed
 from bft_crypto.certificates import read_authority
 from bft_crypto.signatures import Domain, MemberStatement

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Annotated, Any
 
+from bft.contract.canonical import DESCRIBE, dumps_in_order
 from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import RequestKind
 from bft.service import (
@@ -24,8 +25,6 @@ from bft.service import (
     since,
     timer,
 )
-from bft.service.canonical import dumps_in_order
-from bft.service.typed import DESCRIBE
 from tests.golden.executions.script import NAMES, Script
 
 Name = Annotated[str, Meta(pattern="^[a-z/%]+$", max_length=16)]

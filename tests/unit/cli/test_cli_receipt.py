@@ -9,6 +9,7 @@ import pytest
 from bft import kv
 from bft.codec.signer import KeySigner
 from bft.config import load_cluster
+from bft.contract.results import encode_error, encode_ok
 from bft.errors import ExitCode
 from bft.kv.records import next_entry, value_key
 from bft.kv.types import first_position
@@ -16,7 +17,6 @@ from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
-from bft.service.results import encode_error, encode_ok
 from bft.state.tree_keys import application_key, system_key
 from bft_crypto import merkle
 from bft_crypto.keys import PrivateKey

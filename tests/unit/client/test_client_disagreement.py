@@ -7,9 +7,9 @@ import pytest
 from bft.client import ReplicasDisagree
 from bft.client._bundler import PendingCall
 from bft.client.protocol.disagreement import cannot_agree
-from bft.core.quorum import Quorums
+from bft.contract.results import encode_ok
 from bft.protocol.messages import RequestKind
-from bft.service.results import encode_ok
+from bft.protocol.quorum import Quorums
 from tests.unit.client.world import ScriptedClient, Waiter
 
 

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 from bft.client._bundler import PendingCall
 from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
-from bft.core.quorum import Quorums
+from bft.contract.results import encode_ok
 from bft.protocol.messages import EarlyReply
-from bft.service.results import encode_ok
+from bft.protocol.quorum import Quorums
 from tests.unit.client.world import SESSION, ScriptedClient, Waiter, outcome_of, reply_of, signed_request
 
 REQUEST = signed_request(b"op")

@@ -6,8 +6,8 @@ import pytest
 
 from bft.client._event_merger import EventMerger
 from bft.client._feeds import Change, changes_of
-from bft.core.quorum import Quorums
 from bft.kv import Entry, Event, EventKind
+from bft.protocol.quorum import Quorums
 
 
 def put(revision: int, key: bytes = b"k", value: bytes = b"v") -> Event:

@@ -13,9 +13,9 @@ from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX
 from bft.codec import Limits, MessageType, Query, QueryAnswer, decode_body
 from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
-from bft.core.quorum import Quorums
+from bft.contract.results import abridge
 from bft.protocol.parameters import Parameters
-from bft.service.results import abridge
+from bft.protocol.quorum import Quorums
 from tests.integration.fake_replicas import until
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")

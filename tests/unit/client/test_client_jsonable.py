@@ -8,7 +8,8 @@ import pytest
 from msgspec.inspect import type_info
 
 import bft
-from bft.service import Record, newer_values
+from bft.service import Record
+from bft.values import newer_values
 
 
 class Colour(Enum):

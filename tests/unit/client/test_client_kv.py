@@ -4,11 +4,11 @@ import pytest
 
 from bft import kv
 from bft.client import Compacted
+from bft.contract.wording import SENTENCES
 from bft.errors import ApplicationError
 from bft.kv import table
 from bft.proofs.state_proof import StateProof
 from bft.rules.refusals import RefusalKind
-from bft.service.wording import SENTENCES
 from bft.state.system_records import SystemRecord
 from tests.unit.client.proving_replicas import Replicas
 from tests.unit.client.scripted_sdk import Sdk

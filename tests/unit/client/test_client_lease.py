@@ -13,8 +13,8 @@ from bft.client._held_leases import HeldLeases
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
 from bft.client._result import Result
+from bft.contract.results import Ok
 from bft.errors import ApplicationError, BftError, Timeout
-from bft.service.results import Ok
 from tests.unit.kv.kv_client import SECOND
 from tests.unit.kv.kv_client import Client as Service
 

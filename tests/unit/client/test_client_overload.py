@@ -3,9 +3,9 @@
 import pytest
 
 from bft import kv
+from bft.contract.results import encode_ok
 from bft.errors import Timeout
 from bft.protocol.renewals import is_renewal
-from bft.service.results import encode_ok
 from tests.unit.client.queueing import Queueing
 from tests.unit.client.world import ScriptedClient
 

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from bft.client.protocol.read_collector import ReadCollector
-from bft.core.quorum import Quorums
-from bft.service.results import abridge
+from bft.contract.results import abridge
+from bft.protocol.quorum import Quorums
 
 FOUR = Quorums.of(4)
 LARGE, FORGED = bytes(2000), bytes(2001)

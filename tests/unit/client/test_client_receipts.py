@@ -11,10 +11,10 @@ import bft
 from bft import kv
 from bft.client._bundler import PendingCall
 from bft.client._vouchers import Vouchers
+from bft.contract.results import encode_error, encode_ok
 from bft.errors import ExitCode
 from bft.messagepack import pack
 from bft.protocol.messages import Authenticated, Request, RequestKind
-from bft.service.results import encode_error, encode_ok
 from tests.unit.client.world import ScriptedClient, Waiter, outcome_of
 from tests.unit.proofs.receipts import CLUSTER, badly_signed, signed_reply
 

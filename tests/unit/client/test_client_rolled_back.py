@@ -1,8 +1,8 @@
 """A client rejects a quorum that is behind a batch it has seen, but tolerates one lagging or lying replica."""
 
 from bft.client.protocol.latest_seen import LatestSeen
-from bft.core.quorum import Quorums
 from bft.errors import ExitCode, RolledBack
+from bft.protocol.quorum import Quorums
 from tests.unit.client.world import ScriptedClient
 
 

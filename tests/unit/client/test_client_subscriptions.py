@@ -12,16 +12,16 @@ from bft.client import EventsGone
 from bft.client._feeds import Feed, Progress, TopicFeed
 from bft.client._watch import PAUSE_MAX_S, POLL_PAUSE_S, ClientWatches
 from bft.codec import Limits, MessageType, Watch, WatchAnswer, WatchProgress, decode_body
-from bft.core.quorum import Quorums
+from bft.contract.events import EventPage, EventRetention, Subscription, decode_answer, encode_answer
+from bft.contract.results import Ok, decode_result, encode_ok
 from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 from bft.rounds.remote import Remote
 from bft.rounds.watches import Watches
 from bft.rules.limits import PAGE_EVENTS_MAX
 from bft.service import DENIED, Context, Offset, ReadContext, ServiceEvent
-from bft.service.events import EventPage, EventRetention, Subscription, decode_answer, encode_answer
-from bft.service.results import Ok, decode_result, encode_ok
 from bft_crypto.certificates import Role, Subject
 from tests.emitter import Emitter
 from tests.simulated_clock import skip_waits

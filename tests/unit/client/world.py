@@ -10,11 +10,11 @@ from bft.client._settings import ClientSettings
 from bft.codec import WIRE_VERSIONS, Limits, MessageType, decode_body
 from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
+from bft.contract.results import encode_ok
 from bft.errors import Timeout
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service.results import encode_ok
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 

@@ -11,12 +11,12 @@ import msgpack
 import pytest
 
 from bft.config.cluster import KEY_VALUE
-from bft.config.release import Release, find_release
-from bft.config.release_import import LoadedService, loaded
-from bft.config.runtime import runtime_of
+from bft.contract.loader import ServiceNotFound
 from bft.governance.releases import encode_files
+from bft.releases.importer import LoadedService, loaded
+from bft.releases.release import Release, find_release
+from bft.releases.runtime import runtime_of
 from bft.rules.limits import RELEASE_BYTES_MAX
-from bft.service.loader import ServiceNotFound
 
 SERVICE = "mint.bank:Bank"
 BANK = """

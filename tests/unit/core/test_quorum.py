@@ -2,8 +2,8 @@
 
 import pytest
 
-from bft.core.quorum import Quorums
 from bft.protocol.messages import CertifiedBatch, CheckpointCertificate, PreparedCertificate
+from bft.protocol.quorum import Quorums
 from tests.paper.stage import Stage
 
 

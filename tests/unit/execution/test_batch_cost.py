@@ -4,6 +4,7 @@ from contextlib import suppress
 
 import pytest
 
+from bft.contract.results import Ok, decode_result
 from bft.core.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
@@ -12,7 +13,6 @@ from bft.protocol.parameters import Parameters
 from bft.rules.prices import SMALL
 from bft.scheduling.cost import declared
 from bft.service import ApplicationError, Context, StateMachine
-from bft.service.results import Ok, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_name
 from tests.unit.core.requests import SESSION, operation, register
 

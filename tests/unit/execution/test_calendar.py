@@ -2,6 +2,8 @@
 
 from datetime import datetime
 
+from bft.contract.results import Ok, decode_result
+from bft.contract.units import moment_at
 from bft.execution.executor import BatchExecutor
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
@@ -10,8 +12,6 @@ from bft.protocol.messages import Batch
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import Context, ReadContext, Service, Table, query, timer
 from bft.service import operation as marked
-from bft.service.results import Ok, decode_result
-from bft.service.scalars import moment_at
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from bft.contract.results import NotOk, decode_result
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Batch
 from bft.rules.limits import CALL_DEPTH_MAX
 from bft.service import Context, ReadContext, StateMachine
-from bft.service.results import NotOk, decode_result
 from tests.checkpoints import blocks_at
 from tests.paper.stage import Stage
 from tests.unit.core.requests import operation, outcomes, register

@@ -6,10 +6,10 @@ from collections.abc import Callable
 import pytest
 
 from bft import kv
+from bft.contract.results import Ok
 from bft.execution.replicated_state import ReplicatedState
 from bft.rules.prices import SMALL
 from bft.rules.versions import NEWEST, RULES
-from bft.service.results import Ok
 from bft.state import path_work, working_tree
 from bft.state.blocks import Blocks
 from bft.state.system_records import SystemRecord

@@ -3,6 +3,7 @@
 import pytest
 
 from bft import kv
+from bft.contract.results import Ok, decode_result
 from bft.core.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
 from bft.execution.query_answers import QueryBudget
@@ -12,7 +13,6 @@ from bft.protocol.messages import Authenticated, Batch, Outcome, ReplyStatus, Re
 from bft.protocol.parameters import Parameters
 from bft.rules.prices import SMALL, VERSION_2
 from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, typed
-from bft.service.results import Ok, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from tests.unit.core.requests import operation, register
 

@@ -13,15 +13,15 @@ from typing import Any, cast
 
 import pytest
 
+from bft.contract.results import NotOk, Ok, decode_result, encode_error, encode_ok
+from bft.contract.store_hooks import StoreHooks
+from bft.contract.wording import SENTENCES
 from bft.errors import StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.rules.limits import RESULT_BYTES_MAX, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX
 from bft.rules.refusals import RefusalKind
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
-from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
-from bft.service.store_hooks import StoreHooks
-from bft.service.wording import SENTENCES
 from bft.state.blocks import StateDamage
 from bft.state.merkle_proof import verify_proof
 from bft.state.nodes import is_record, names_in

@@ -4,6 +4,7 @@ import pytest
 
 from bft import kv
 from bft.client import ClientSettings
+from bft.contract.results import encode_ok, has_code, is_ok
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.protocol.parameters import Parameters
@@ -22,7 +23,6 @@ from bft.service import (
     query,
     timer,
 )
-from bft.service.results import encode_ok, has_code, is_ok
 from bft.testing import ServiceHarness
 
 BUDGET = Parameters(n=4).result_bytes_max

@@ -3,9 +3,9 @@
 import pytest
 
 from bft import kv
+from bft.contract.results import NotOk
+from bft.contract.wording import SENTENCES
 from bft.rules.refusals import RefusalKind
-from bft.service.results import NotOk
-from bft.service.wording import SENTENCES
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 

@@ -3,10 +3,10 @@
 import pytest
 
 from bft import kv
+from bft.contract.results import NotOk
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
 from bft.rules.limits import STORE_BYTES_MAX, STORE_LIMIT_MAX
-from bft.service.results import NotOk
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 

@@ -9,15 +9,15 @@ import pytest
 from msgpack import packb
 
 from bft import kv
+from bft.contract.results import NotOk, Ok, decode_result
+from bft.contract.store_hooks import StoreHooks
+from bft.contract.wording import SENTENCES
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
-from bft.service.results import NotOk, Ok, decode_result
-from bft.service.store_hooks import StoreHooks
-from bft.service.wording import SENTENCES
 from bft.state.system_records import SystemRecord
 from bft.state.tree_keys import application_key
 from tests.checkpoints import content_at

@@ -18,6 +18,7 @@ from bft.config import ClusterConfig
 from bft.config.addresses import Address
 from bft.config.cards import Card, CardReplica
 from bft.config.members import Member
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.core.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
@@ -31,7 +32,6 @@ from bft.proofs.changes import MemberChange, approved_change
 from bft.protocol.messages import Authenticated, Batch, Evidence, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import StateMachine
-from bft.service.results import NotOk, Ok, decode_result
 from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from bft.contract.results import Ok
 from bft.governance.policy import Rule
 from bft.kv import (
     KeyValue,
@@ -11,7 +12,6 @@ from bft.kv import (
 )
 from bft.protocol.messages import RequestKind
 from bft.service import StateMachine
-from bft.service.results import Ok
 from tests.unit.governance.consortium import GovernedCluster, code, revocations, serial_of
 
 ENABLED = ("access-control",)

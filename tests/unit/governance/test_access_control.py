@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from bft.contract.results import NotOk, Ok, decode_result
+from bft.contract.wording import SENTENCES
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import (
     Compare,
@@ -41,8 +43,6 @@ from bft.kv import (
 from bft.protocol.messages import RequestKind
 from bft.rules.refusals import RefusalKind
 from bft.service import Context, ReadStore, StateMachine
-from bft.service.results import NotOk, Ok, decode_result
-from bft.service.wording import SENTENCES
 from bft_crypto.certificates import InvalidCertificate, verify_certificate
 from tests.unit.governance.consortium import GovernedCluster, certificate, code
 from tests.unit.governance.rights import ENABLED, RULES, with_rights

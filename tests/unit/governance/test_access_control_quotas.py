@@ -5,8 +5,8 @@ import random
 import pytest
 
 from bft import kv
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.execution.replicated_state import ReplicatedState
-from bft.service.results import NotOk, Ok, decode_result
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 

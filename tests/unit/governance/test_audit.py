@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from bft.codec.signer import KeySigner
+from bft.contract.results import encode_ok
 from bft.errors import VerificationFailed
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance import audit_trail
@@ -18,7 +19,6 @@ from bft.proofs.audit import AuditLine, Gap, verified
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service.results import encode_ok
 from bft_crypto.signatures import Domain
 from tests.unit.client.world import KEY, SESSION, cluster_of
 from tests.unit.proofs.receipts import receipt_of

@@ -11,12 +11,12 @@ from bft.config import ClusterConfig
 from bft.config.addresses import Address
 from bft.config.cards import Card, CardReplica
 from bft.config.members import Member
-from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import CommandKind
 from bft.messagepack import pack
 from bft.proofs.changes import MemberChange, approved_change
 from bft.protocol.parameters import Beginning
+from bft.protocol.quorum import Quorums
 from bft_crypto.ca import _self_signed
 from bft_crypto.certificates import read_authority
 from bft_crypto.signatures import Domain

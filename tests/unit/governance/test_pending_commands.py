@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from bft.contract.results import Ok
 from bft.core.ports import Upgrade
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.policy import PolicyChange
@@ -15,7 +16,6 @@ from bft.protocol.messages import Request, RequestKind
 from bft.rules.limits import COMMAND_BYTES_MAX, PROPOSALS_PER_MEMBER_MAX, VALID_NS_MAX
 from bft.rules.prices import SMALL
 from bft.rules.versions import NEWEST
-from bft.service.results import Ok
 from bft.state.system_records import SystemRecord
 from bft_crypto.certificates import Role, der_of_pem
 from bft_crypto.signatures import Domain

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from bft.contract.results import NotOk, decode_result
 from bft.core.effects import SaveSnapshot
 from bft.core.events import ClientRequest, Start
 from bft.core.execution import Execution
@@ -23,7 +24,6 @@ from bft.protocol.messages import (
     StateChunk,
 )
 from bft.protocol.parameters import Beginning
-from bft.service.results import NotOk, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from bft.state.system_records import SEQ, SystemRecord
 from tests.paper.stage import TENANT, Stage, executed, sent

@@ -9,6 +9,7 @@ import pytest
 from bft.cli.main import run
 from bft.codec import encode_body
 from bft.codec.signer import KeySigner
+from bft.contract.results import encode_ok
 from bft.errors import ExitCode
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import AuditTrail
@@ -26,7 +27,6 @@ from bft.protocol.messages import (
     RequestKind,
     StableCheckpoint,
 )
-from bft.service.results import encode_ok
 from bft.storage import backup
 from bft_crypto import merkle
 from tests.unit.client.world import KEY, SESSION, outcome_of

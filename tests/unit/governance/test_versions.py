@@ -4,6 +4,7 @@ import pytest
 from msgspec import structs
 
 from bft import ApplicationError, kv
+from bft.contract.results import NotOk, Ok, decode_result, encode_refusal
 from bft.core.effects import Executed, Send
 from bft.core.events import ClientRequest
 from bft.execution.own_release import OwnRelease
@@ -27,7 +28,6 @@ from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
 from bft.rules.versions import NEWEST, RULES
 from bft.service import Context, StateMachine
-from bft.service.results import NotOk, Ok, decode_result, encode_refusal
 from bft.sim.signatures.symbolic import symbolic_proposal
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.paper.stage import TENANT, Stage, rejections, sent

@@ -6,8 +6,8 @@ import pytest
 
 from bft.journal.hashes import HashTree, Run
 from bft.journal.tiles import BUNDLES, WIDTH, Tile, index_path
+from bft.ops.journal.archive.tiles import Content, known_hashes, lower_tiles, upper_tiles
 from bft.sim.machine.journal import MemoryHashes
-from bft.storage.archive_tiles import Content, known_hashes, lower_tiles, upper_tiles
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from bft import kv
+from bft.contract.results import NotOk, Ok, decode_result
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
 from bft.service import CLOCK_ERROR_NS
-from bft.service.results import NotOk, Ok, decode_result
 from bft.state.tree_keys import application_key
 from tests.checkpoints import content_at
 

@@ -11,23 +11,23 @@ from bft import kv
 from bft.codec import encode_body
 from bft.config import ClusterConfig
 from bft.config.policy import load_policy
+from bft.contract.canonical import dumps_in_order
+from bft.contract.loader import service_class
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind
 from bft.journal.notes import JournalCheckpoint, origin_of
 from bft.journal.segments import Head
 from bft.kv import KeyValue
+from bft.ops.journal.archive.files import PRIVATE
+from bft.ops.journal.archive.writer import ArchiveWriter
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.proofs.journal import verify_checkpoint
 from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol import messages as m
 from bft.service import StateMachine
-from bft.service.canonical import dumps_in_order
-from bft.service.loader import service_class
 from bft.storage import backup
-from bft.storage.archive_files import PRIVATE
-from bft.storage.archive_writer import ArchiveWriter
 from bft_crypto.merkle import Edge
 from tests.e2e import harness
 from tests.unit.governance.consortium import key_of

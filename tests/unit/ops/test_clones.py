@@ -2,9 +2,9 @@
 
 import pytest
 
-from bft.core.quorum import Quorums
 from bft.ops.doctor.clones import find_clones
 from bft.ops.status.finding import Finding, Kind
+from bft.protocol.quorum import Quorums
 from tests.unit.ops.reports import up
 
 

@@ -5,7 +5,6 @@ import re
 
 import pytest
 
-from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import LOST
 from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.running.lifecycle import last_message
@@ -13,6 +12,7 @@ from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation
 from bft.ops.status.waits import Overdue
 from bft.protocol.parameters import Parameters
+from bft.protocol.quorum import Quorums
 from tests.unit.ops.reports import ADDRESS, PARAMETERS, down, up
 
 FOUR = Quorums.of(4)

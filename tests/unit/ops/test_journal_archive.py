@@ -17,15 +17,15 @@ from bft.errors import ConfigurationError, EnvironmentFailure, NoQuorum, Verific
 from bft.journal.segments import Head
 from bft.journal.tiles import BUNDLES, Tile
 from bft.ops.journal import sync as journal_sync
-from bft.ops.journal.archive import ArchiveGap
+from bft.ops.journal.archive.opening import ArchiveGap
+from bft.ops.journal.archive.reader import Archive
+from bft.ops.journal.archive.writer import published_keys
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.sync import sync_archive
 from bft.ops.journal.verification import verify_archive
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal_roots import TwoHistories
 from bft.storage import files
-from bft.storage.archive import Archive
-from bft.storage.archive_writer import published_keys
 from bft_crypto import merkle
 from tests.archives import (
     BEGAN_NS,

@@ -14,14 +14,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft import kv
+from bft.contract.results import NotOk, Ok
 from bft.messagepack import pack_strict
 from bft.ops.journal import export as journal_export
-from bft.ops.journal.archive import open_archive
+from bft.ops.journal.archive.opening import open_archive
 from bft.ops.journal.descriptions import describe, operation_lines
 from bft.proofs.journal_operations import JournalOperation
 from bft.protocol.messages import Request, RequestKind
 from bft.service import Context, ReadStore, StateMachine
-from bft.service.results import NotOk, Ok
 from tests.e2e.harness import ENVIRONMENT
 from tests.unit.governance.consortium import revocations
 from tests.unit.ops.journaled import Journaled, Patch, bft, of_service, paying, putting, shown, typed
@@ -281,7 +281,7 @@ _KILLED = """
 import os, sys
 from pathlib import Path
 from bft.ops.journal import export as journal_export
-from bft.ops.journal.archive import open_archive
+from bft.ops.journal.archive.opening import open_archive
 journal_export._TRANSACTION_BYTES = 2000
 archive = open_archive(Path(sys.argv[1]), None)
 journal_export.export_sqlite(archive, archive.path / "db", lambda done, _: done > 12 and os.kill(os.getpid(), 9))

@@ -1,9 +1,9 @@
 """What the trial of a migration and the status tell an operator about the rows."""
 
-from bft.core.quorum import Quorums
 from bft.ops.governance.migration_trial import Trial, migrate
 from bft.ops.status.observation import Observation
 from bft.ops.status.service import migration_notes, service_report
+from bft.protocol.quorum import Quorums
 from tests.unit.ops.reports import up
 from tests.unit.service.indexed import BY_TONS, DOUBLING, Store
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from bft.config.release import Release
 from bft.ops.journal.release_periods import ReleaseChoice, Standing
 from bft.ops.journal.releases import Correction, ReleaseHistory
+from bft.releases.release import Release
 
 FIX = Release.of_files("shop", {b"": b"corrected"})
 OVERRIDE = Correction(FIX.digest, since=500, stated_at=510)

@@ -6,9 +6,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from bft.config.release import Release
-from bft.config.release_import import loaded
-from bft.core.quorum import Quorums
 from bft.errors import ExitCode
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy
@@ -17,8 +14,11 @@ from bft.governance.versions import Versions
 from bft.ops.descriptions.commands import effects_of, identifier
 from bft.ops.releases import command_for
 from bft.ops.status.releases import has_other_terms
+from bft.protocol.quorum import Quorums
+from bft.releases.importer import loaded
+from bft.releases.release import Release
 from bft.rules.versions import NEWEST
-from bft.service.typed import declarations_of
+from bft.values.declarations import declarations_of
 from tests.unit.ops.journaled import bft
 from tests.unit.ops.reports import up
 from tests.unit.storage.certified_batches import CONFIG

@@ -15,7 +15,7 @@ from bft.errors import ApplicationError
 from bft.ops.interface import Interface, Signature, parse_json
 from bft.ops.spellings import VALUES_MAX
 from bft.service import Record, places
-from bft.service.schema import SchemaWriter
+from bft.values.schema import SchemaWriter
 from tests.clients.showroom import Card, Cash, Money, Sample
 
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from bft.config.release import Release, find_release
-from bft.config.release_dependencies import dependency_warnings
-from bft.config.release_import import loaded
 from bft.errors import ExitCode
 from bft.ops.governance.time_zones import changed_rules
+from bft.releases.dependencies import dependency_warnings
+from bft.releases.importer import loaded
+from bft.releases.release import Release, find_release
 from bft.testing import NotDeterministic, ServiceHarness, check_determinism, determinism
 from tests.golden.files import GOLDEN
 from tests.unit.ops.journaled import bft

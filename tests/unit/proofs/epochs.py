@@ -7,11 +7,11 @@ from typing import Any
 from bft.codec.signer import KeySigner
 from bft.config import Address, ClusterConfig, Member
 from bft.config.cards import Card, CardReplica
-from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
+from bft.protocol.quorum import Quorums
 from bft.state.system_records import SEQ, SystemRecord
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import MemberStatement

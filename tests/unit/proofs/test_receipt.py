@@ -14,14 +14,14 @@ from msgspec import structs
 
 from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig
-from bft.core.quorum import Quorums
+from bft.contract.results import NotOk, Ok, encode_error, encode_ok
 from bft.errors import VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import FILE_BYTES_MAX, FORMAT_VERSION, Provenance
 from bft.proofs.receipt import Receipt, Voucher, make_receipt
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service.results import NotOk, Ok, encode_error, encode_ok
+from bft.protocol.quorum import Quorums
 from bft_crypto.digests import tagged
 from tests.unit.client.world import KEY, NAME, SESSION, TIME_NS, cluster_of, outcome_of, signed_request
 from tests.unit.proofs.receipts import CLUSTER, EPOCHS, badly_signed, receipt_of, signed_reply, vouched

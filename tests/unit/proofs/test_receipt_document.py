@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from bft import kv
+from bft.contract.results import Ok, encode_ok
 from bft.proofs.envelope import FILE_BYTES_MAX
 from bft.proofs.receipt import Receipt
-from bft.service.results import Ok, encode_ok
 from tests.unit.client.world import signed_request
 from tests.unit.proofs.receipts import CLUSTER, receipt_of
 

@@ -8,8 +8,8 @@ import msgpack
 import pytest
 
 from bft import kv
+from bft.contract.results import encode_error, encode_ok
 from bft.errors import ExitCode
-from bft.service.results import encode_error, encode_ok
 from tests.unit.proofs.vectors import PUT, Consortium
 from tests.unit.proofs.verifiers import by_bft, by_page, verify
 

@@ -23,7 +23,7 @@ from bft.config.cards import Card, CardReplica
 from bft.config.cluster import KEY_VALUE
 from bft.config.members import Member
 from bft.config.policy import read_policy
-from bft.core.quorum import Quorums
+from bft.contract.results import encode_error, encode_ok
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.journal.entries import JournalEnd, JournalEntry
 from bft.journal.notes import JournalCheckpoint, origin_of
@@ -40,7 +40,7 @@ from bft.proofs.receipt import Receipt, Voucher
 from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
 from bft.protocol.parameters import SECOND, Parameters
-from bft.service.results import encode_error, encode_ok
+from bft.protocol.quorum import Quorums
 from bft.state.system_records import SystemRecord
 from bft.state.tree_keys import application_key
 from bft_crypto import merkle

@@ -7,6 +7,7 @@ import pytest
 from bft import kv
 from bft.codec import Watch, WatchAnswer, WatchProgress
 from bft.codec.sizes import WATCHES
+from bft.contract.results import has_code
 from bft.core.replica import Replica
 from bft.governance.policy import Policy
 from bft.kv import encode_events, encode_put, reads
@@ -15,7 +16,6 @@ from bft.rounds import watches
 from bft.rounds.accounts import TENANT_MAX, WAITING
 from bft.rounds.rounds import SWEEP_NS
 from bft.service import DENIED
-from bft.service.results import has_code
 from tests.unit.rounds.machine import Machine, Pipe
 from tests.unit.rounds.reading import NOBODY_MAY_READ, prepare_a_batch
 

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
+from bft.contract.canonical import dumps_in_order
+from bft.contract.results import Ok, decode_result
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.rules.versions import NEWEST, RULES
 from bft.service import Table
-from bft.service.canonical import dumps_in_order
-from bft.service.results import Ok, decode_result
 from tests.unit.service.versioned import release
 
 SECOND = 10**9

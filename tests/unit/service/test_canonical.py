@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.service.canonical import dumps, loads, readable_call
+from bft.contract.canonical import dumps, loads, readable_call
 from tests.registry import Circle, Item, Place, Registry
 
 

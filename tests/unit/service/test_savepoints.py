@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bft.contract.results import decode_result, is_ok
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST
@@ -22,7 +23,6 @@ from bft.service import (
     query,
     timer,
 )
-from bft.service.results import decode_result, is_ok
 from bft.testing import ServiceHarness
 
 

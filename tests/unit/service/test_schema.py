@@ -9,8 +9,8 @@ from typing import Annotated, Any, Generic, Literal, TypeVar, Union
 import pytest
 
 from bft.service import Meta, Record, since
-from bft.service.schema import Mismatch, SchemaWriter, conform
-from bft.service.values import Codec
+from bft.values.codec import Codec
+from bft.values.schema import Mismatch, SchemaWriter, conform
 from tests.registry import Circle, Colour, Item, Name, Square
 
 T = TypeVar("T")

@@ -5,8 +5,8 @@ import textwrap
 
 import pytest
 
+from bft.contract.loader import ServiceNotFound, load_service
 from bft.kv import KeyValue
-from bft.service.loader import ServiceNotFound, load_service
 
 
 @pytest.fixture

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from bft.client import Client
 from bft.client._tables import as_part, encode_query
 from bft.config.policy import policy_document, read_policy
+from bft.contract.results import NotOk, decode_result
+from bft.contract.users import for_user
 from bft.errors import ApplicationError, ConfigurationError
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
@@ -18,10 +20,8 @@ from bft.governance.releases import ReleaseCommand, digest_of, encode_files
 from bft.governance.versions import Versions
 from bft.ops.descriptions.policy_effects import policy_effects
 from bft.service import Context, Service, StateMachine, Table, operation, table_queries
-from bft.service.results import NotOk, decode_result
-from bft.service.table_calls import ARGUMENTS, GET, LIST, PAGE
-from bft.service.users import for_user
 from bft.testing.harness import set_version
+from bft.values.table_calls import ARGUMENTS, GET, LIST, PAGE
 from tests.golden.executions.table_reads import DAMAGED, POLICY, SCALARS, Yard
 from tests.golden.executions.transcript import Transcript
 

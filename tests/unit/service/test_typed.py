@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from bft.contract.canonical import DESCRIBE, malformed_call
+from bft.contract.results import encode_ok
 from bft.errors import UnreadableResult
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
@@ -21,9 +23,6 @@ from bft.service import (
     operation,
     query,
 )
-from bft.service.canonical import malformed_call
-from bft.service.results import encode_ok
-from bft.service.typed import DESCRIBE
 from bft.testing import ServiceHarness
 from tests.registry import Item, Registry
 

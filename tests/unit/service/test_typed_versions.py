@@ -4,10 +4,10 @@ from typing import Annotated
 
 import pytest
 
+from bft.contract.canonical import DESCRIBE
+from bft.contract.state_machine import ReadContext
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import ApplicationError, Context, Meta, Record, Service, Table, Topic, operation, query, since, timer
-from bft.service.state_machine import ReadContext
-from bft.service.typed import DESCRIBE
 from bft.testing import ServiceHarness
 
 Word = Annotated[str, Meta(pattern="^[a-z]*$")]

@@ -8,13 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft import kv
+from bft.contract.results import NotOk, decode_result, encode_error, encode_refusal
+from bft.contract.wording import SENTENCES
 from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.rules.refusals import RefusalKind, TypedRefusal
 from bft.rules.versions import RULES
-from bft.service.results import NotOk, decode_result, encode_error, encode_refusal
-from bft.service.wording import SENTENCES
 
 KINDS = pytest.mark.parametrize("kind", RefusalKind, ids=lambda kind: kind.name)
 

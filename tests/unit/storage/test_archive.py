@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from bft.errors import EnvironmentFailure, VerificationFailed
+from bft.ops.journal.archive.files import Published, encode_ranges
+from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.verification import verify_archive
 from bft.storage import files
-from bft.storage.archive import Archive
-from bft.storage.archive_files import Published, encode_ranges
 from bft.storage.directory import DirectoryLock
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from bft.config.runtime import Runtime
 from bft.errors import ServiceError
 from bft.execution.trace import BatchTrace, Step
+from bft.releases.runtime import Runtime
 from bft.storage.recent_results import RecentResults, forget_results
 
 INTERVAL = 4

@@ -1,0 +1,1 @@
+"""The contract between a replica and any service: `StateMachine`, contexts, results, events and grants."""

@@ -1,0 +1,1 @@
+"""The type system of typed services: schemas, scalars, keys, encoders and declarations."""

@@ -27,7 +27,6 @@ class InForce:
         self._keys: Final = store.application
         self._position: Final = position
         self._calls: Final = calls
-        self._hooks: Final = calls.hooks
         self.records: Final = SystemRecords(store.system)
         self.policy = Policy()
         self.limit_bounds: Final = calls.hooks.limit_bounds
@@ -38,6 +37,7 @@ class InForce:
         self.releases: Final = Releases(self.records)
         self.may_execute = True  # whether this replica's release may execute; only changes between batches
         self.on_release_change: Callable[[], None] = lambda: None  # after a batch, or when a state was adopted
+        self.on_service_change: Callable[[], None] = lambda: None
         self._judged: object = None
         self.versions = self.known_versions
         self._pending_versions: Versions | None = None  # in force after this batch
@@ -67,7 +67,7 @@ class InForce:
 
     def _enforce(self, policy: Policy) -> None:
         self.policy = policy
-        base = self._hooks.quota_prefix
+        base = self._calls.hooks.quota_prefix
         self._keys.set_quotas({base + prefix: limits for prefix, limits in policy.quotas.items()})
 
     # --- the settings
@@ -87,7 +87,8 @@ class InForce:
     def _use_settings(self, settings: Mapping[str, int]) -> None:
         self.settings = settings
         self._pending_settings = None
-        self._hooks.set_limits({key: settings.get(key, first) for key, first in self._hooks.first_limits.items()})
+        hooks = self._calls.hooks
+        hooks.set_limits({key: settings.get(key, first) for key, first in hooks.first_limits.items()})
 
     # --- the versions
 
@@ -157,6 +158,12 @@ class InForce:
     def is_bound(self) -> bool:
         """Whether this replica's release must be approved before it may execute."""
         return self.rules.binds_release and self.own != OwnRelease() and bool(self.approved_code)
+
+    def use_service(self, service: StateMachine) -> None:
+        """Execute with another release's service.  Call this between batches.  Raises ValueError."""
+        self._calls.use(service)
+        self._use_settings(self.settings)
+        self.on_service_change()
 
     def use_release(self, own: OwnRelease) -> None:
         """Set the release that this replica runs, and check whether it may execute."""

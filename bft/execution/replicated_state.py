@@ -47,6 +47,7 @@ class ReplicatedState:
         self.records: Final = self._workspace.records
         self.operations = Operations(self._workspace)
         self.timers: Final = ServiceTimers(self._workspace)
+        self.in_force.on_service_change = self.timers.on_state_changed
         self.reads: Reads = Reads(self._workspace)
         self.checkpoints: Final = HeldCheckpoints(self._store, self._record_position, self._adopt)
         self.fetch = StateFetch(self._store, self._adopt)

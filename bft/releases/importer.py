@@ -10,6 +10,7 @@ outside its release.  In that case `__file__` points to where the release is ins
 import marshal
 import sys
 import tempfile
+import typing
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -97,6 +98,9 @@ def _private_copy(paths: Mapping[str, bytes], parent: Path | None) -> "tempfile.
 
 def _take_modules(name: str) -> dict[str, ModuleType]:
     """Remove the package's modules from `sys.modules` and return them."""
+    # `typing` caches `Optional["Loan"]` together with the class that the name first referred to.
+    for clear_cache in typing._cleanups:  # type: ignore[attr-defined]  # noqa: SLF001 (there is no public way)
+        clear_cache()
     names = [each for each in sys.modules if each.partition(".")[0] == name]
     return {each: sys.modules.pop(each) for each in names}
 

@@ -32,6 +32,11 @@ def _entries(variable: str, environment: Mapping[str, str]) -> list[str]:
     return [os.path.normpath(Path(entry).absolute()) for entry in value.split(os.pathsep)] if value else []
 
 
+def release_path() -> list[Path]:
+    """Return the entries of BFT_RELEASE_PATH."""
+    return [Path(entry) for entry in _entries(RELEASE_PATH, os.environ)]
+
+
 def search_path() -> list[str]:
     """Return the folders and zip files in which a release is looked for, in order."""
     removed = [entry for finder in sys.meta_path if isinstance(finder, Isolation) for entry in finder.containers]

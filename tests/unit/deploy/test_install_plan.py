@@ -14,8 +14,9 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.progress import ignore
-from bft.ops.releases import installed_release, keep
+from bft.ops.releases import installed_release
 from bft.ops.status.releases import Approved
+from bft.releases.kept import keep
 from deploy.hosts import plan, software, survey
 from deploy.hosts.plan import Placed, Replica, Step
 from deploy.hosts.playbooks import Playbooks

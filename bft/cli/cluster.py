@@ -748,8 +748,7 @@ def reconfigure(
 @click.option(
     "--together",
     is_flag=True,
-    help="For development: restart all replicas together at a checkpoint, so that results can change without a new "
-    "`version`.",
+    help="Restart all replicas at the same time, which makes clients wait.",
 )
 @click.option(
     "--no-trial",
@@ -772,19 +771,16 @@ def upgrade(
 
     For a new release of your service, put it on BFT_RELEASE_PATH (or PYTHONPATH) and run this before restarting any
     replica. The command checks the release's declarations, tries its migrations on a copy of your data, and proposes it
-    to the members. If all replicas in DIR were started by `up`, it then restarts them. The release takes effect once a
-    quorum is running it.
+    to the members. If all replicas in DIR were started by `up`, it then restarts them. The old release keeps running
+    until a quorum has the new one.
 
     For a new version of bft, and for any service under execution version 1, first install the new code and restart the
     replicas. They continue to execute requests exactly like the old code until you run this command.
     """
     from bft.ops.governance.release_upgrade import ReleaseUpgrade
-    from bft.ops.governance.upgrade import upgrade_cluster
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped
     from bft.ops.status.observation import check_certificate, observe, open_present
-    from bft.ops.status.releases import approved_releases
     from bft.ops.status.versions import claimed_code, claimed_versions
-    from bft.protocol.quorum import Quorums
 
     cluster = open_present(directory, identity)
     of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
@@ -799,24 +795,8 @@ def upgrade(
             versions = ["", "no answer"]
         rows.append((str(observation.id), *versions, claimed_code(observation)[:12]))
     print_table(("replica#", "executes by", "knows", "code"), rows)
-    approved = approved_releases(seen, Quorums.of(len(seen)))
-    if approved is None and together:
-        raise click.UsageError("--together requires a release of your own service, and execution version 2 or later")
-    if approved is None:
-        upgrade_cluster(
-            cluster,
-            seen,
-            identity=identity,
-            without=without,
-            trial=not no_trial,
-            timeout_s=timeout,
-            report=click.echo,
-            reason=reason,
-        )
-        of_release.publish_once_working()
-        return
     try:
-        of_release.run(approved, seen, together=together, without=without, trial=not no_trial)
+        of_release.upgrade(seen, together=together, without=without, trial=not no_trial)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise

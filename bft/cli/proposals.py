@@ -67,11 +67,14 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     shown. An approved membership change takes effect once a quorum of its replicas is ready. Until then, the proposal
     shows which replicas it is waiting for.
     """
+    import asyncio
+
     from bft.governance.pending_commands import CommandKind
     from bft.governance.releases import ReleaseCommand
     from bft.ops.descriptions.commands import identifier, summary
     from bft.ops.governance.membership import warn_of_journal
-    from bft.ops.releases import review_proposal
+    from bft.ops.releases import premature, review_proposal
+    from bft.ops.status.observation import observe, open_present
     from bft.proofs.changes import MemberChange
 
     if yes and not identifiers:
@@ -89,7 +92,9 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
             declared = await own.declarations_for([each])
             click.echo(summary(each, time_ns, own.cluster, await own.admin.policy(), declared))
             if declared is not None:
-                defect = review_proposal(ReleaseCommand.decode(each.command), own.cluster.service, declared).defect
+                command = ReleaseCommand.decode(each.command)
+                seen = await asyncio.to_thread(lambda: observe(open_present(own.directory, target.identity)))
+                defect = premature(command, seen) or review_proposal(command, own.cluster.service, declared).defect
                 if defect:  # go on, so that a false proposal does not hide the others
                     refusals.append(f"proposal {identifier(each)} was not approved, because {defect}")
                     continue

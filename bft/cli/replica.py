@@ -109,18 +109,28 @@ def accept_results(directory: Path) -> None:
 @replica.command(epilog=examples("bft replica override mycluster/replica-0 DIGEST"))
 @click.argument("directory", metavar="DIR", type=PATH)
 @click.argument("digest")
-def override(directory: Path, digest: str) -> None:
-    """Allow the stopped replica in DIR to run the release DIGEST, even though the members have not approved it.
+@click.option(
+    "--replaces",
+    metavar="DIGEST",
+    help="The release to replace. Default: the latest that this replica has seen in force.",
+)
+def override(directory: Path, digest: str, replaces: str | None) -> None:
+    """Make the stopped replica in DIR run the release DIGEST instead of the one in force, without an approval.
 
     Use this only if the service has halted the cluster, crashed or hung, so that no approval can be executed. The
-    override is recorded in the journal, and `bft cluster status` shows it until the release is approved. Run
-    `bft release` to get the digest.
+    override is recorded in the journal, and `bft cluster status` shows it until another release takes effect. Run
+    `bft release` to get the digest. To cancel an override, replace the release with itself.
     """
     require_linux()
     from bft.governance.versions import is_code_digest
     from bft.ops import releases
 
-    if not is_code_digest(digest):
-        raise click.BadParameter("expected the 40 digits that `bft release` prints", param_hint="DIGEST")
-    releases.override(directory, digest)
+    for name, value in (("DIGEST", digest), ("--replaces", replaces)):
+        if value is not None and not is_code_digest(value):
+            raise click.BadParameter("expected the 40 digits that `bft release` prints", param_hint=name)
+    replaced = releases.override(directory, digest, replaced=replaces or "")
+    if replaced in ("", digest):
+        click.echo("the replica runs this release without an override")
+        return
+    click.echo(f"{digest[:12]} replaces {replaced}; check that this is the same on every replica")
     click.echo("start the replica; once the cluster works again, have the release approved with `bft cluster upgrade`")

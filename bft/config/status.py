@@ -64,15 +64,17 @@ class ApprovedTerms(Struct, frozen=True):
 class ReleaseStatus(Struct, frozen=True):
     """The status of a custom service's release.  See `bft.governance.releases`."""
 
-    code: str = ""  # the digest of the release that the replica runs; "" if its code cannot be a release
+    code: str = ""  # the digest of the installed release; "" if its code cannot be a release
     is_bound: bool = False  # the cluster executes only approved releases
     may_execute: bool = True
-    is_overridden: bool = False  # the operator lets it execute without an approval
+    is_overridden: bool = False  # the operator has replaced the release in force
     is_published: bool = False  # the journal contains the release in force
     successors: Annotated[list[str], Meta(max_length=SUCCESSORS_MAX)] = []  # approved, until a quorum runs one
     terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # for each successor; since 0.3
     warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover; since 0.3
     objection: str = ""  # why version 2 of execution refuses the replica's code, or why it cannot take effect
+    running: str = ""  # the release that executes the replica's next batch; since 0.4
+    obstacle: str = ""  # why it cannot; since 0.4
 
 
 class OperationCounts(Struct, frozen=True):

@@ -59,9 +59,7 @@ class TypedHooks:
         """Return the progress of each table that has been migrated, or is being migrated."""
         return []
 
-    def read_tables(
-        self, ctx: ReadContext, call: bytes, tables_of_roles: TablesOfRoles, *, releases_may_differ: bool
-    ) -> bytes:
+    def read_tables(self, ctx: ReadContext, call: bytes, tables_of_roles: TablesOfRoles) -> bytes:
         """Answer any bytes that begin with `TABLE_QUERY`.  Raises ApplicationError."""
         raise TypedRefusal.NO_TABLES.error()
 

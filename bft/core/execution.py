@@ -65,7 +65,7 @@ class Execution:
         seq = committed.batch.seq
         invariant(seq == self.last_executed + 1, "cannot execute a batch out of order")
         invariant(not self.is_over, "cannot execute a batch after the end of the epoch")
-        invariant(self.executor.may_execute, "cannot execute a batch with a release that is not approved")
+        invariant(self.executor.may_execute, "cannot execute a batch without the release in force")
         self.executed_batches.add(committed)
         batch = committed.batch.load()
         return batch, self.executor.execute(batch, with_disk_costs=with_disk_costs)

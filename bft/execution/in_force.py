@@ -6,13 +6,14 @@ from hashlib import sha256
 from typing import Final
 
 from bft.contract.state_machine import StateMachine
-from bft.execution.own_release import OwnRelease, encode_declarations
+from bft.execution.own_release import OwnRelease, ReleaseStore, encode_declarations
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
 from bft.governance.policy import Policy
 from bft.governance.releases import Override, Releases, Successor
 from bft.governance.settings import encode_settings
 from bft.governance.versions import UnknownVersion, UpgradeCommand, Versions
+from bft.protocol.messages import Seq
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES, Rules
 from bft.state.store import Store, SystemRecords
@@ -32,10 +33,15 @@ class InForce:
         self.limit_bounds: Final = calls.hooks.limit_bounds
         self.settings: Mapping[str, int] = {}  # values set by admin commands; replaced, never modified in place
         self._pending_settings: Mapping[str, int] | None = None  # in force after this batch
-        self.known_versions = Versions(NEWEST, calls.service.version)  # by this code
+        self.known_versions = Versions(NEWEST, calls.service.version)  # by bft and the installed release
         self.own = OwnRelease()
         self.releases: Final = Releases(self.records)
-        self.may_execute = True  # whether this replica's release may execute; only changes between batches
+        self._store: ReleaseStore | None = None  # only a replica of a custom service has one
+        self.running = ""  # the release that executes the next batch
+        self._running_since: Seq = 0
+        self._load_error = ""  # why that release is not loaded
+        self.obstacle = ""  # why the next batch cannot be executed here
+        self.may_execute = True  # whether there is no obstacle; only changes between batches
         self.on_release_change: Callable[[], None] = lambda: None  # after a batch, or when a state was adopted
         self.on_service_change: Callable[[], None] = lambda: None
         self._judged: object = None
@@ -56,6 +62,7 @@ class InForce:
         self._enforce(policy)
         self._use_settings(settings)
         self.releases.load()
+        self._running_since = self._position.seq
         self.use_versions(versions)
 
     # --- the policy
@@ -110,13 +117,13 @@ class InForce:
         """Apply the upgrade from the batch that just ended, if there was one.  Raises UnknownVersion."""
         if self._pending_versions is not None:
             self.use_versions(self._pending_versions)
-        elif self.own.code:
-            self._judge_release()
+        else:
+            self._choose_release()
 
     def use_versions(self, versions: Versions) -> None:
         """Execute under `versions` from now on.  Raises UnknownVersion, after which nothing may be executed.
 
-        If the cluster binds its release, a replica with an older service keeps running but executes nothing.
+        If the cluster binds its release, the version of the installed service does not matter.
         """
         self.versions = versions
         self._pending_versions = None
@@ -125,7 +132,7 @@ class InForce:
         self._keys.rules = RULES[versions.bft]
         if versions.service > self.known_versions.service and not self.is_bound:
             raise UnknownVersion(versions, self.known_versions)
-        self._judge_release()
+        self._choose_release()
 
     def knows(self, command: bytes) -> bool:
         """Return whether an upgrade specifies exactly this code, and versions that it knows.
@@ -156,8 +163,8 @@ class InForce:
 
     @property
     def is_bound(self) -> bool:
-        """Whether this replica's release must be approved before it may execute."""
-        return self.rules.binds_release and self.own != OwnRelease() and bool(self.approved_code)
+        """Whether this replica executes with the release in force, rather than with the installed one."""
+        return self.rules.binds_release and self._store is not None and bool(self.approved_code)
 
     def use_service(self, service: StateMachine) -> None:
         """Execute with another release's service.  Call this between batches.  Raises ValueError."""
@@ -165,48 +172,84 @@ class InForce:
         self._use_settings(self.settings)
         self.on_service_change()
 
-    def use_release(self, own: OwnRelease) -> None:
-        """Set the release that this replica runs, and check whether it may execute."""
+    def use_releases(self, own: OwnRelease, store: ReleaseStore) -> None:
+        """Take the code of each batch from `store`.  At the first call, the service must be the installed one."""
+        if self._store is None:
+            self.running = own.code
         self.own = own
-        self._judge_release()
+        self._store = store
+        self._choose_release()
 
-    def _judge_release(self) -> None:
-        own = self.own
-        if not self.is_bound:
-            self.may_execute = True
-        elif not self.known_versions.includes(self.versions) or own.objections:
-            self.may_execute = False
-        else:
-            is_approved = own.code in self.approved_codes or self._position.seq < own.approved_at
-            self.may_execute = is_approved or own.overridden_since is not None
-        judged = (self.versions, self.approved_codes, self.may_execute)
+    def _choose_release(self) -> None:
+        """Load the release for the next batch.  Call this after each batch, and after adopting a state."""
+        if self._store is None:
+            return
+        wanted = self.own.code_after(self._position.seq, self.approved_code if self.is_bound else "")
+        if wanted != self.running or self._load_error:
+            self.running = wanted
+            self._running_since = self._position.seq
+            self._load_error = ""
+            try:
+                self.use_service(self._store.load(wanted))
+            except ValueError as error:
+                self._load_error = str(error)
+        self.obstacle = self._load_error or self._objection_to_running()
+        self.may_execute = not self.obstacle
+        judged = (self.versions, self.approved_codes, self.running, self.obstacle)
         if judged != self._judged:
             self._judged = judged
             self.on_release_change()
 
+    def _objection_to_running(self) -> str:
+        if self.is_bound and self.running == self.own.code and self.own.objections:
+            return self.own.objections[0]
+        if self._calls.service.version < self.versions.service:
+            return f"it does not know version {self.versions.service} of the service"
+        return ""
+
+    @property
+    def is_overridden(self) -> bool:
+        """Whether the operator has replaced the release in force."""
+        return self.is_bound and self.own.overrides.get(self.approved_code) == self.running
+
     def encoded_declarations(self, version: int) -> bytes:
-        """Return the declarations of this replica's release for a version of the service, as JSON."""
+        """Return the declarations of the running release for a version of the service, as JSON."""
         return _encoded_declarations(type(self._calls.service), version)
 
     def statement_due(self, key: bytes) -> bytes | None:
-        """Return the subject of the READY that the replica with this key should send about its release, or None."""
-        own = self.own
-        if not (own.code and self.may_execute and self.is_bound):
+        """Return the subject of the READY that the replica with this key should send about a release, or None."""
+        if not (self.may_execute and self.is_bound):
             return None
-        if own.overridden_since is not None and self.releases.overrides.get(key) != own.code:
-            return Override(own.code, own.overridden_since).encode()
-        successor = self.releases.successor(own.code)
-        if successor is None or key in successor.ready or self.obstacle_to(successor):
-            return None
-        return successor.release.encode()
+        if self.is_overridden and self.releases.overrides.get(key) != self.running:
+            return Override(self.running, self._running_since).encode()
+        # The release in force is its own successor if only the version of execution changes.
+        for code in (self.approved_code, self.own.code):
+            successor = self.releases.successor(code)
+            if successor is not None and key not in successor.ready and not self.obstacle_to(successor):
+                return successor.release.encode()
+        return None
 
     def obstacle_to(self, successor: Successor) -> str:
-        """Return why this replica's release cannot take effect as the approved `successor`, or "" if it can."""
-        versions = successor.release.versions
-        if not self.known_versions.includes(versions):
-            return f"the release was approved for version {versions}, but this replica only knows {self.known_versions}"
-        if sha256(self.encoded_declarations(versions.service)).digest() != successor.declarations_digest:
+        """Return why this replica is not ready for a successor that is installed or already in force, or ""."""
+        code, versions = successor.release
+        store = self._store
+        if store is None:
+            return "the service is built in"
+        if code == self.approved_code:
+            code = self.running
+            known = self.known_versions._replace(service=self._calls.service.version)
+            declarations: Callable[[int], bytes] = self.encoded_declarations
+        elif self.own.objections:
+            return self.own.objections[0]
+        else:
+            known = self.known_versions
+            declarations = store.installed_declarations
+        if not known.includes(versions):
+            return f"the release was approved for version {versions}, but this replica only knows {known}"
+        if sha256(declarations(versions.service)).digest() != successor.declarations_digest:
             return "the operations, tables or defaults that the release declares here differ from its proposal"
+        if not (store.is_kept(self.running) and store.is_kept(code)):
+            return "the replica could not save the releases in its data directory; see its log"
         return ""
 
 

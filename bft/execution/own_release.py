@@ -1,23 +1,55 @@
-"""What a replica knows about the release that it runs.  Nothing here is part of the replicated state."""
+"""The code that one replica has, and its choice among it.  Nothing here is part of the replicated state."""
 
-from typing import NamedTuple
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import NamedTuple, Protocol
 
 import msgspec.json
 
+from bft.contract.state_machine import StateMachine
 from bft.protocol.messages import Seq
 from bft.values.declarations import Declarations
 
 
+class Inherited(NamedTuple):
+    """The release that replays the batches up to `until`, which first ran on whichever code was installed.
+
+    That was the rule up to bft 0.3, and still is while a cluster binds no release.
+    """
+
+    code: str = ""
+    until: Seq = 0
+
+
 class OwnRelease(NamedTuple):
-    """The release that this replica runs.  The defaults suit the built-in service and states outside a replica."""
+    """The installed release, and the operator's decisions.  The defaults suit a state outside a replica."""
 
     code: str = ""  # the digest of all its files
     source_code: str = ""  # the digest of its Python source only, which identifies it in version 1 of execution
     objections: tuple[str, ...] = ()  # why version 2 of execution refuses it
-    # According to an earlier run of this replica, or to f + 1 peers, the state after this batch approves the release.
-    # It may therefore execute the batches up to this one, even if their states do not contain the approval yet.
-    approved_at: Seq = 0
-    overridden_since: Seq | None = None  # the operator allows it to execute later batches, whether approved or not
+    overrides: Mapping[str, str] = MappingProxyType({})  # the release that runs instead of each replaced one
+    inherited: Inherited = Inherited()
+
+    def code_after(self, seq: Seq, in_force: str) -> str:
+        """Return the release that executes the batch after `seq`.  `in_force` is "" if the state binds no release."""
+        code = self.inherited.code if seq < self.inherited.until else in_force
+        return self.overrides.get(code, code) or self.code
+
+
+class ReleaseStore(Protocol):
+    """The releases on a replica's own machine, by digest.  Code never comes from a peer."""
+
+    def load(self, code: str) -> StateMachine:
+        """Return a new service of this release, and unload the previous one.  Raises ServiceNotFound."""
+        ...
+
+    def installed_declarations(self, version: int) -> bytes:
+        """Return the encoded declarations of the installed release, which need not be the loaded one."""
+        ...
+
+    def is_kept(self, code: str) -> bool:
+        """Return whether the replica will find this release after a crash, whatever is installed by then."""
+        ...
 
 
 def encode_declarations(declarations: Declarations) -> bytes:

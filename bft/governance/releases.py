@@ -1,10 +1,10 @@
 """Releases: the code of a service as a set of bytes, and which releases the members have approved.
 
-From version 2 of execution on, a replica executes only with the release in force or with an approved *successor*:
+From version 2 of execution on, a replica executes each batch with the release in force.  A *successor* replaces it:
 
 1. A member *publishes* the release.  The request contains the bytes, so the journal keeps them.
 2. The members approve a `ReleaseCommand`.  The release is then a successor, and operators install it.
-3. Each replica that runs the successor announces this with a READY, as in the roll call for a change of members.
+3. Each replica that has installed and saved the successor announces this with a READY, as in any roll call.
 4. Once a quorum has done so, the successor takes effect from the next batch.
 
 After a halt, crash or hang, no approval can be executed.  An operator may then override the rule for a replica, which
@@ -104,7 +104,7 @@ class ReleaseCommand(NamedTuple):
 
 
 class Runs(NamedTuple):
-    """The subject of a READY stating that the replica runs this successor and can execute under these versions."""
+    """The subject of a READY stating that the replica has this successor and can execute under these versions."""
 
     code: str
     versions: Versions
@@ -157,7 +157,7 @@ def subject_of(statement: Request) -> Runs | Override | IsApproved | None:
 
 
 class Successor(NamedTuple):
-    """An approved release that is waiting for a quorum of replicas to run it."""
+    """An approved release that is waiting for a quorum of replicas to install it."""
 
     release: Runs
     declarations_digest: bytes
@@ -228,7 +228,7 @@ class Releases:
         return self.successor(code) is not None or code in dict(self._record.published).values()
 
     def approve(self, command: ReleaseCommand, at: BatchTime) -> None:
-        """Allow replicas to execute with the release, and start a roll call of those that run it."""
+        """Start a roll call of the replicas that have the release."""
         others = [each for each in self.successors if each.release.code != command.code]
         new = Successor(Runs(command.code, command.versions), command.declarations_digest, (), at.clock_ns, at.wall_ns)
         self._write(self._record._replace(successors=(*others, new)[-SUCCESSORS_MAX:]))

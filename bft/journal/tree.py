@@ -63,6 +63,11 @@ class JournalTree:
         """
         return self._since_ns + self._parameters.journal_interval_ns if self._has_news else None
 
+    def hasten_checkpoint(self) -> None:
+        """Make the next checkpoint due immediately."""
+        self._has_news = True
+        self._since_ns = -self._parameters.journal_interval_ns
+
     def append(
         self,
         seq: Seq,

@@ -33,12 +33,13 @@ from bft.net.network import Network
 from bft.net.warning_log import WarningLog
 from bft.node.first_start import FirstStart, begin_volume
 from bft.node.identity import OwnIdentity
+from bft.node.local_releases import LocalReleases
 from bft.node.monitoring.server import MonitoringServer
+from bft.node.roll_call import NAMED_RELEASES_MAX
 from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.voting import Obstacle
-from bft.releases.importer import LoadedService
 from bft.rounds.remote import Remote
 from bft.rounds.rounds import NEED_NO_STATE
 from bft.rules.versions import NEWEST, RULES
@@ -66,9 +67,9 @@ class NonMember:
     It is also the handler of its own connections.
     """
 
-    def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs, code: LoadedService) -> None:
-        self._known = Versions(NEWEST, code.cls.version)
-        self._release = "" if code.release is None or code.objections else code.release.digest
+    def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs, code: LocalReleases) -> None:
+        self._known = Versions(NEWEST, code.installed.cls.version)
+        self._releases = code.available()[:NAMED_RELEASES_MAX]
         self._config = config
         self._key = identity.key
         self._limits = Limits.of(config.cluster.parameters)
@@ -195,7 +196,7 @@ class NonMember:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
 
     def _answer(self, question: object) -> list[Authenticated[Request]]:
-        """Return the READY for the roll call, preceded by one that identifies the release if that is required.
+        """Return the READY for the roll call, preceded by one for each release that this replica has.
 
         Raises InvalidMessage or ValueError if the replica cannot join.
         """
@@ -213,9 +214,12 @@ class NonMember:
             )
         if self._first_start.blank_id:  # it would join as an amnesiac, which the roll call is there to prevent
             raise InvalidMessage("the replica has not had its first start; run `bft cluster begin`")
-        subjects = [PendingCommand.decode_signed(question.record).digest]
-        if self._release and RULES[versions.bft].binds_release:
-            subjects.insert(0, Runs(self._release, versions).encode())
+        rules = RULES[versions.bft]
+        releases = self._releases if rules.binds_release else []
+        if not rules.switches_code:
+            releases = releases[:1]  # a replica of 0.3 reads only one
+        subjects = [Runs(code, versions).encode() for code in releases]
+        subjects.append(PendingCommand.decode_signed(question.record).digest)
         signer = KeySigner(self._key, cluster.domain)
         return [signer.sign(ready_statement(key, subject, time.time_ns())) for subject in subjects]
 

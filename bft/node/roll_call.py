@@ -6,7 +6,7 @@ epoch.  An answer therefore proves that the two will be able to connect in that 
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +17,7 @@ from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
 from bft.config.first_values import first_values
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import PendingCommand
-from bft.governance.releases import subject_of
+from bft.governance.releases import Runs, subject_of
 from bft.governance.roll_call import Spans, ready_statement
 from bft.governance.versions import Versions
 from bft.net.connection import ConnectionSettings, TlsConnection
@@ -28,7 +28,8 @@ from bft.proofs.changes import MemberChange
 from bft.protocol.messages import Authenticated, Digest, Request
 
 _ANSWER_S: Final = 10.0
-_ANSWERS_MAX: Final = 2  # a newcomer that has only one closes the connection after it
+NAMED_RELEASES_MAX: Final = 16  # by a newcomer, which does not know yet which release is in force
+_ANSWERS_MAX: Final = NAMED_RELEASES_MAX + 1  # a newcomer that has fewer closes the connection after them
 
 
 class RollCaller:
@@ -69,10 +70,10 @@ class RollCaller:
         statement = ready_statement(key.public.raw, subject, time.time_ns())
         return KeySigner(key, self._config.cluster.domain).sign(statement)
 
-    def ask_newcomers(self, proposal: PendingCommand, versions: Versions, releases: Sequence[str]) -> None:
+    def ask_newcomers(self, proposal: PendingCommand, versions: Versions, release: str) -> None:
         """Start asking the new replicas that have not answered the roll call yet.
 
-        If `releases` is not empty, each newcomer must be running one of them.
+        Unless `release` is empty, each newcomer must have the release with that digest.
         """
         cluster = self._config.cluster
         missing = set(proposal.roll_call.missing if proposal.roll_call else ()) - set(cluster.replica_keys)
@@ -83,7 +84,7 @@ class RollCaller:
         expected = replace(MemberChange.decode(proposal.command).apply(cluster), epoch=cluster.epoch)
         for entry in [entry for entry in expected.located if entry.public_key in missing]:
             self._asking[proposal.digest, entry.public_key] = asyncio.ensure_future(
-                self._ask(expected, entry, proposal, versions, releases)
+                self._ask(expected, entry, proposal, versions, release)
             )
 
     async def _ask(
@@ -92,16 +93,15 @@ class RollCaller:
         entry: ReplicaEntry,
         proposal: PendingCommand,
         versions: Versions,
-        releases: Sequence[str],
+        release: str,
     ) -> None:
         try:
             async with asyncio.timeout(_ANSWER_S):
                 bodies = await self._exchange(expected, entry, AskReady(proposal.signed_record(), str(versions)))
             opener = Authenticator(expected.domain, self._config.cluster.replica_keys, self._limits)
             *before, statement = [opener.open_request(entry.public_key, body) for body in bodies]
-            runs = subject_of(before[0].message) if before else None
-            if releases and (runs is None or runs.code not in releases):
-                raise InvalidMessage(f"it is not running an approved release, such as {releases[0]}")
+            if release and Runs(release, versions) not in [subject_of(each.message) for each in before]:
+                raise InvalidMessage(f"it does not have the release in force; install {release} there and restart it")
             if statement.message != ready_statement(entry.public_key, proposal.digest, statement.message.number):
                 raise InvalidMessage("its answer is not a READY for this change")
             if abs(statement.message.number - time.time_ns()) > Spans.of(expected.parameters).age_ns_max:

@@ -29,12 +29,12 @@ from bft.node import logs
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.first_start import begin_volume, prepare_volume
 from bft.node.identity import OwnIdentity
+from bft.node.local_releases import LocalReleases
 from bft.node.monitoring.server import MonitoringServer
-from bft.node.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, ReplicaFactory, StateFactory, load_code
+from bft.node.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.non_member import NonMember
 from bft.node.service_watch import STACK_SIGNAL
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
-from bft.releases.importer import LoadedService
 from bft.releases.release import top_level_of
 from bft.releases.search_path import RELEASE_PATH, imported_neighbours
 from bft.state.blocks import StateDamage
@@ -137,11 +137,11 @@ async def serve(
 
     Raises the BftError, the StateDamage or the bug that stopped the replica.
     """
-    with closing(load_code(config)) as code:
+    with closing(LocalReleases(config)) as code:
         await _serve_epochs(config, code, partial(Node, make_replica=make_replica, make_state=make_state, code=code))
 
 
-async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Callable[..., Node]) -> None:
+async def _serve_epochs(config: ReplicaConfig, code: LocalReleases, new_node: Callable[..., Node]) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

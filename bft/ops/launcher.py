@@ -23,8 +23,9 @@ from bft.config import load_replica
 from bft.config.cluster import KEY_VALUE
 from bft.contract.loader import ServiceNotFound
 from bft.errors import BftError
+from bft.releases.kept import KEPT_RELEASES
 from bft.releases.release import top_level_of
-from bft.releases.search_path import isolated_environment
+from bft.releases.search_path import RELEASE_PATH, isolated_environment
 from bft_crypto.passphrases import SECRET_VARIABLES
 
 PID_FILE: Final = "replica.pid"
@@ -205,9 +206,15 @@ def _spawn(
 def _with_isolated_release(directory: Path, environment: dict[str, str]) -> dict[str, str]:
     try:
         service = load_replica(directory, environment).cluster.service
-        return environment if service == KEY_VALUE else isolated_environment(top_level_of(service), environment)
+        if service == KEY_VALUE:
+            return environment
+        environment = isolated_environment(top_level_of(service), environment)
     except (BftError, ServiceNotFound):  # the replica reports the same error and stops
         return environment
+    kept = directory.absolute().parent / KEPT_RELEASES  # the cluster's copies, for a replica whose own disk is new
+    if kept.is_dir():
+        environment[RELEASE_PATH] = os.pathsep.join(filter(None, [environment.get(RELEASE_PATH), str(kept)]))
+    return environment
 
 
 class _Stat(NamedTuple):

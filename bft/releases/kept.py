@@ -1,6 +1,6 @@
 """The releases that a cluster's directory or a replica's data directory keeps, and how one is found by its digest."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -11,6 +11,9 @@ from bft.releases.search_path import release_path
 from bft_crypto import files
 
 KEPT_RELEASES: Final = "releases"  # the folder that contains DIGEST.zip for each release
+MISSING_REMEDY: Final = (
+    "add that release to BFT_RELEASE_PATH and restart; `bft journal releases` extracts it from an archive"
+)
 
 
 def kept_at(directory: Path, digest: str) -> Path:
@@ -30,12 +33,8 @@ def find_by_digest(service: str, digest: str, folders: Iterable[Path] = ()) -> R
 
     It may be installed, or be in one of `folders` or in an entry of BFT_RELEASE_PATH, either directly or as DIGEST.zip.
     """
-    for place in _places(digest, folders):
-        with suppress(ServiceNotFound, OSError):  # an unreadable place must not hide the others
-            release = find_release(service, place)
-            if release is not None and digest and release.digest == digest:
-                return release
-    return None
+    releases = _releases_at(service, _places(digest, folders))
+    return next((release for release in releases if release.digest == digest), None)
 
 
 def _places(digest: str, folders: Iterable[Path]) -> Iterator[Path | None]:
@@ -43,3 +42,21 @@ def _places(digest: str, folders: Iterable[Path]) -> Iterator[Path | None]:
     for folder in (*folders, *release_path()):
         yield folder / f"{digest}.zip"
         yield folder
+
+
+def digests_in(service: str, folders: Sequence[Path]) -> list[str]:
+    """Return the digests that `find_by_digest` would find, with the most recently added files first in each folder."""
+    places: list[Path | None] = [None]
+    for folder in (*folders, *release_path()):
+        with suppress(OSError):
+            places += [folder, *sorted(folder.glob("*.zip"), key=lambda file: file.stat().st_mtime, reverse=True)]
+    found = {release.digest: None for release in _releases_at(service, places)}
+    return [digest for digest in found if find_by_digest(service, digest, folders)]
+
+
+def _releases_at(service: str, places: Iterable[Path | None]) -> Iterator[Release]:
+    for place in places:
+        with suppress(ServiceNotFound, OSError):  # an unreadable place must not hide the others
+            release = find_release(service, place)
+            if release is not None and release.digest:
+                yield release

@@ -1,11 +1,10 @@
 """The statements that replicas exchange about releases, each carried in a READY.  See `bft.governance.releases`.
 
-A replica that runs a successor, or whose operator has overridden the approval, keeps announcing this until the state
-records it.
+A replica that has a successor installed, or whose operator has overridden the approval, keeps announcing this until the
+state records it.
 
-A replica that was down while its release was approved does not know about the approval.  It would have to wait for the
-next stable checkpoint, which may need its own vote, so it asks its peers instead.  If f + 1 of them say that their
-states approve the release, at least one of them is correct, and the replica executes the batches up to that point.
+A replica of 0.3 executes only with its installed release, and asks its peers if it has missed that release's approval.
+Later replicas answer this question, but never ask it.
 """
 
 from collections.abc import Callable
@@ -16,7 +15,7 @@ from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.governance.releases import IsApproved, subject_of
 from bft.governance.roll_call import Spans
-from bft.protocol.messages import Authenticated, ReplicaId, Request, Seq
+from bft.protocol.messages import Authenticated, ReplicaId, Request
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Process
 
@@ -44,19 +43,12 @@ class ReleaseStatements:
         self._repeat_ns: Final = executor.parameters.thresholds.roll_call_repeat_ns
         self._said: tuple[bytes, int] | None = None  # the latest subject, and when to repeat it
         self._paused_until_ns: dict[tuple[ReplicaId, bool], int] = {}  # for each peer's questions, and its statements
-        self._approved_at: dict[ReplicaId, Seq] = {}  # according to each peer
 
     def say_if_due(self, now_ns: int) -> int | None:
         """Send this replica's statement if one is due, and return when to call again.  Times are monotonic."""
         core = self._core
         in_force = self._in_force
-        if not in_force.own.code:
-            return None
-        if in_force.may_execute:
-            self._approved_at.clear()
-            subject = in_force.statement_due(self._process.key) if core.readable else None
-        else:
-            subject = IsApproved(in_force.own.code, 0).encode()
+        subject = in_force.statement_due(self._process.key) if in_force.running and core.readable else None
         if subject is None:
             self._said = None
             return None
@@ -65,8 +57,7 @@ class ReleaseStatements:
             statement = self._process.sign_statement(subject)
             peers = [peer for peer in range(core.quorums.n) if peer != core.id]
             self._outgoing.send(peers, statement)
-            if in_force.may_execute:
-                self._submit(core.id, statement)
+            self._submit(core.id, statement)
         return self._said[1]
 
     def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
@@ -80,9 +71,9 @@ class ReleaseStatements:
             is_news = self._executor.admin_commands.is_news_of_release(statement.message, now.wall_ns, spans)
             if is_news and self._takes(sender, now.monotonic_ns, is_question=False):
                 self._submit(sender, statement)
-        elif subject.seq:
-            self._on_answer(sender, subject)
-        elif self._approves(subject.code) and self._takes(sender, now.monotonic_ns, is_question=True):
+        elif (
+            not subject.seq and self._approves(subject.code) and self._takes(sender, now.monotonic_ns, is_question=True)
+        ):
             answer = IsApproved(subject.code, self._core.last_executed)
             self._outgoing.send([sender], self._process.sign_statement(answer.encode()))
 
@@ -97,13 +88,3 @@ class ReleaseStatements:
             return False
         self._paused_until_ns[sender, is_question] = now_ns + self._repeat_ns // 2
         return True
-
-    def _on_answer(self, sender: ReplicaId, answer: IsApproved) -> None:
-        own = self._in_force.own
-        quorums = self._core.quorums
-        if self._in_force.may_execute or answer.code != own.code:
-            return
-        self._approved_at[sender] = answer.seq
-        if len(self._approved_at) >= quorums.weak:
-            vouched_for = quorums.vouched(self._approved_at.values())
-            self._in_force.use_release(own._replace(approved_at=max(own.approved_at, vouched_for)))

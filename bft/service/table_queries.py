@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Raw
 from msgspec.structs import asdict
 
-from bft.contract.canonical import NAME, dumps_in_order, malformed_call, work_of
+from bft.contract.canonical import dumps_in_order, malformed_call, work_of
 from bft.contract.grants import ALL_TABLES
 from bft.contract.state_machine import ReadContext
 from bft.contract.typed_hooks import TablesOfRoles
@@ -19,7 +19,7 @@ from bft.rules.limits import SELECTED_PARTS_MAX
 from bft.rules.refusals import TypedRefusal, quoted_name
 from bft.service.calls import Method
 from bft.service.migrations import report_on
-from bft.service.pages import Page, after_cursor, page_of
+from bft.service.pages import after_cursor, page_of
 from bft.service.table_selection import Part, index_range, key_as_json, key_parts
 from bft.service.tables import Index, Table, split_stamp
 from bft.values.table_calls import page_size
@@ -29,12 +29,7 @@ _AnyTable = Table[Any, Any]
 
 
 def answer_table_query(
-    tables: Mapping[str, _AnyTable],
-    ctx: ReadContext,
-    call: bytes,
-    tables_of_roles: TablesOfRoles,
-    *,
-    releases_may_differ: bool,
+    tables: Mapping[str, _AnyTable], ctx: ReadContext, call: bytes, tables_of_roles: TablesOfRoles
 ) -> bytes:
     """Answer any bytes that begin with `TABLE_QUERY`.  Raises ApplicationError.
 
@@ -57,42 +52,27 @@ def answer_table_query(
     ctx.store.charge(prices.selected_rule * len(granted))
     if not any(granted):
         raise TypedRefusal.TABLES_DENIED.error(name=caller)
-    reader = _Reader(tables, caller, granted, releases_may_differ=releases_may_differ)
+    reader = _Reader(tables, caller, granted)
     answer: bytes = method.function(reader, ctx, **asdict(method.arguments_of(ctx, call)))
     return answer
 
 
 class _Reader:
-    """The tables as one caller may see them.
+    """The tables as one caller may see them."""
 
-    A successor may declare a new table without a mark, which replicas with the release in force do not know.  Such a
-    table cannot have rows yet.  While the replicas may run different releases, an empty table and an unknown one
-    therefore give the same answers: neither is listed, and both have no rows.
-    """
-
-    def __init__(
-        self,
-        tables: Mapping[str, _AnyTable],
-        caller: str,
-        granted: Iterable[Collection[str]],
-        *,
-        releases_may_differ: bool,
-    ) -> None:
+    def __init__(self, tables: Mapping[str, _AnyTable], caller: str, granted: Iterable[Collection[str]]) -> None:
         self._tables: Final = tables
         self._caller: Final = caller
         self._granted: Final = [names for names in granted if names]
-        self._releases_may_differ: Final = releases_may_differ
 
     def list(self, ctx: ReadContext) -> bytes:
         readable = [self._tables[name] for name in sorted(self._tables) if self._may_read(name)]
-        answer = dumps_in_order([_description(ctx, table) for table in readable if not self._is_hidden(ctx, table)])
+        answer = dumps_in_order([_description(ctx, table) for table in readable])
         ctx.store.charge(work_of(answer, ctx.store.rules.prices))
         return answer
 
     def get(self, ctx: ReadContext, table: str, key: _Parts) -> bytes:
-        found = self._table(ctx, table)
-        if found is None:
-            return b"null"
+        found = self._table(table)
         if len(key) != len(found._parts):
             raise TypedRefusal.KEY_PARTS.error(table=table, types=", ".join(found.key_types), count=len(key))
         encoded = b"/".join(key_parts(ctx, found, key))
@@ -112,9 +92,7 @@ class _Reader:
         limit: int = 100,
         reverse: bool = False,
     ) -> bytes:
-        found = self._table(ctx, table)
-        if found is None:
-            return dumps_in_order(Page([], None))
+        found = self._table(table)
         limit = page_size(limit)
         if index is not None:
             ordered = _index(ctx, found, index)
@@ -135,17 +113,10 @@ class _Reader:
     def _may_read(self, name: str) -> bool:
         return any(name in tables or ALL_TABLES in tables for tables in self._granted)
 
-    def _is_hidden(self, ctx: ReadContext, table: _AnyTable) -> bool:
-        return self._releases_may_differ and not table._count_stored(ctx.store, b"")
-
-    def _table(self, ctx: ReadContext, name: str) -> _AnyTable | None:
-        """Return a table, or None if it has no rows and other replicas may not know it.  Raises ApplicationError."""
+    def _table(self, name: str) -> _AnyTable:
+        """Return a table that the caller may read.  Raises ApplicationError."""
         if not self._may_read(name):
             raise TypedRefusal.TABLE_DENIED.error(name=self._caller, table=quoted_name(name))
-        if self._releases_may_differ and NAME.fullmatch(name):
-            rows, _ = ctx.store.count(f"{name}/".encode(), f"{name}0".encode())  # the same work in every release
-            if not rows:
-                return None
         if name not in self._tables:
             raise TypedRefusal.TABLE_UNKNOWN.error(table=quoted_name(name))
         return self._tables[name]

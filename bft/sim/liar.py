@@ -522,6 +522,7 @@ class Liar:
         code = in_force.own.code or "0" * CODE_DIGITS
         subjects: list[IsApproved | Override | Runs] = [
             *[IsApproved(code, seq) for seq in (0, target.last_executed + 1, target.last_executed + 100)],
+            IsApproved("0" * CODE_DIGITS, 0),
             *[successor.release for successor in in_force.releases.successors],
             Override(code, target.last_executed),
             Runs(code, in_force.versions),

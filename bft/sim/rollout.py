@@ -15,7 +15,6 @@ from bft.contract.results import Ok, decode_result
 from bft.execution.own_release import encode_declarations
 from bft.governance.pending_commands import CommandKind
 from bft.governance.releases import ReleaseCommand, encode_files
-from bft.protocol.quorum import Quorums
 from bft.sim.clients import SimulatedClient
 from bft.sim.faults import Faults
 from bft.sim.machine.hosts import Host
@@ -40,14 +39,11 @@ class Rollout:
     def advance(self) -> None:
         """Take the next step, and repeat after a pause.  This never ends, because a new replica may still join."""
         machines = self._faults.machines
-        informed = [host for host in machines if SUCCESSOR.code in host.disk.approved_codes]
-        self._is_approved |= bool(informed)
-        if not self._is_approved:
-            self._propose(machines)
-        elif len(informed) >= Quorums.of(len(machines)).quorum:  # so f + 1 correct replicas can tell the others
+        self._is_approved |= any(SUCCESSOR.code in host.disk.release_note.approved for host in machines)
+        if self._is_approved:
             self._install_on_one(machines)
         else:
-            self._install_on_one(informed)
+            self._propose(machines)
         self._scheduler.after(self._random.randint(1, self._pause_ns_max), self.advance)
 
     def _propose(self, machines: Sequence[Host]) -> None:

@@ -72,8 +72,13 @@ class RecentResults:
 
     # --- the replay
 
-    def on_batch(self, trace: BatchTrace) -> None:
-        """Store a batch's trace.  Raises ServiceError if the batch had a different result before this start."""
+    def on_batch(self, trace: BatchTrace, code: str = "") -> None:
+        """Store a batch's trace.  `code` is the release that is running now, if it may have changed.
+
+        Raises ServiceError if the batch had a different result before this start.
+        """
+        if code and self._runtime is not None:
+            self._runtime = self._runtime._replace(code=code)
         entry = self._entries.get(trace.seq)
         runtime, earlier = self._read(trace.seq) if entry is not None and entry.is_binding else (None, None)
         if earlier is not None:
@@ -98,7 +103,7 @@ class RecentResults:
         now = self._runtime
         if before is not None and now is not None and before.code != now.code:
             cause = f"the service's code has changed from {before.code[:_SHOWN_DIGITS]} to {now.code[:_SHOWN_DIGITS]}"
-            way_back = f"the code {before.code[:_SHOWN_DIGITS]} (put new behaviour behind a new `version`)"
+            way_back = f"the code {before.code[:_SHOWN_DIGITS]} (cancel any override; new behaviour needs an upgrade)"
         elif before is not None and now is not None and before.python != now.python:
             cause = f"Python has changed from {before.python} to {now.python}"
             way_back = f"{before.python}, and take a checkpoint with `bft backup --fresh` before the change"

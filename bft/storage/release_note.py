@@ -1,8 +1,8 @@
 """The `release.json` file in a data directory, which stores what the replica last knew about the service's releases.
 
-A replica starts from an old checkpoint, whose state may predate the approval of the installed release.  This note
-records the approval.  It also contains the declarations in force, so that code that contradicts them is refused before
-it executes anything.  A replica is still safe without the note; at worst it has to wait for a newer state.
+A replica starts from an old checkpoint, so it may need releases that are no longer in force.  This note lists them,
+together with the operator's overrides.  It also contains the declarations in force, so that code that contradicts them
+is refused at the start.  Without the note, a replica executes with the release in force.
 """
 
 from contextlib import suppress
@@ -11,8 +11,10 @@ from typing import Final
 
 import msgspec.json
 from msgspec import Struct
+from msgspec.structs import replace
 
 from bft.contract.state_machine import StateMachine
+from bft.execution.own_release import Inherited
 from bft.protocol.messages import Seq
 from bft.values.declarations import Declarations, conflicts_between, declarations_of
 from bft_crypto import files
@@ -43,8 +45,59 @@ class ReleaseNote(Struct, frozen=True):
     seq: Seq = 0  # the last executed batch
     approved: tuple[str, ...] = ()  # the release in force and its successors; none if the cluster binds no release
     declared: Declared | None = None
-    override: str = ""  # a release that the operator allows to execute until the release in force changes
+    replaced: tuple[str, ...] = ()  # the earlier releases that may have been in force since the saved checkpoint
+    switched_at: Seq = 0  # a batch after which none of them has been in force
+    overrides: dict[str, str] = {}  # the release that the operator runs instead of each of these
+    inherited: Inherited | None = None  # None in a note of 0.3 or earlier
+    override: str = ""  # the override of the release in force, in the form that 0.3 reads and writes
     is_from_0_2: bool = True  # no later bft has started on the directory since 0.2 wrote the note, without this field
+
+    @property
+    def needed(self) -> set[str]:
+        """The releases with which the replica may have to execute, now or after a restart."""
+        inherited = self.inherited or Inherited()
+        return {*self.approved, *self.replaced, *self.overrides.values(), inherited.code} - {""}
+
+    def taken_over(self, installed: str) -> "ReleaseNote":
+        """Return a note of 0.3 or earlier in today's form.  Such a replica has only the installed release."""
+        if self.inherited is not None:
+            return self
+        if not self.approved:
+            return replace(self, inherited=Inherited())
+        if installed and installed == self.override:
+            overrides = {self.approved[0]: installed, **self.overrides}
+            return replace(self, inherited=Inherited(self.approved[0], self.seq), overrides=overrides)
+        code = installed if installed in self.approved else self.approved[0]
+        return replace(self, inherited=Inherited(code, self.seq))
+
+    def after(self, seq: Seq, approved: tuple[str, ...]) -> "ReleaseNote":
+        """Return the note for the state after batch `seq`.  A replay of earlier batches changes nothing."""
+        if seq < self.seq:
+            return self
+        note = replace(self, seq=seq, approved=approved)
+        if not self.approved and approved and seq:
+            return replace(note, inherited=Inherited(approved[0], seq))
+        if self.approved and approved[:1] != self.approved[:1]:
+            return replace(note, replaced=(*self.replaced, self.approved[0]), switched_at=seq)
+        return note
+
+    def once_saved(self, checkpoint: Seq) -> "ReleaseNote":
+        """Return the note without the releases and overrides that a start from this checkpoint does not need."""
+        note = self
+        if self.inherited is not None and checkpoint >= self.inherited.until:
+            note = replace(note, inherited=Inherited())
+        if checkpoint >= self.switched_at:
+            ended = set(self.replaced) - set(self.approved[:1])
+            overrides = {code: other for code, other in self.overrides.items() if code not in ended}
+            note = replace(note, replaced=(), overrides=overrides)
+        return note
+
+    def overriding(self, replaced: str, code: str) -> "ReleaseNote":
+        """Return the note with `code` running instead of `replaced`.  If they are the same, the override ends."""
+        overrides = {**self.overrides, replaced: code}
+        if code == replaced:
+            del overrides[replaced]
+        return replace(self, overrides=overrides)
 
     def objection_to(self, installed: str) -> str:
         """Return why the replica must not move on from bft 0.2 with the release `installed`, or "" if it may.
@@ -67,7 +120,8 @@ class ReleaseNote(Struct, frozen=True):
 
     def write(self, data: Path) -> None:
         """Replace the file durably.  Raises OSError."""
-        files.replace(data / FILE_NAME, msgspec.json.encode(self), mode=0o600)
+        override = self.overrides.get(self.approved[0], "") if self.approved else ""
+        files.replace(data / FILE_NAME, msgspec.json.encode(replace(self, override=override)), mode=0o600)
 
 
 def refusal_for(conflicts: list[str], version: int) -> str:

@@ -59,11 +59,13 @@
               sync --file-system "$VENV"
               touch "$VENV/complete"
 
-    - name: Upload the release of your service
-      when: bft_release_source != ""
+    - name: Upload the releases of your service
+      loop: "{{ bft_releases }}"
+      loop_control:
+        label: "{{ item | basename }}"
       ansible.builtin.copy:
-        src: "{{ bft_release_source }}"
-        dest: "{{ bft_release }}"
+        src: "{{ item }}"
+        dest: /opt/bft/releases/
         group: bft
         mode: "0640"
 

@@ -19,6 +19,7 @@ from bft.ops.governance.reconfiguration import expected_replicas
 from bft.ops.governance.release_upgrade import ReleaseUpgrade
 from bft.ops.hosts import CURRENT, SUDO, add_directories
 from bft.ops.progress import Report
+from bft.ops.releases import release_with
 from bft.ops.running.rolling_restart import RollingRestart
 from bft.ops.running.units import Units
 from bft.ops.status.health import judge
@@ -26,6 +27,8 @@ from bft.ops.status.observation import administrator_of, check_certificate, obse
 from bft.ops.status.releases import approved_releases, release_of
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import keep, kept_at
+from bft.releases.release import Release
 from bft.storage.files import sync_directory
 from bft.storage.first_start import Marker
 from deploy.hosts import plan, probe, software, survey
@@ -218,14 +221,21 @@ class Installer:
         for host in self._playbooks.run("install", variables):
             self.failures[host] = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
 
+    def _release_in_force(self) -> list[Release]:
+        """Return it if it is on this machine.  A new host needs it even if a successor is being installed."""
+        approved = approved_releases(self._observations, self._quorums)
+        release = release_with(approved.in_force if approved else self._cluster.config.release, self._cluster)
+        return [] if release is None else [release]
+
     def _variables(self, host: _Host, environment: str, service: software.Service | None) -> dict[str, object]:
         found = host.survey
         links = plan.links_to(environment, found, host.placed)
-        source = ""
+        releases = [] if service is None else self._release_in_force()
         if service is not None and (service.replaces or not found.has_service):
-            source = str(self._scratch / _SERVICE_LINK)
-            Path(source).write_bytes(service.release.as_zip())
+            releases.append(service.release)
             links[_SERVICE_LINK] = f"{_SOFTWARE}/releases/{service.release.digest}.zip"
+        for release in releases:
+            keep(self._scratch, release)
         new = [each for each in host.placed if each.step is Step.SEND]
         kept = [each.unit for each in host.placed if each.step is Step.KEEP]
         unowned = [unit for unit in kept if not found.directories[unit.directory_name].has_owner]
@@ -236,7 +246,7 @@ class Installer:
             "bft_needs_packages": environment not in (found.current, found.previous),
             "bft_packages": str(self._scratch / "packages"),
             "bft_service": self._cluster.config.service,
-            "bft_release_source": source,
+            "bft_releases": sorted({str(kept_at(self._scratch, release.digest)) for release in releases}),
             "bft_release": links.get(_SERVICE_LINK, f"{_SOFTWARE}/{_SERVICE_LINK}"),
             "bft_links": [{"name": name, "target": target} for name, target in links.items()],
             "bft_new_directories": [str(each.unit.directory / part) for each in new for part in (".", "data")],

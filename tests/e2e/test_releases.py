@@ -11,9 +11,7 @@ import pytest
 
 from bft.errors import ExitCode
 from bft.ops import launcher
-from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
-from bft.ops.status.observation import observe
 from bft.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call, make_shop
@@ -44,12 +42,6 @@ def releases_of(shop: ProcessCluster) -> list[dict[str, object]]:
     return [replica.get("release") or {} for replica in shop.status()["replicas"]]
 
 
-def saved_checkpoint(shop: ProcessCluster, replica: int) -> int:
-    """The checkpoint on the replica's disk, or 0 while the replica does not answer."""
-    (observation,) = observe(ClusterDirectory.open(shop.directory), [replica])
-    return observation.status.snapshot_seq
-
-
 def until_all_take_part(shop: ProcessCluster) -> None:
     """Wait until all replicas are connected and vote in one view, because a start only waits for a quorum."""
     wait_until(lambda: not re.search(r"(?m)^(replica \d|views differ)", findings(shop)))
@@ -74,11 +66,11 @@ def test_unapproved_code_serves_no_client_even_after_a_checkpoint(found: Found, 
         told = shop.bft("cluster", "restart", shop.directory, *how, code=ExitCode.SERVICE)
         assert "nothing was changed" in told
     shop.bft("cluster", "down", shop.directory)
-    assert "is not approved" in shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)
-    call(shop, "sell", "item=vase", code=ExitCode.UNAVAILABLE)
-    assert "run a release that is not approved" in shop.bft("doctor", shop.directory, code=ExitCode.UNAVAILABLE)
+    assert "is not approved and does not run" in shop.up()
+    assert call(shop, "sell", "item=lamp") == "100"
+    assert "so the saved copy of" in findings(shop)
 
-    code.install(version=2)  # the owner's loop: one command, also for replicas that execute nothing
+    code.install(version=2)
     assert f"version {NEWEST}.2, with the code {code_digest(SERVICE)}" in upgrade(shop)
     assert (call(shop, "sell", "item=vase"), call(shop, "rules"), findings(shop)) == ("200", "2", "")
 
@@ -91,58 +83,11 @@ def test_unapproved_code_serves_no_client_even_after_a_checkpoint(found: Found, 
 
 
 @pytest.mark.slow
-def test_a_replica_that_missed_an_upgrade_executes_only_with_the_new_release(
-    found: Found, code: ShopCode, tmp_path: Path
-) -> None:
-    shop = found()
-    set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
-    shop.up()
-    call(shop, "sell", "item=vase")
-    kill(shop, 3)
-    code.install(version=2)
-    assert "takes effect once 3 replicas run it" in upgrade(shop)
-    for replica in "012":
-        shop.bft("cluster", "restart", shop.directory, "--together", "--replica", replica)
-    wait_until(lambda: call(shop, "rules") == "2")
-    switched = max([replica["last_executed"] or 0 for replica in shop.status()["replicas"]])
-
-    shop.up("--replica", "3")  # with the new release, whose approval is not in its state
-    wait_until(lambda: call(shop, "sell", "item=lamp") != "" and all(each["may_execute"] for each in releases_of(shop)))
-    # A mere successor may execute too, and a kill loses the latest commits, so wait until the switch is saved.
-    wait_until(lambda: call(shop, "sell", "item=lamp") != "" and saved_checkpoint(shop, 3) >= switched)
-
-    code.install(version=1)
-    kill(shop, 3)
-    shop.bft("cluster", "up", shop.directory, "--replica", "3", code=ExitCode.SERVICE)
-    before = shop.status()["replicas"][0]["last_executed"]
-    wait_until(lambda: call(shop, "sell", "item=lamp") != "" and shop.status()["replicas"][3]["last_executed"] > before)
-    assert "at replica 3, nothing is executed" in findings(shop)
-
-
-@pytest.mark.slow
-def test_a_replica_that_missed_an_approval_learns_of_it_without_a_checkpoint(found: Found, code: ShopCode) -> None:
-    shop = found()
-    shop.up()
-    kill(shop, 3)
-    code.install(version=2)
-    upgrade(shop)
-    for replica in "012":
-        shop.bft("cluster", "restart", shop.directory, "--together", "--replica", replica)
-    wait_until(lambda: call(shop, "rules") == "2")
-    shop.up("--replica", "3")
-    kill(shop, 2)
-    assert call(shop, "sell", "item=vase") == "100"
-
-
-@pytest.mark.slow
-def test_an_unversioned_change_of_results_requires_upgrading_all_replicas_together(
-    found: Found, code: ShopCode
-) -> None:
+def test_all_replicas_can_be_upgraded_together(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
     code.install(price=90)
-    assert f"`bft cluster upgrade {shop.directory} --together`" in upgrade(shop, ExitCode.SERVICE)
     shop.bft("cluster", "upgrade", shop.directory, "--together")
     until_all_take_part(shop)
     assert (call(shop, "sell", "item=vase"), findings(shop)) == ("190", "")
@@ -153,8 +98,10 @@ def test_a_failed_upgrade_leaves_all_replicas_running_and_can_be_repeated(found:
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
-    code.install(version=2, price=90)
-    assert "behind `ctx.version`" in upgrade(shop, ExitCode.SERVICE)
+    code.install(version=2)
+    with (code.directory / "shop.py").open("a") as source:
+        source.write("import sys\nif 'replica-' in sys.argv[-1]: import a_library_that_the_replicas_lack\n")
+    assert "a_library_that_the_replicas_lack" in upgrade(shop, ExitCode.CONFIGURATION)
     assert all(each.get("may_execute") for each in releases_of(shop))
     code.install(version=2)
     assert f"now use version {NEWEST}.2" in upgrade(shop)

@@ -17,7 +17,6 @@ from bft.codec.signer import KeySigner
 from bft.core.ports import BatchOutcomes
 from bft.errors import BftError
 from bft.execution.executor import BatchExecutor
-from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.node.member_keys import CertifiedMemberKeys
@@ -68,9 +67,7 @@ class Replicas(Journaled):
             follower.state.set_initial_versions(config.versions, first)
 
     def _new_state(self, release: int) -> ReplicatedState:
-        state = ReplicatedState(self._plan.classes[release]())
-        state.in_force.use_release(OwnRelease(self._plan.releases[release].digest))
-        return state
+        return ReplicatedState(self._plan.classes[release]())
 
     def _new_executor(self, state: ReplicatedState) -> BatchExecutor:
         return BatchExecutor(self.config.parameters, CertifiedMemberKeys(self.config), state)
@@ -116,7 +113,6 @@ class Replicas(Journaled):
     def _install(self, state: ReplicatedState, release: int) -> None:
         state.calls.service = self._plan.classes[release]()
         state.in_force.known_versions = state.in_force.known_versions._replace(service=release)
-        state.in_force.use_release(OwnRelease(self._plan.releases[release].digest))
         state.timers.on_state_changed()
 
     def _take_checkpoint(self) -> None:

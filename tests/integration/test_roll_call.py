@@ -8,7 +8,7 @@ from bft.config.first_values import first_values
 from bft.governance.pending_commands import CommandKind
 from bft.net.connection import ConnectionSettings, TlsConnection
 from bft.node.identity import OwnIdentity
-from bft.node.node import load_code
+from bft.node.local_releases import LocalReleases
 from bft.node.non_member import NonMember
 from bft.ops.governance.approvals import Administrator
 from bft.proofs.changes import MemberChange
@@ -50,7 +50,7 @@ async def test_a_newcomer_keeps_one_connection_per_replica(tmp_path):
     entry = replace(cluster.replicas[3], public_key=give_new_key(tmp_path, 3).public.raw)
     expected = replace(cluster, replicas=(*cluster.replicas[:3], entry))
     newcomer = asyncio.ensure_future(
-        NonMember(config, OwnIdentity(config), Epochs((cluster,)), load_code(config)).run()
+        NonMember(config, OwnIdentity(config), Epochs((cluster,)), LocalReleases(config)).run()
     )
     connections: list[TlsConnection] = []
     try:

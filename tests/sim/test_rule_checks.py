@@ -31,6 +31,7 @@ from bft.core.recovery.state_transfer import CatchUp, StateServer
 from bft.core.replica import Replica
 from bft.core.view_change import ViewChanges
 from bft.core.view_change_acks import ViewChangeAcks
+from bft.execution.in_force import InForce
 from bft.protocol import messages as m
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
@@ -90,10 +91,6 @@ def send_at_once(self, connection, frame):
     connection.transport.send(frame)
     connection.transport.flush()
     return True
-
-
-def believe_one_peer(self, _, answer):
-    self._in_force.use_release(self._in_force.own._replace(approved_at=answer.seq))
 
 
 def convict_at_one_replica(self, evidence, convict=ReplicaContext.convict):
@@ -233,11 +230,8 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_read": ((Replica, "last_prepared", Replica.last_executed), {"queries": True, **STALLS}),
     "check_possible_read": (returns(Recovery, "readable", value=True), {}),
     "check_query_is_answered": (returns(Answers, "_answer_query"), {"queries": True}),
-    "check_release_may_execute": (
-        (ReleaseStatements, "_on_answer", believe_one_peer),
-        liar("say_ready", unapproved=(2,)),
-    ),
-    "check_ready": (returns(ReleaseStatements, "_approves", value=True), {"unapproved": (2,)}),
+    "check_release_may_execute": (returns(InForce, "use_service"), {"typed": True}),
+    "check_ready": (returns(ReleaseStatements, "_approves", value=True), liar("say_ready")),
     "check_journal_checkpoint": (returns(JournalSignatures, "on_signature"), QUICK),
     "check_empty_batch": (returns(EmptyBatches, "primary_needs_one", value=True), {}),
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),

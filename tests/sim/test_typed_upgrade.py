@@ -1,10 +1,12 @@
 """Dense runs upgrade a typed service while faults are injected, and detect upgrades that go wrong."""
 
+import itertools
 from dataclasses import replace
 
 import pytest
 
 from bft.execution.in_force import InForce
+from bft.execution.own_release import OwnRelease
 from bft.service import migrations
 from bft.sim.checkers.invariants import Checker
 from bft.sim.dense import draw_dense, with_typed_service
@@ -95,22 +97,17 @@ def test_the_migration_spans_several_batches(monkeypatch):
     assert len(batches) >= 3
 
 
-def test_a_release_that_writes_different_rows_before_the_upgrade_is_detected(monkeypatch):
+def test_a_replica_that_runs_the_successor_before_the_switch_is_detected(monkeypatch):
+    monkeypatch.setattr(OwnRelease, "code_after", lambda own, *_: own.code)
+    assert "with a release that is not in force" in first_violation()
+
+
+def test_replicas_that_charge_different_work_are_detected(monkeypatch):
     new_row = NextRegisters.new_row
-
-    def reversed_before_the_switch(self, ctx, value):
-        return new_row(self, ctx, value[::-1] if ctx.version == 1 else value)
-
-    monkeypatch.setattr(NextRegisters, "new_row", reversed_before_the_switch)
-    failures = (attempt(without_faults(seed)) for seed in range(10))
-    assert any(failure and "different" in failure.violation.what for failure in failures)
-
-
-def test_a_release_that_charges_more_work_before_the_upgrade_is_detected(monkeypatch):
-    new_row = NextRegisters.new_row
+    calls = itertools.count()
 
     def charging(self, ctx, value):
-        ctx.store.charge(1)
+        ctx.store.charge(next(calls))
         return new_row(self, ctx, value)
 
     monkeypatch.setattr(NextRegisters, "new_row", charging)

@@ -17,7 +17,7 @@ _REASONS: Final = {
     Obstacle.AMNESIA: "{recovery_state}",
     Obstacle.DISK_HANGS: "it is waiting for its disk",
     Obstacle.RECOVERING: "{recovery_state}",
-    Obstacle.UNAPPROVED_RELEASE: "its release of the service is not approved",
+    Obstacle.UNAPPROVED_RELEASE: "it does not have the release in force",
     Obstacle.CLOCK: "it rejects proposals because its clock differs too much from its peers' clocks",
     Obstacle.VIEW_CHANGE: "it is changing to view {view}",
     Obstacle.STATE_TRANSFER: "it is fetching the state",

@@ -44,10 +44,11 @@ def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Re
         return
     replicas = cluster.select(None)
     check_settings(cluster, replicas)
-    unapproved = release_to_override(cluster, replicas, observe(cluster, needs_root=True), is_allowed=True)
+    earlier = observe(cluster, needs_root=True)
+    unapproved = release_to_override(cluster, replicas, earlier, is_allowed=True)
     launcher.stop([cluster.replica(replica) for replica in replicas], grace_s=_GRACE_S)
     if unapproved is not None:
-        override_all(cluster, replicas, unapproved, report)
+        override_all(cluster, replicas, unapproved, earlier, report)
     for replica in replicas:
         accept_results(cluster.replica(replica))
     launches = {replica: start(cluster, replica) for replica in replicas}

@@ -19,7 +19,13 @@ from bft.ops.placement import refuse_if_in_pods
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, fetch_json, observe
-from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings, release_of
+from bft.ops.status.releases import (
+    approved_releases,
+    is_idle_for_release,
+    is_stranded,
+    release_findings,
+    unused_releases,
+)
 from bft.ops.status.replica_status import read_process
 from bft.proofs.epochs import load_epochs
 from bft.protocol.quorum import Quorums
@@ -92,8 +98,7 @@ def bring_up(
         verdict = judge(observations, cluster.config.parameters) if is_whole else None
         is_behind = not waiting and check_release(cluster, observations)
         if not waiting and (verdict is None or verdict.progress):
-            if is_behind:
-                report("a replica missed the approval of its release and will learn of it from its peers")
+            _report_releases(observations, report, is_behind=is_behind)
             return verdict
         now = ClusterDirectory.open(cluster.directory) if waiting else cluster
         if now.config.epoch > cluster.config.epoch:
@@ -118,6 +123,15 @@ def bring_up(
         time.sleep(_POLL_S)
 
 
+def _report_releases(started: Sequence[Observation], report: Report, *, is_behind: bool) -> None:
+    if is_behind:
+        report("a replica does not have an earlier release, and will continue from the next checkpoint")
+    for code in sorted(unused_releases(started)):
+        report(
+            f"warning: the installed release {code[:12]} is not approved and does not run; see `bft cluster upgrade`"
+        )
+
+
 def no_progress(cluster: ClusterDirectory, verdict: Verdict, timeout_s: float) -> NotReady:
     """Return the error for a cluster whose replicas have all started, but which does not work."""
     return NotReady(
@@ -128,9 +142,9 @@ def no_progress(cluster: ClusterDirectory, verdict: Verdict, timeout_s: float) -
 
 
 def check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
-    """Check whether a started replica has yet to learn that its release is approved.
+    """Check whether a started replica executes nothing until it has fetched a later state.
 
-    Raises ServiceError if the release is in fact not approved.
+    Raises ServiceError if it does not have the release for that state either.
     """
     idle = [o for o in started if is_idle_for_release(o)]
     if not idle:
@@ -138,7 +152,7 @@ def check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> 
     everyone = observe(cluster)
     quorums = Quorums.of(len(everyone))
     approved = approved_releases([o for o in everyone if o.reachable and not is_idle_for_release(o)], quorums)
-    if approved and all(release_of(o.status).code in (approved.in_force, *approved.successors) for o in idle):
+    if not any(is_stranded(o, approved) for o in idle):
         return True
     finding = next(release_findings(idle, quorums))
     raise ServiceError(f"the replicas are running, but {finding}")

@@ -9,7 +9,7 @@ from typing import Final
 from bft.errors import BftError, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
-from bft.ops.releases import check_installed, not_approved, override
+from bft.ops.releases import check_installed, last_in_force, not_approved, override
 from bft.ops.running.lifecycle import (
     NotReady,
     bring_up,
@@ -20,7 +20,14 @@ from bft.ops.status.divergence import find_dissent, own_traces
 from bft.ops.status.finding import Kind, listed
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
-from bft.ops.status.releases import approved_releases, is_idle_for_release, is_overridden_by_others, release_of
+from bft.ops.status.releases import (
+    approved_releases,
+    is_idle_for_release,
+    is_overridden_by_others,
+    is_stranded,
+    release_findings,
+    release_of,
+)
 from bft.ops.status.versions import claimed_code, claimed_versions
 from bft.protocol.quorum import Quorums
 from bft.releases.release import Release
@@ -152,14 +159,19 @@ class RollingRestart:
         return ""
 
     def _refuse_unapproved(self, own: Observation, observations: Sequence[Observation]) -> None:
-        """Raise ServiceError if the replica came back with an unapproved release, as the image of a pod may contain."""
+        """Raise ServiceError if the replica came back with the wrong releases, as the image of a pod may contain."""
         approved = approved_releases([o for o in observations if not is_idle_for_release(o)], self._quorums)
-        code = release_of(own.status).code
-        if is_idle_for_release(own) and approved and code not in (approved.in_force, *approved.successors):
+        if approved is None:
+            return
+        release = release_of(own.status)
+        if not release.is_overridden and release.code not in (approved.in_force, *approved.successors):
             raise ServiceError(
-                f"restart aborted: replica {own.id} now runs the release {code[:12]}, which is not approved; get it "
-                "approved with `bft cluster upgrade` or go back to an approved release, and then repeat the restart"
+                f"restart aborted: replica {own.id} now has the release {release.code[:12]}, which is not approved; "
+                "get it approved with `bft cluster upgrade` or go back to an approved release, and then repeat the "
+                "restart"
             )
+        if is_stranded(own, approved):
+            raise ServiceError(f"restart aborted: {next(release_findings([own], self._quorums))}")
 
     def _compare_results(
         self, restarted: list[int], earlier: Sequence[Observation], now: Sequence[Observation]
@@ -179,9 +191,12 @@ class RollingRestart:
         search = find_dissent(cluster.config, identity, answering, restarted, after=stable, own=own_traces(cluster))
         if found := asyncio.run(search):
             differing, request = found
+            advice = "put the change behind a new `version`"
+            if approved_releases(now, self._quorums):
+                advice = "its libraries or its Python differ, or the service is not deterministic"
             raise ServiceError(
-                f"restart aborted: replica {listed(differing)} computed a different result or state for {request}; put "
-                f"the change behind a new `version`; for now, {self._supervisor.rollback_advice(differing)}"
+                f"restart aborted: replica {listed(differing)} computed a different result or state for {request}; "
+                f"{advice}; for now, {self._supervisor.rollback_advice(differing)}"
             )
 
 
@@ -212,7 +227,7 @@ def restart_together(
     report(f"stopping the replicas; any that hang will be killed after {grace_s:g} s (--grace)")
     shut_down(cluster, only, grace_s=grace_s)
     if unapproved is not None:
-        override_all(cluster, replicas, unapproved, report)
+        override_all(cluster, replicas, unapproved, earlier, report)
     bring_up(cluster, only, timeout_s=timeout_s, report=report)
     _warn_of_patch(earlier, observe(cluster), report)
 
@@ -226,7 +241,7 @@ def release_to_override(
     if the cluster is stuck, or if other members have already got it working again by overriding for the same release.
     """
     quorums = Quorums.of(len(observations))
-    unapproved = check_installed(cluster, replicas, approved_releases(observations, quorums))
+    unapproved = check_installed(cluster, replicas, approved_releases(observations, quorums), overriding=is_allowed)
     if unapproved is None:
         return None
     if not is_allowed:
@@ -242,11 +257,23 @@ def release_to_override(
     return unapproved
 
 
-def override_all(cluster: ClusterDirectory, replicas: Sequence[int], release: Release, report: Report) -> None:
-    """Allow the stopped replicas to execute requests with an unapproved release, and report the override."""
+def override_all(
+    cluster: ClusterDirectory, replicas: Sequence[int], release: Release, earlier: Sequence[Observation], report: Report
+) -> None:
+    """Make the stopped replicas run `release` instead of the one in force, and report the override.
+
+    All of them replace the same release, including a lagging replica that has not reached it yet.
+    """
+    replaced = reported_in_force(earlier) or last_in_force(cluster)
     for replica in replicas:
-        override(cluster.replica(replica), release.digest)
+        override(cluster.replica(replica), release.digest, replaced=replaced)
     report(override_note(release))
+
+
+def reported_in_force(observations: Sequence[Observation]) -> str:
+    """Return the digest of the release in force, or "" if too few replicas report it."""
+    approved = approved_releases(observations, Quorums.of(len(observations)))
+    return "" if approved is None else approved.in_force
 
 
 def override_note(release: Release) -> str:
@@ -258,8 +285,10 @@ def override_note(release: Release) -> str:
 
 
 def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], report: Report) -> bool:
-    """Warn and return True if a replica's code has changed but the version of its service has not."""
+    """Warn and return True if a replica that binds no release has new code for the same version of its service."""
     for before, after in zip(earlier, now, strict=True):
+        if release_of(after.status).is_bound:
+            continue
         old = claimed_code(before)[:12]
         new = claimed_code(after)[:12]
         if old and new and old != new and claimed_versions(before)[1].service == claimed_versions(after)[1].service:

@@ -20,9 +20,10 @@ from bft.ops.hosts import CURRENT, USER, Unit, load_directories
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with
-from bft.ops.running.rolling_restart import override_note, release_to_override
+from bft.ops.running.rolling_restart import override_note, release_to_override, reported_in_force
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, check_certificate, observe
+from bft.ops.status.releases import release_of
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.5
@@ -153,11 +154,15 @@ class Units:
         observations = observe(self._cluster, needs_root=overriding)
         unapproved = release_to_override(self._cluster, replicas, observations, is_allowed=overriding)
         if overriding and sum(o.reachable for o in observations) < Quorums.of(len(observations)).weak:
-            # Too few can say whether it is approved.  If it is, the replicas discard the override.
+            # Too few can say whether it is in force.  If it is, the override has no effect.
             unapproved = installed_release(self._cluster.config.service)
         self.stop(replicas)
         if unapproved is not None:
-            _for_each(replicas, lambda replica: self._units[replica].bft_replica("override", unapproved.digest))
+            words = ["override", unapproved.digest]
+            replaced = reported_in_force(observations)
+            if replaced and all(release_of(o.status).running for o in observations if o.reachable):  # not with 0.3
+                words += ["--replaces", replaced]
+            _for_each(replicas, lambda replica: self._units[replica].bft_replica(*words))
             self._report(override_note(unapproved))
         if accepting:
             _for_each(replicas, lambda replica: self._units[replica].bft_replica("accept-results"))

@@ -140,7 +140,7 @@ def _why_no_quorum(observations: Sequence[Observation], participation: Participa
         return f"makes no progress: {answering} of {quorums.n} replicas answer, but {quorums.quorum} are required"
     idle = [o.id for o in observations if is_idle_for_release(o)]
     if len(idle) > quorums.n - quorums.quorum:
-        return f"makes no progress: replicas {listed(idle)} run a release that is not approved"
+        return f"makes no progress: replicas {listed(idle)} do not have the release in force"
     lost = [replica for replica, obstacle in participation.obstacles.items() if obstacle is Obstacle.AMNESIA]
     if len(lost) > quorums.f:
         return (

@@ -9,6 +9,7 @@ from bft.governance.releases import ReleaseCommand
 from bft.ops.status.finding import Finding, Kind, named, only, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.quorum import Quorums
+from bft.releases.kept import MISSING_REMEDY
 
 
 class Approved(NamedTuple):
@@ -56,14 +57,37 @@ def has_other_terms(command: ReleaseCommand, observations: Sequence[Observation]
 
 
 def is_idle_for_release(observation: Observation) -> bool:
-    """Check whether the replica reports that it is not executing requests because its release is not approved."""
+    """Check whether the replica reports that it is not executing requests because it lacks a release."""
     return not release_of(observation.status).may_execute
+
+
+def is_stranded(observation: Observation, approved: Approved | None) -> bool:
+    """Check whether the replica lacks a release, and fetching the state of the others will not change that.
+
+    `approved` is the report of the replicas that are executing.
+    """
+    report = release_of(observation.status)
+    if report.may_execute or approved is None:
+        return not report.may_execute
+    if not report.running:  # 0.3
+        return report.code not in (approved.in_force, *approved.successors)
+    return report.is_overridden or report.running == approved.in_force
+
+
+def unused_releases(observations: Sequence[Observation]) -> set[str]:
+    """Return the releases that are installed at these replicas, but neither run nor are approved."""
+    return {release_of(o.status).code for o in observations if _is_unused(o.status)}
+
+
+def _is_unused(status: ReplicaStatus) -> bool:
+    release = release_of(status)
+    return bool(release.running) and release.code not in (release.running, status.approved_code, *release.successors)
 
 
 def is_overridden_by_others(digest: str, observations: Sequence[Observation], quorums: Quorums) -> bool:
     """Check whether f + 1 replicas, and therefore at least one correct replica, run this release under an override."""
     reports = [release_of(o.status) for o in observations]
-    overridden = [report for report in reports if report.is_overridden and report.code == digest]
+    overridden = [report for report in reports if report.is_overridden and (report.running or report.code) == digest]
     return len(overridden) >= quorums.weak
 
 
@@ -83,8 +107,8 @@ def release_findings(observations: Sequence[Observation], quorums: Quorums) -> I
     for code in approved.successors:
         running = sum([release_of(status).code == code for status in statuses])
         text = (
-            f"the release {code[:12]} is approved and takes effect once {quorums.quorum} replicas run it ({running} so "
-            "far)"
+            f"the release {code[:12]} is approved and takes effect once {quorums.quorum} replicas have it ({running} "
+            "so far)"
         )
         yield Finding(Kind.RELEASE, None, text, "install it and restart the replicas one at a time")
     if not approved.is_published:
@@ -117,6 +141,8 @@ def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list
 def _problem_at(status: ReplicaStatus) -> tuple[str, str] | None:
     """Return the problem with one replica's release, and its remedy."""
     release = release_of(status)
+    if release.obstacle:
+        return f"nothing is executed without the release {release.running}: {release.obstacle}", MISSING_REMEDY
     if release.objection and release.may_execute and release.code in release.successors:
         return (
             f"the installed release cannot take effect: {release.objection}",
@@ -127,15 +153,21 @@ def _problem_at(status: ReplicaStatus) -> tuple[str, str] | None:
     if release.objection:
         return f"version 2 of execution will refuse the service: {release.objection}", ""
     code = release.code[:12]
+    running = release.running[:12] or code
     in_force = status.approved_code[:12]
     if release.is_overridden:
         return (
-            f"the operator has overridden the approval, so the release {code} is running instead of {in_force}",
+            f"the operator has overridden the approval, so the release {running} is running instead of {in_force}",
             "get it approved with `bft cluster upgrade`",
         )
-    if not release.may_execute:
+    if not release.may_execute:  # 0.3
         return (
             f"nothing is executed because the release {code} is not approved ({in_force} is in force)",
             "install an approved release and restart, or get this one approved with `bft cluster upgrade`",
+        )
+    if _is_unused(status):
+        return (
+            f"the installed release {code} is not approved, so the saved copy of {running} is running",
+            "install the release in force, or get this one approved with `bft cluster upgrade`",
         )
     return None

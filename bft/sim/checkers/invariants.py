@@ -369,7 +369,7 @@ class Checker(HostObserver):
         if host.state.damaged and not core.last_executed:  # the snapshot is missing a block, so nothing is replayed
             self._recoverable[host.id] = 0
         # Batches that committed after the last batch of an epoch are in the WAL, too, and are never executed.
-        if core.last_executed < self._recoverable[host.id] and not core.is_over and host.knows_approval:
+        if core.last_executed < self._recoverable[host.id] and not core.is_over and not host.lacks_release:
             wanted = self._recoverable[host.id]
             self._fail(
                 f"replica {host.id} recovered up to seq {core.last_executed}, "

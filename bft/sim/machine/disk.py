@@ -19,6 +19,7 @@ from bft.sim.machine.journal import MemoryJournal
 from bft.sim.machine.recorded_batches import RecordedBatches
 from bft.state.blocks import MemoryBlockStore
 from bft.storage import records as wal
+from bft.storage.release_note import ReleaseNote
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +68,7 @@ class SimulatedDisk:
         self.is_marked_lost = False  # the file LOST of a data directory
         self.blank_id = ""  # the file BLANK
         self.losses = 0
-        self.approved_codes: tuple[str, ...] = ()  # the `ReleaseNote` of a data directory: the approved releases,
-        self.approved_at: Seq = 0  # and the batch whose state approves them
+        self.release_note = ReleaseNote()
         # For the checks only: the records that each process of this epoch made durable, including truncated ones.
         self.history: list[list[Record]] = [[]]
         self._durable: list[Entry] = []
@@ -159,8 +159,7 @@ class SimulatedDisk:
 
     def lose(self) -> None:
         """Erase the entire disk.  Call this only while the process is down."""
-        self.approved_codes = ()
-        self.approved_at = 0
+        self.release_note = ReleaseNote()
         self._durable = []
         self.history = [[]]
         self.saved = None

@@ -36,12 +36,13 @@ from bft.sim.machine.journal import journal_ports
 from bft.sim.machine.network import Address
 from bft.sim.machine.observed_state import ObservedExecutor, ObservedState
 from bft.sim.machine.processor import SENDING_NS, Processor
+from bft.sim.machine.releases import SimulatedReleases
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
-from bft.sim.typed_service import PREDECESSOR
+from bft.sim.typed_service import PREDECESSOR, SUCCESSOR, Release
 from bft.state.snapshot import Snapshot
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
@@ -208,11 +209,18 @@ class Host:
         return current.parameters.begins.epoch if current.is_serving else None
 
     @property
-    def knows_approval(self) -> bool:
-        """Whether the disk shows that the installed release is approved.  Otherwise a start may replay nothing."""
-        if self.release is None:
-            return not self.is_unapproved
-        return self.release.code in self.disk.approved_codes
+    def lacks_release(self) -> bool:
+        """Whether the operator has not installed the release for the next batch, so that a replay ends early."""
+        return self.is_unapproved or (self.release is PREDECESSOR and self.state.in_force.running == SUCCESSOR.code)
+
+    def _load_releases(self, installed: Release) -> None:
+        """Give the state the releases that are installed or kept.  A new disk gets the first one from the operator."""
+        services = {installed.code: installed.service}
+        note = self.disk.release_note
+        if PREDECESSOR.code in note.needed or not note.approved:
+            services[PREDECESSOR.code] = PREDECESSOR.service
+        self.state.in_force.on_release_change = self._note_releases
+        self.state.in_force.use_releases(OwnRelease(installed.code), SimulatedReleases(services, installed.code))
 
     def _boot(self) -> None:
         self.clock = self._new_clock()
@@ -231,8 +239,7 @@ class Host:
             release=self.release,
         )
         if self.release is not None:
-            approved_at = self.disk.approved_at if self.knows_approval else 0
-            self.state.in_force.use_release(OwnRelease(self.release.code, approved_at=approved_at))
+            self._load_releases(self.release)
         if self._options.unapproved:
             self.state.bind_release(is_approved=not self.is_unapproved)
         self.is_serving = self.paused = self.is_outdated = False
@@ -311,9 +318,6 @@ class Host:
     def _serve(self, start: Start) -> None:
         self.is_serving = True
         self.refuses_connections = False
-        if self.release is not None:
-            self.state.in_force.on_release_change = self._note_releases
-            self._note_releases()
         self._checks = self._observer.checks_for(self)
         self._guarded(self.rounds.start, start)
         if self.up:
@@ -328,10 +332,8 @@ class Host:
         self._later(PROBE_INTERVAL_NS, self._probe)
 
     def _note_releases(self) -> None:
-        """Save the approved releases as `ReleaseKeeper` does, so that a successor may replay the earlier batches."""
-        if self.state.position.seq >= self.disk.approved_at:
-            self.disk.approved_at = self.state.position.seq
-            self.disk.approved_codes = self.state.in_force.approved_codes
+        state = self.state
+        self.disk.release_note = self.disk.release_note.after(state.position.seq, state.in_force.approved_codes)
 
     def crash(self, *, loses_machine: bool = False) -> None:
         """Kill the process, losing its connections and any unsynced WAL records.
@@ -340,6 +342,7 @@ class Host:
         """
         if self.core is None:
             return
+        self.disk.release_note = self.disk.release_note.once_saved(self.rounds.saves.durable)
         self.refuses_connections = not loses_machine
         self.incarnation += 1
         self._observer.on_durable(self, self.disk.crash(self._scheduler.random))

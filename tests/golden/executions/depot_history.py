@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from bft.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
 from bft.contract.events import EventPage, Subscription, decode_answer
-from bft.execution.own_release import OwnRelease
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Rule
 from bft.governance.releases import Override, ReleaseCommand, Runs, digest_of, encode_files
@@ -223,7 +222,7 @@ def _release(script: Transcript) -> None:
     _use_parcels(script, "the first release")
     service = second.Depot()
     script.meter(service)
-    script.state.calls.service = service
+    script.state.in_force.use_service(service)
     in_force = script.state.in_force
     in_force.known_versions = in_force.known_versions._replace(service=service.version)
     if in_force.rules.binds_release:
@@ -233,7 +232,6 @@ def _release(script: Transcript) -> None:
         _approve(script, _FIRST_FILES, 1)  # withdraws the successor
         script.step("an override", _ready(script, "bob", Override(digest_of(_SECOND_FILES), 7).encode()))
         _approve(script, _SECOND_FILES, 2)
-        in_force.use_release(OwnRelease(digest_of(_SECOND_FILES)))
     _use_parcels(script, "the successor")
 
 

@@ -211,13 +211,13 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
 @pytest.mark.parametrize("versions", [Versions(1, 2), NEXT], ids=["of the service alone", "of bft too"])
 @pytest.mark.parametrize("named", [OTHER_CODE, ""])
 def test_a_replica_does_not_vote_for_an_upgrade_to_different_code(old: Stage, named: str, versions: Versions) -> None:
-    state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
+    state_of(old).in_force.own = OwnRelease(CODE, CODE)
     assert rejections(old.step(ClientRequest(with_code(1, versions, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(old.order(2, with_code(1, versions, named)), Prepare) == []
 
 
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
-    state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
+    state_of(old).in_force.own = OwnRelease(CODE, CODE)
     assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
     state_of(old).checkpoints.take(8)
     other = ReplicatedState(Teller())
@@ -226,7 +226,7 @@ def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
 
 
 def test_a_patch_for_the_current_version_can_be_approved_only_once(old: Stage) -> None:
-    state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
+    state_of(old).in_force.own = OwnRelease(CODE, CODE)
     found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
     assert found == [[""], ["wrong_version"]]
     assert (state_of(old).in_force.versions, state_of(old).in_force.approved_code) == (FIRST, CODE)
@@ -234,7 +234,7 @@ def test_a_patch_for_the_current_version_can_be_approved_only_once(old: Stage) -
 
 def test_a_patch_cannot_lower_the_version() -> None:
     stage = stage_at(NEXT)
-    state_of(stage).in_force.use_release(OwnRelease(CODE, CODE))
+    state_of(stage).in_force.own = OwnRelease(CODE, CODE)
     assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
 
 

@@ -18,7 +18,7 @@ CLUSTER: Any = SimpleNamespace(
 
 @pytest.fixture(autouse=True)
 def the_fix_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rolling_restart, "check_installed", lambda *_: FIX)
+    monkeypatch.setattr(rolling_restart, "check_installed", lambda *_, **__: FIX)
 
 
 def running(replica: int, code: str) -> Observation:

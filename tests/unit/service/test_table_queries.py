@@ -203,27 +203,14 @@ def test_querying_a_new_index_is_refused_until_it_is_built():
     assert ask(script, encode_query(LIST))[0]["set_aside"] == 1
 
 
-class LargerYard(Yard):
-    barrels = Table[int, str]()
-
-
-def test_a_pending_release_with_a_new_table_answers_ordered_queries_identically():
+def test_a_pending_release_does_not_change_which_tables_are_listed():
     files = {b"": b"second"}
     approval = ReleaseCommand(Versions(3, 1), digest_of(files), bytes(32), b"for approvers")
-    queries = [
-        encode_query(LIST),
-        CRATES,
-        encode_query(PAGE, table="barrels"),
-        encode_query(GET, table="barrels", key=["x"]),
-    ]
-    older = stocked()
-    newer = stocked(LargerYard())
-    for script in (older, newer):
-        script.step("", script.decide("admin", "publish", encode_files(files)))
-        script.step("", *script.agreed(CommandKind.RELEASE, approval.encode()))
-        script.send("", *queries, is_query=True)
-    assert older.outcomes == newer.outcomes
-    assert numbers(newer) == [0, 1, 2, 3, 4]
+    script = stocked(count=0)
+    before = ask(script, encode_query(LIST))
+    script.step("", script.decide("admin", "publish", encode_files(files)))
+    script.step("", *script.agreed(CommandKind.RELEASE, approval.encode()))
+    assert ask(script, encode_query(LIST)) == before
 
 
 class Inflating(Service):

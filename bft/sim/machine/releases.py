@@ -1,0 +1,27 @@
+"""The releases on a simulated machine, which are classes rather than files."""
+
+from collections.abc import Callable, Mapping
+
+from bft.contract.loader import ServiceNotFound
+from bft.contract.state_machine import StateMachine
+from bft.execution.own_release import encode_declarations
+from bft.values.declarations import declarations_of
+
+
+class SimulatedReleases:
+    """A `ReleaseStore` with the given services by digest, one of which is `installed`."""
+
+    def __init__(self, services: Mapping[str, Callable[[], StateMachine]], installed: str) -> None:
+        self._services = services
+        self._installed = installed
+
+    def load(self, code: str) -> StateMachine:
+        if code not in self._services:
+            raise ServiceNotFound("it is not on this machine")
+        return self._services[code]()
+
+    def installed_declarations(self, version: int) -> bytes:
+        return encode_declarations(declarations_of(self.load(self._installed), version))
+
+    def is_kept(self, code: str) -> bool:
+        return code in self._services

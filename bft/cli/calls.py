@@ -252,11 +252,6 @@ def _save_refusal(refusal: "ProvenRefusal", path: Path | None) -> None:
         click.echo(plain(f"warning: could not save the receipt of the refusal: {error}"), err=True)
 
 
-def as_bytes(text: str) -> bytes:
-    """Convert a command-line argument back to the bytes that the shell passed."""
-    return text.encode("utf-8", "surrogateescape")
-
-
 def as_text(value: bytes) -> str:
     """Decode bytes as UTF-8, escaping any invalid bytes."""
     return value.decode("utf-8", "backslashreplace")

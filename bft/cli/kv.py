@@ -6,7 +6,6 @@ if it is valid UTF-8, and in base64 otherwise.
 
 import json
 import os
-import shlex
 import signal
 import sys
 from collections.abc import Sequence
@@ -18,7 +17,6 @@ import click
 
 from bft.cli.calls import (
     Target,
-    as_bytes,
     as_line,
     client_options,
     entry_document,
@@ -28,8 +26,9 @@ from bft.cli.calls import (
 )
 from bft.cli.options import PATH, OperandCommand, Real, check_output_path, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.errors import ApplicationError, ExitCode
-from bft.ops.escaping import field
+from bft.errors import ApplicationError, ExitCode, InvalidArgument
+from bft.ops.escaping import as_bytes, field
+from bft.ops.transaction_parser import CONDITIONS, OPERATIONS, parse_transaction
 
 if TYPE_CHECKING:
     import asyncio
@@ -37,7 +36,6 @@ if TYPE_CHECKING:
     from bft.client import (
         CasResult,
         Change,
-        Compare,
         Consistency,
         Entry,
         Event,
@@ -46,8 +44,6 @@ if TYPE_CHECKING:
         RangeResult,
         Read,
         Result,
-        Txn,
-        TxnOperation,
         TxnResult,
     )
     from bft.kv import RevokeResult
@@ -70,8 +66,6 @@ _AT_REVISION: Final = click.option(
     "--revision", type=_REVISION, metavar="REVISION", help="Read the store as it was at this revision."
 )
 _GRACE_S: Final = 10.0  # between SIGTERM and SIGKILL, unless the lock expires sooner
-_CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod|lease KEY ==|!=|<|> WHAT"
-_OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY, range START [END], txn OPTIONS"
 
 
 @click.group(
@@ -602,7 +596,7 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
     require_linux()
     import asyncio
 
-    from bft.cli.lock_guard import SIGNAL_BASE
+    from bft.ops.lock_guard import SIGNAL_BASE
 
     received: list[int] = []
 
@@ -633,7 +627,7 @@ async def _run_guarded(command: Sequence[str], held: "Lock") -> int:
     """Run the command and return its exit code.  If the task is cancelled, the command is sent SIGTERM first."""
     import asyncio
 
-    from bft.cli.lock_guard import INTERVAL_S, GuardedCommand, now_s
+    from bft.ops.lock_guard import INTERVAL_S, GuardedCommand, now_s
 
     guarded = GuardedCommand(command, os.environ | {"BFT_LOCK_TOKEN": str(held.token)})
     ended = asyncio.get_running_loop().run_in_executor(None, guarded.wait)
@@ -685,10 +679,10 @@ def holder(name: str, *, target: Target) -> int:
     ),
 )
 @click.option(
-    "--if", "conditions", multiple=True, metavar="CONDITION", help=f"A condition that must hold: {_CONDITIONS}."
+    "--if", "conditions", multiple=True, metavar="CONDITION", help=f"A condition that must hold: {CONDITIONS}."
 )
 @click.option(
-    "--then", multiple=True, metavar="OPERATION", help=f"An operation to execute if all conditions hold: {_OPERATIONS}."
+    "--then", multiple=True, metavar="OPERATION", help=f"An operation to execute if all conditions hold: {OPERATIONS}."
 )
 @click.option(
     "--else", "otherwise", multiple=True, metavar="OPERATION", help="An operation to execute if any condition fails."
@@ -715,7 +709,10 @@ def txn(
     The operation `txn` is a nested transaction with its own --if, --then and --else. All conditions, including nested
     ones, are evaluated before the first write.
     """
-    asked = _transaction(conditions, then, otherwise)
+    try:
+        asked = parse_transaction(conditions, then, otherwise)
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from error
 
     async def ask(client: "KeyValueClient") -> "TxnResult":
         return await client.txn(asked.compare, asked.then, asked.otherwise)
@@ -733,99 +730,6 @@ def txn(
                 for row in rows:
                     click.echo("\t".join(row))
         return ExitCode.OK if result.succeeded else ExitCode.FAILED
-
-
-def _transaction(conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> "Txn":
-    from bft.client import Txn
-
-    if not then and not otherwise:
-        raise click.UsageError("a transaction requires at least one --then or --else")
-    return Txn([*map(_condition, conditions)], [*map(_operation, then)], [*map(_operation, otherwise)])
-
-
-def _nested(text: str, words: list[str]) -> "Txn":
-    given: dict[str, list[str]] = {"--if": [], "--then": [], "--else": []}
-    if len(words) % 2 or not set(words[::2]) <= set(given):
-        raise click.UsageError(
-            f"invalid operation '{text}': expected --if, --then or --else after txn, each with one quoted argument"
-        )
-    for option, value in zip(words[::2], words[1::2], strict=True):
-        given[option].append(value)
-    return _transaction(*given.values())
-
-
-def _words(text: str) -> list[str]:
-    try:
-        return shlex.split(text)
-    except ValueError as error:
-        raise click.UsageError(f"could not parse {text}: {error}") from error
-
-
-def _condition(text: str) -> "Compare":
-    try:
-        match _compare(_words(text)):
-            case compare, []:
-                return compare
-            case compare, ["prefix"]:
-                return compare.as_prefix()
-            case compare, [end] if end.startswith("end="):
-                return compare.up_to(as_bytes(end.removeprefix("end=")) or None)
-    except ValueError as error:
-        raise click.UsageError(f"invalid condition --if '{text}': {error}") from error
-    raise click.UsageError(
-        f"invalid condition --if '{text}': expected one of {_CONDITIONS}, optionally followed by prefix or end=END"
-    )
-
-
-def _compare(words: list[str]) -> "tuple[Compare, list[str]] | None":
-    """Parse the single-key condition at the start of `words`, and return it with the remaining words."""
-    from bft.client import Compare
-
-    numbers = {
-        "version": Compare.version,
-        "create": Compare.create_revision,
-        "mod": Compare.mod_revision,
-        "lease": Compare.lease,
-    }
-    match words:
-        case ["exists", key, *rest]:
-            return Compare.exists(as_bytes(key)), rest
-        case ["absent", key, *rest]:
-            return Compare.absent(as_bytes(key)), rest
-        case ["value", key, relation, value, *rest]:
-            return Compare.value(as_bytes(key), relation, as_bytes(value)), rest
-        case [target, key, relation, number, *rest] if target in numbers:
-            return numbers[target](as_bytes(key), relation, int(number)), rest
-    return None
-
-
-def _operation(text: str) -> "TxnOperation":
-    from bft.client import Delete, Get, Put, Range
-
-    match _words(text):
-        case ["put", key, value]:
-            return Put(as_bytes(key), as_bytes(value))
-        case ["put", key, value, end] if end.startswith(("ttl=", "lease=")):
-            name, _, number = end.partition("=")
-            ttl = None
-            lease = 0
-            try:
-                if name == "ttl":
-                    ttl = float(number)
-                else:
-                    lease = int(number)
-            except ValueError as error:
-                raise click.UsageError(f"invalid operation '{text}': {error}") from error
-            return Put(as_bytes(key), as_bytes(value), ttl, lease)
-        case ["get", key]:
-            return Get(as_bytes(key))
-        case ["del", key]:
-            return Delete(as_bytes(key))
-        case ["range", start, *last] if len(last) <= 1:
-            return Range(as_bytes(start), as_bytes(last[0]) if last else None)
-        case ["txn", *options]:
-            return _nested(text, options)
-    raise click.UsageError(f"invalid operation '{text}': expected one of {_OPERATIONS}")
 
 
 def _document(part: Any) -> Any:

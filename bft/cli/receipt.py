@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import Target, as_bytes, as_text, target_options
+from bft.cli.calls import Target, as_text, target_options
 from bft.cli.journal_reading import archive_keys_option, open_for_reading
 from bft.cli.options import PATH, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.config.cluster import KEY_VALUE
 from bft.contract.canonical import loads, readable_call
 from bft.errors import OtherFormat, VerificationFailed
-from bft.ops.escaping import field, shortened
+from bft.ops.escaping import as_bytes, field, shortened
 
 if TYPE_CHECKING:
     from bft.client import Client

@@ -3,7 +3,7 @@
 The blocking client is in `bft.sync`, and the admin calls are in `bft.client.admin`.
 
 `__all__` is the public API, which applications access as `bft.NAME`. It includes every type that appears in a signature
-and every error that an application may need to catch. Modules with a leading underscore are private to this package.
+and every error that an application may need to catch. Modules and packages with a leading underscore are private.
 """
 
 from typing import TYPE_CHECKING

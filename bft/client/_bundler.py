@@ -12,7 +12,7 @@ from bft.protocol.messages import RequestKind
 from bft.rules.prices import OPERATION_COST, REQUEST_BYTE_COST
 
 if TYPE_CHECKING:
-    from bft.client._vouchers import Vouchers
+    from bft.client._proofs.vouchers import Vouchers
 
 
 # MessagePack overhead for each operation, and for the rest of a request's payload.

@@ -36,8 +36,8 @@ from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
 
 if TYPE_CHECKING:
-    from bft.client._journal_receipts import JournalReceipts
-    from bft.client._stale_reads import StaleReader
+    from bft.client._proofs.journal_receipts import JournalReceipts
+    from bft.client._proofs.stale_reads import StaleReader
 
 
 # The reasons for which a replica temporarily rejects a connection, each with advice for the user.
@@ -108,7 +108,7 @@ class ClusterConnection:
     @property
     def stale_reads(self) -> "StaleReader":
         if self._stale_reads is None:
-            from bft.client._stale_reads import StaleReader
+            from bft.client._proofs.stale_reads import StaleReader
 
             self._stale_reads = StaleReader(self._epochs, self, self.watches.nonces)
             self._readers[MessageType.PROOF] = self._stale_reads.on_proof
@@ -117,7 +117,7 @@ class ClusterConnection:
     @property
     def receipts(self) -> "JournalReceipts":
         if self._receipts is None:
-            from bft.client._journal_receipts import JournalReceipts
+            from bft.client._proofs.journal_receipts import JournalReceipts
 
             self._receipts = JournalReceipts(self, self.watches.nonces)
             self._readers[MessageType.RECEIPT] = self._receipts.on_answer

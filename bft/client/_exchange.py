@@ -14,7 +14,7 @@ from bft.rules.prices import SMALL
 from bft.scheduling.cost import declared
 
 if TYPE_CHECKING:
-    from bft.client._vouchers import Vouchers
+    from bft.client._proofs.vouchers import Vouchers
 
 
 @dataclass(slots=True, eq=False)

@@ -4,18 +4,15 @@ Only a call of the application causes such an import, never a message from a rep
 its start, because a newer release may be installed while it runs.
 """
 
-from bft.client import (  # noqa: F401 (they have no public names)
-    _journal,
-    _journal_receipts,
-    _typed,
-    stand_ins,
-)
-from bft.client._executed import ExecutedBatch, ExecutedOperation
+from bft.client import _typed, stand_ins  # noqa: F401 (they have no public names)
+from bft.client._journal import reader  # noqa: F401 (it has no public names)
+from bft.client._journal.executed import ExecutedBatch, ExecutedOperation
 from bft.client._jsonable import jsonable
 from bft.client._lease import Lease
 from bft.client._lock import Lock
-from bft.client._receipts import ReceiptClient, WithReceipt
-from bft.client._stale_reads import ProofCheck, Stored
+from bft.client._proofs import journal_receipts  # noqa: F401 (it has no public names)
+from bft.client._proofs.receipts import ReceiptClient, WithReceipt
+from bft.client._proofs.stale_reads import ProofCheck, Stored
 from bft.client._tables import TableInfo, TablePage, TableRow
 from bft.journal.records import JournalEvent
 from bft.kv import operations  # noqa: F401 (it has no public names)

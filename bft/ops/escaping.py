@@ -1,4 +1,4 @@
-"""Makes text from a possibly hostile replica or administrator safe to display."""
+"""Converts between bytes and text, and makes text from a possibly hostile replica or administrator safe to display."""
 
 import base64
 from typing import Final
@@ -16,6 +16,11 @@ def shortened(text: str) -> str:
     if len(text) <= _SHOWN_MAX:
         return text
     return f"{text[:_SHOWN_MAX]}... ({len(text)} characters; use --json to see all)"
+
+
+def as_bytes(text: str) -> bytes:
+    """Convert a command-line argument back to the bytes that the shell passed."""
+    return text.encode("utf-8", "surrogateescape")
 
 
 def field(name: str, value: bytes) -> dict[str, str]:

@@ -132,7 +132,7 @@ async def test_unanswered_discovery_keeps_the_known_epochs_and_leaks_no_task(rot
 
 
 async def test_discovery_returns_as_soon_as_a_quorum_confirms_the_known_epoch(rotated, monkeypatch):
-    monkeypatch.setattr("bft.client._discovery._WAIT_S", 3600)
+    monkeypatch.setattr("bft.client._direct.discovery._WAIT_S", 3600)
     monkeypatch.setattr("bft.net.connection.TICK_S", 3600)
     address = rotated.epochs.current.replicas[0].client
     async with rotated.replicas(b"") as replicas, asyncio.timeout(60):

@@ -138,7 +138,7 @@ async def test_the_command_line_saves_and_verifies_receipts(tmp_path, capfd):
 @pytest.mark.parametrize("commands", [("put", "k", "v"), ("get", "k")])
 async def test_the_command_line_reports_when_it_cannot_obtain_a_valid_receipt(tmp_path, capfd, monkeypatch, commands):
     make_cluster(tmp_path, durability="memory")
-    monkeypatch.setattr("bft.client._vouchers.LATE_REPLIES_S", 0.1)
+    monkeypatch.setattr("bft.client._proofs.vouchers.LATE_REPLIES_S", 0.1)
     async with AsyncExitStack() as stack:
         for replica in range(4):  # more than f faults, which the client cannot detect
             await stack.enter_async_context(running(replica_config(tmp_path, replica), signs_badly))

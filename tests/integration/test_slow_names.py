@@ -80,7 +80,7 @@ def test_the_admin_request_timeout_includes_the_dns_lookup(names):
 
 async def test_clients_and_backups_use_the_other_replicas_while_a_lookup_hangs(tmp_path, names, monkeypatch):
     monkeypatch.setattr(resolver, "TIMEOUT_S", 3600)
-    monkeypatch.setattr("bft.client._stragglers.STRAGGLERS_S", 0.01)
+    monkeypatch.setattr("bft.client._direct.stragglers.STRAGGLERS_S", 0.01)
     cluster = named(make_cluster(tmp_path, checkpoint_interval=2), "two.invalid", "b.invalid", "c.invalid", SLOW.host)
     identity = load_identity(tmp_path / "clients" / "admin")
     async with running_cluster(tmp_path), bft.Client(cluster, identity) as client:

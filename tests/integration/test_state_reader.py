@@ -7,9 +7,9 @@ from itertools import cycle
 import pytest
 
 from bft.client import NotAuthorised
-from bft.client import _state_reader as state_reader
-from bft.client._admin_connection import LATER_EPOCH, BadResponse
+from bft.client._direct.admin_connection import LATER_EPOCH, BadResponse
 from bft.client.admin import StateReader
+from bft.client.admin import _state_reader as state_reader
 from bft.errors import NoQuorum
 from bft.kv import encode_put
 from bft.storage.backup import open_certificate

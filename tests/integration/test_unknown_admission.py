@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 import bft
-from bft.client._admin_connection import connected
+from bft.client._direct.admin_connection import connected
 from bft.client.admin import Admin, BadResponse, inspect
 from bft.codec import AskEventReceipt, AskReceipt, Inspect, Prove, Query, Watch
 from bft.codec.signer import KeySigner

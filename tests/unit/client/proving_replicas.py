@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from bft.client._stale_reads import StaleReader
+from bft.client._proofs.stale_reads import StaleReader
 from bft.codec import WIRE_VERSIONS, Limits, MessageType, ProofAnswer, decode_body
 from bft.proofs.epochs import Epochs
 from tests.unit.client.world import FRAME_HEAD_BYTES

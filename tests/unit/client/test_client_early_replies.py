@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from bft.client._bundler import PendingCall
-from bft.client._vouchers import Vouchers
+from bft.client._proofs.vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
 from bft.contract.results import encode_ok
 from bft.protocol.messages import EarlyReply

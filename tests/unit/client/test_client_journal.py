@@ -7,8 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from bft.client import JournalGap, NotAuthorised, _journal
-from bft.client._journal import JournalReader, journal_batches
+from bft.client import JournalGap, NotAuthorised
+from bft.client._journal import reader as _journal
+from bft.client._journal.reader import JournalReader, journal_batches
 from bft.client.admin import AccessDenied
 from bft.errors import NoQuorum, VerificationFailed
 from bft.journal.sizes import CHUNK_BYTES
@@ -35,7 +36,7 @@ def other(history):
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
     monkeypatch.setattr(_journal, "POLL_S", 0)
-    monkeypatch.setattr("bft.client._stragglers.STRAGGLERS_S", 0.05)
+    monkeypatch.setattr("bft.client._direct.stragglers.STRAGGLERS_S", 0.05)
 
 
 def batches(replicas: Sequence[Replica], since: int | None = 1, *, follow: bool = False):

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import bft
-from bft.client import _journal_receipts
-from bft.client._journal_receipts import JournalReceipts, WaitPolicy
+from bft.client._proofs import journal_receipts as _journal_receipts
+from bft.client._proofs.journal_receipts import JournalReceipts, WaitPolicy
 from bft.codec import WIRE_VERSIONS, Limits, ReceiptAnswer, Unproven, decode_body
 from bft.proofs.envelope import ProofFile, Provenance
 from bft.proofs.epochs import Epochs

@@ -50,12 +50,12 @@ async def test_a_proof_by_the_replicas_of_an_earlier_epoch_is_refused():
 
 
 async def test_an_unresponsive_replica_is_skipped(monkeypatch):
-    monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
+    monkeypatch.setattr("bft.client._proofs.stale_reads.ANSWER_S", 0.01)
     assert (await Replicas(None, GOOD).prove()).proven.value == b"value 7"
 
 
 async def test_an_unresponsive_replica_delays_only_the_first_read(monkeypatch):
-    monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
+    monkeypatch.setattr("bft.client._proofs.stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(None, *[GOOD] * 9)
     for _ in range(9):
         await replicas.prove()
@@ -75,7 +75,7 @@ async def test_a_read_waits_for_another_connection_if_the_only_connected_replica
 
 
 async def test_the_error_lists_unreachable_replicas(monkeypatch):
-    monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
+    monkeypatch.setattr("bft.client._proofs.stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(b"", b"")
     replicas.down = {0, 3}
     with pytest.raises(NoProof, match=r"replicas 0, 3: not connected; replicas 1, 2: sent no proof"):

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from bft.client._admin_connection import BadResponse, connected
+from bft.client._direct.admin_connection import BadResponse, connected
 from bft.client._replica_connection import ReplicaConnection
 from bft.net.connection import ConnectionSettings
 from tests.integration.fake_replicas import until

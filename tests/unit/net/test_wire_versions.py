@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from bft.client._admin_connection import connected
+from bft.client._direct.admin_connection import connected
 from bft.codec import MessageType, encode_frame
 from bft.codec.auth import Authenticator
 from bft.codec.frames import version_notice

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bft.cli.lock_guard import GuardedCommand, now_s
 from bft.errors import ExitCode
+from bft.ops.lock_guard import GuardedCommand, now_s
 
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3])}
 KILLED = 128 + signal.SIGKILL

@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
-from bft.client._admin_connection import AdminConnection, BadResponse, TooOld
-from bft.client._discovery import discover
+from bft.client._direct.admin_connection import AdminConnection, BadResponse, TooOld
+from bft.client._direct.discovery import discover
 from bft.client.identity import ClientIdentity
 from bft.codec import (
     ArchiveReport,

@@ -10,14 +10,14 @@ from typing import Final
 
 import msgspec.json
 
-from bft.client._admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
 from bft.client._client import Client
-from bft.client._discovery import discover
-from bft.client._journal import POLL_S, JournalReader, NotServed, ProvenHead
-from bft.client._journal_sources import JournalSources, PresentReplicas
-from bft.client._receipts import Prover, WithReceipt
+from bft.client._direct.admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
+from bft.client._direct.discovery import discover
+from bft.client._journal.reader import POLL_S, JournalReader, NotServed, ProvenHead
+from bft.client._journal.sources import JournalSources, PresentReplicas
+from bft.client._proofs.receipts import Prover, WithReceipt
 from bft.client._result import Result
-from bft.client._state_reader import NoRight, StateReader
+from bft.client.admin._state_reader import NoRight, StateReader
 from bft.contract.canonical import DECLARATIONS
 from bft.errors import ApplicationError, InvalidArgument
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of

@@ -19,11 +19,11 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeVar
 
-from bft.client._admin_connection import AccessDenied, BadResponse
+from bft.client._direct.admin_connection import AccessDenied, BadResponse
+from bft.client._direct.stragglers import wait_for_answers
 from bft.client._errors import JournalGap, NotAuthorised, by_reason
-from bft.client._journal_download import Download, Window
-from bft.client._journal_sources import JournalSource, JournalSources
-from bft.client._stragglers import wait_for_answers
+from bft.client._journal.download import Download, Window
+from bft.client._journal.sources import JournalSource, JournalSources
 from bft.errors import NoQuorum, RolledBack, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.hashes import Run, unit_of

@@ -5,9 +5,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from bft.client._admin_connection import LATER_EPOCH, AccessDenied, AdminConnection, BadResponse, connected
+from bft.client._direct.admin_connection import LATER_EPOCH, AccessDenied, AdminConnection, BadResponse, connected
+from bft.client._direct.stragglers import wait_for_answers
 from bft.client._errors import NotAuthorised, by_reason, with_addresses
-from bft.client._stragglers import wait_for_answers
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig

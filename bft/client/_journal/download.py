@@ -6,8 +6,8 @@ import time
 from collections import deque
 from typing import Final
 
-from bft.client._admin_connection import BadResponse
-from bft.client._journal_sources import JournalSource
+from bft.client._direct.admin_connection import BadResponse
+from bft.client._journal.sources import JournalSource
 from bft.journal.sizes import CHUNK_BYTES
 from bft.protocol.messages import Seq
 

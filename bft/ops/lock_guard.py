@@ -41,7 +41,7 @@ class GuardedCommand:
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         messages, self._messages = os.pipe()
         self._fuse, fuse_end = os.pipe()
-        self._guard = subprocess.Popen(
+        self._guard = subprocess.Popen(  # noqa: S603 (an argument list, without a shell)
             [sys.executable, "-P", "-m", __name__, str(messages), str(self._fuse), *command],
             stdin=subprocess.DEVNULL if sys.stdin.isatty() else None,
             env=environment,
@@ -101,7 +101,7 @@ def _guard(messages: int, fuse: int, command: Sequence[str]) -> int:
 
     try:
         # The command holds the fuse too, in case `bft kv lock` and the guard are killed together.
-        process = subprocess.Popen(command, pass_fds=[fuse], process_group=0, preexec_fn=prepare)  # noqa: PLW1509 (no threads)
+        process = subprocess.Popen(command, pass_fds=[fuse], process_group=0, preexec_fn=prepare)  # noqa: PLW1509, S603 (no threads, no shell)
     except OSError as error:
         sys.stderr.write(f"error: {command[0]}: {error.strerror}\n")
         return ExitCode.ENVIRONMENT

@@ -7,9 +7,9 @@ from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeAlias, 
 
 from bft.client._errors import NoReceipt, ProvenRefusal
 from bft.client._kv import KeyValueClient
+from bft.client._proofs.stale_reads import ProofCheck, Stored
+from bft.client._proofs.vouchers import Vouchers
 from bft.client._result import Read, Result
-from bft.client._stale_reads import ProofCheck, Stored
-from bft.client._vouchers import Vouchers
 from bft.errors import ApplicationError
 from bft.kv.lone_start import warns_of_lone_start
 from bft.proofs.receipt import Receipt

@@ -1,0 +1,1 @@
+"""Fetching receipts and state proofs. The SDK imports this package on first use."""

@@ -1,11 +1,10 @@
 """Reads the tables of a typed service without its class."""
 
 from base64 import b64encode
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, Protocol
-from uuid import UUID
 
 import msgspec.json
 from msgspec import Struct
@@ -17,12 +16,11 @@ from bft.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, tables_need_upgrade
 from bft.rules.refusals import DENIED, RefusalKind, TypedRefusal
 from bft.values.call_encoding import encode_call
-from bft.values.scalars import scalar_writer
+from bft.values.scalars import TYPE_OF_FORMAT, scalar_writer
 from bft.values.table_calls import ARGUMENTS, LIST
 
 _NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
-_FORMATS: Final = {datetime: "date-time", date: "date", timedelta: "duration", UUID: "uuid"}  # a datetime is a date
 
 
 class TableInfo(Struct, frozen=True):
@@ -77,7 +75,7 @@ def as_part(value: object) -> object:
             return b64encode(value).decode()
         case Decimal():
             return format(value, "f")
-    for python_type, name in _FORMATS.items():
+    for name, python_type in TYPE_OF_FORMAT.items():
         if isinstance(value, python_type):
             return scalar_writer({"format": name})(value)
     return value

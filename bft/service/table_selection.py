@@ -18,14 +18,13 @@ from bft.rules.limits import DIGITS_MAX, STORE_KEY_BYTES_MAX
 from bft.rules.refusals import RefusalKind, TypedRefusal, quoted_name
 from bft.service.tables import Index, Table
 from bft.values.keys import sortable
-from bft.values.scalars import scalar_writer, value_in
+from bft.values.scalars import TYPE_OF_FORMAT, scalar_writer, value_in
 from bft.values.schema import Mismatch, conform
 
 Part: TypeAlias = Annotated[str, Meta(max_length=2 * STORE_KEY_BYTES_MAX)] | int | None  # with room for base64
 
 _INTEGER: Final = re.compile(f"-?[0-9]{{1,{DIGITS_MAX}}}")
 _WORDS: Final = {"true": True, "false": False, "null": None}
-_FORMATS: Final = ("decimal", "date-time", "date", "duration", "uuid")
 _ABOVE_ALL: Final = b"\xff"  # no encoded value begins with it
 
 # --- keys
@@ -83,7 +82,7 @@ def index_range(
 def _index_part(ctx: ReadContext, index: Index[Any, Any, Any], shared: bytes, part: Part) -> bytes:
     """Encode the part that follows `shared`.  An index declares no types, so its entries decide what a string means."""
     prices = ctx.store.rules.prices
-    ctx.store.charge(prices.index_part * len(_FORMATS) + prices.check_factor * work_of(dumps(part), prices))
+    ctx.store.charge(prices.index_part * len(TYPE_OF_FORMAT) + prices.check_factor * work_of(dumps(part), prices))
     meanings = _meanings(part)
     for meaning in meanings:
         if _has_entry(ctx, shared + meaning, shared + meaning + _ABOVE_ALL):
@@ -106,7 +105,7 @@ def _meanings(part: Part) -> list[bytes]:
         return meanings
     if part in _WORDS:
         meanings.append(sortable(_WORDS[part]))
-    for name in _FORMATS:
+    for name in TYPE_OF_FORMAT:  # no text has two formats, so their order does not matter
         with suppress(ApplicationError, OverflowError, TypeError, ValueError):
             meanings.append(sortable(value_in(part, name)))
     with suppress(ValueError):

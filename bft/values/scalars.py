@@ -25,7 +25,6 @@ _Schema: TypeAlias = dict[str, Any]
 Writer: TypeAlias = Callable[[Any], Any]
 _WriterFactory: TypeAlias = Callable[[_Schema], Writer | None]
 
-SCALARS: Final = (datetime, date, timedelta, UUID, Decimal)
 _SCALING: Final = ARITHMETIC.copy()  # arithmetic sets the flags of its context, which a service must not see
 _SCALAR_TEXT: Final = re.compile(rb'"(?:-?[0-9]|-?PT|[0-9a-f]{8}-)')
 _PLACES_KEY: Final = "bft.places"
@@ -166,7 +165,7 @@ class _Format(NamedTuple):
     write: Callable[[Any, _Schema], str]
 
 
-_FORMATS: Final = {  # keyed by JSON Schema's "format"
+_FORMATS: Final = {  # keyed by JSON Schema's "format"; a datetime is also a date, so it must come first
     "date-time": _Format(datetime, kinds.DateTimeType, _read_datetime, _write_datetime),
     "date": _Format(
         date, kinds.DateType, lambda text: date.fromisoformat(_parts(_DAY, text)[0]), lambda day, _: date.isoformat(day)
@@ -177,6 +176,8 @@ _FORMATS: Final = {  # keyed by JSON Schema's "format"
     ),
     "decimal": _Format(Decimal, kinds.DecimalType, lambda text: Decimal(_parts(_NUMBER, text)[0]), _write_decimal),
 }
+TYPE_OF_FORMAT: Final = {name: each.python_type for name, each in _FORMATS.items()}
+SCALARS: Final = tuple(TYPE_OF_FORMAT.values())
 PYTHON_TYPES: Final = {each.kind: each.python_type for each in _FORMATS.values()}
 
 

@@ -3,11 +3,10 @@
 from base64 import b64decode
 from collections import Counter
 from collections.abc import Callable, Collection
-from datetime import date, datetime, timedelta
+from datetime import datetime
 from decimal import Decimal
 from functools import partial
 from typing import Annotated, Any, Final, NamedTuple
-from uuid import UUID
 
 import msgspec.json
 
@@ -17,14 +16,7 @@ from bft.values.keys import key_part
 from bft.values.schema import Schema, alternatives, with_defaults
 
 _NAME_BYTES_MAX: Final = 63  # in PostgreSQL
-_KEY_TYPES: Final = {
-    "integer": int,
-    "string": str,
-    "date-time": datetime,
-    "date": date,
-    "duration": timedelta,
-    "uuid": UUID,
-}
+_KEY_TYPES: Final = {"integer": int, "string": str, **scalars.TYPE_OF_FORMAT}
 
 
 class Column(NamedTuple):

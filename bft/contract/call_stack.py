@@ -9,6 +9,8 @@ depths, so the limit is set on entry.  From version 3 of execution on, only the 
 
 Versions 1 and 2 also count the framework's frames, except for the store's.  There a mark only hides its own frame,
 and tests/golden/0.2/depths has the table of the resulting depths.  It is why refusals are built without `__init__`.
+
+Only `ServiceCalls` and `Codec.encode` set the limit elsewhere, because a wrapper would add a frame to each call.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,13 +19,15 @@ from functools import cache, partial, wraps
 from sys import getrecursionlimit, setrecursionlimit
 from typing import Any, Final, ParamSpec, TypeVar
 
+from bft.contract.stores import ReadWriteStore
 from bft.rules.limits import CALL_DEPTH_MAX
 from bft.rules.versions import Rules
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-FRAMEWORK_DEPTH: Final = 200  # more than the framework or the store ever needs
+_FRAMEWORK_DEPTH: Final = 200  # more than the framework ever needs
+_STORE_DEPTH: Final = 200  # likewise for the store
 
 
 class CallStack:
@@ -37,7 +41,7 @@ class CallStack:
     def __init__(self, rules: Rules) -> None:
         self.rules: Final = rules
         # The levels that `uncounted` adds.  A single one only makes up for its own frame.
-        self.headroom: Final = 1 if rules.counts_framework_frames else FRAMEWORK_DEPTH
+        self.headroom: Final = 1 if rules.counts_framework_frames else _FRAMEWORK_DEPTH
         self.outer_limit: Final = getrecursionlimit()  # between calls
         self.limit = 0  # during a call; 0 until it is measured
         self.starts_at_method = False  # whether `start_counting` has measured it
@@ -120,13 +124,16 @@ def uncounted(function: Callable[P, T]) -> Callable[P, T]:
 
 
 def stop_counting() -> int:
-    """Do what `uncounted` does, in half the time.  The caller must finally pass the result to `setrecursionlimit`."""
+    """Do what `uncounted` does, in half the time.  The caller must finally pass the result to `resume_counting`."""
     limit = getrecursionlimit()
     stack = CURRENT.get()
     if stack is not None:
         setrecursionlimit(limit)
         setrecursionlimit(limit + stack.headroom - 1)
     return limit
+
+
+resume_counting: Final = setrecursionlimit  # a Python function would need a level of its own
 
 
 def uncounted_steps(generator: Callable[P, Iterator[T]]) -> Callable[P, Iterator[T]]:
@@ -150,3 +157,70 @@ def _step(items: Iterator[T]) -> T | None:
 def _steps(items: Iterator[T]) -> Iterator[T]:
     while (item := _step(items)) is not None:
         yield item
+
+
+# --- from the service into the store, whose frames never count, because they depend on each replica's caches
+
+
+def never_counted(function: Callable[P, T]) -> Callable[P, T]:
+    """Wrap a function as `uncounted` does, but for every version of execution."""
+
+    def call(*arguments: P.args, **named: P.kwargs) -> T:
+        limit = getrecursionlimit()
+        setrecursionlimit(limit)  # raises now, rather than below, if the service has no depth left
+        setrecursionlimit(limit + _STORE_DEPTH)
+        try:
+            return function(*arguments, **named)
+        finally:
+            setrecursionlimit(limit)
+
+    return call
+
+
+class UncountedStore:
+    """A `ReadWriteStore` whose internal calls do not count towards the service's recursion limit."""
+
+    def __init__(self, store: ReadWriteStore) -> None:
+        self._store: Final = store
+        self._range: Final = never_counted(store.range)
+        self.rules = store.rules  # the workspace keeps this up to date; a property would be slow
+        self.deferred: Final = store.deferred
+        self.peek: Final = never_counted(store.peek)
+        self.count: Final = never_counted(store.count)
+        self.charge: Final = never_counted(store.charge)
+        self.surcharge: Final = store.surcharge  # needs no more depth than the calls that it accompanies
+        self.delete: Final = never_counted(store.delete)
+        self.defer: Final = never_counted(store.defer)
+
+    @property
+    def work(self) -> int:
+        return self._store.work
+
+    @property
+    def keeping_work(self) -> int:
+        return self._store.keeping_work
+
+    # Nearly every call uses the next two, and passing arguments through `never_counted` takes as long as a read.
+
+    def get(self, key: bytes) -> bytes | None:
+        limit = getrecursionlimit()
+        setrecursionlimit(limit)
+        setrecursionlimit(limit + _STORE_DEPTH)
+        try:
+            return self._store.get(key)
+        finally:
+            setrecursionlimit(limit)
+
+    def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
+        limit = getrecursionlimit()
+        setrecursionlimit(limit)
+        setrecursionlimit(limit + _STORE_DEPTH)
+        try:
+            self._store.put(key, value, counts_as)
+        finally:
+            setrecursionlimit(limit)
+
+    def range(
+        self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return iter(never_counted(self._range(start, end, limit=limit, reverse=reverse).__next__), None)

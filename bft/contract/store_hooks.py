@@ -8,7 +8,8 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from bft.bounds import Bounds
-from bft.contract.state_machine import Context, ReadContext, ReadStore
+from bft.contract.state_machine import Context, ReadContext
+from bft.contract.stores import ReadStore
 
 
 class Quiet(NamedTuple):

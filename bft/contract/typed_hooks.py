@@ -7,7 +7,8 @@ each such method would take a name away from existing services.
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from bft.contract.state_machine import ReadContext, ReadStore, StateMachine
+from bft.contract.state_machine import ReadContext, StateMachine
+from bft.contract.stores import ReadStore
 from bft.contract.users import Roles
 from bft.rules.refusals import TypedRefusal
 

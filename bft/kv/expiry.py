@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from bft.contract.state_machine import ReadStore, ReadWriteStore
+from bft.contract.stores import ReadStore, ReadWriteStore
 from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
 from bft.kv.types import prefix_end
 from bft.rules.limits import CLOCK_ERROR_NS, TIME_NS_MAX, TTL_NS_MAX

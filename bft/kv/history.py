@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from bft.contract.grants import Grants
-from bft.contract.state_machine import ReadStore
+from bft.contract.stores import ReadStore
 from bft.kv.records import COMPACTION_OF_TENANT, FLOORS, INDEX, LOG, NUMBER, SEGMENTS, StoreHead, position_of, within
 from bft.kv.types import first_position
 from bft.messagepack import typed_reader

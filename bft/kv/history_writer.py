@@ -22,7 +22,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from bft.contract.state_machine import Context, ReadStore
+from bft.contract.state_machine import Context
+from bft.contract.stores import ReadStore
 from bft.kv.history import (
     Change,
     Floor,

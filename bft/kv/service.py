@@ -6,8 +6,9 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from bft.contract.state_machine import Context, ReadContext, ReadStore, StateMachine
+from bft.contract.state_machine import Context, ReadContext, StateMachine
 from bft.contract.store_hooks import Changes, Poll, Quiet, StoreHooks
+from bft.contract.stores import ReadStore
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
 from bft.kv.expiry import leases_by_tenant, next_turn_ns

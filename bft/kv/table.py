@@ -14,7 +14,8 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from bft.contract.state_machine import Context, ReadContext, ReadStore, ReadWriteStore
+from bft.contract.state_machine import Context, ReadContext
+from bft.contract.stores import ReadStore, ReadWriteStore
 from bft.kv.expiry import Expiry, StoredLease
 from bft.kv.history import Change, History
 from bft.kv.history_writer import HistoryWriter, Retention, part_of, require_room

@@ -4,7 +4,8 @@ from msgspec import Meta
 
 from bft.contract.events import EventRetention, Offset, ServiceEvent
 from bft.contract.grants import ROOT, Access, Grants
-from bft.contract.state_machine import Context, DueTimes, ReadContext, ReadStore, ReadWriteStore, StateMachine
+from bft.contract.state_machine import Context, DueTimes, ReadContext, StateMachine
+from bft.contract.stores import ReadStore, ReadWriteStore
 from bft.contract.users import ACT_FOR_USERS
 from bft.errors import ApplicationError
 from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from bft.contract.state_machine import ReadStore, ReadWriteStore
+from bft.contract.stores import ReadStore, ReadWriteStore
 from bft.messagepack import pack_strict, typed_reader
 from bft.rules.limits import MIGRATION_ROWS_MAX, SET_ASIDE_LISTED_MAX
 

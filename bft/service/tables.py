@@ -10,11 +10,11 @@ is stored.  A row can therefore always be replaced or deleted, even if a migrati
 import re
 from collections.abc import Callable, Iterator
 from math import inf
-from sys import setrecursionlimit
 from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin, overload
 
-from bft.contract.call_stack import own_code, stop_counting, uncounted, uncounted_steps
-from bft.contract.state_machine import Context, ReadContext, ReadStore
+from bft.contract.call_stack import own_code, resume_counting, stop_counting, uncounted, uncounted_steps
+from bft.contract.state_machine import Context, ReadContext
+from bft.contract.stores import ReadStore
 from bft.rules.limits import STORE_KEY_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.migration_progress import progress_of
@@ -150,7 +150,7 @@ class Table(Generic[K, V]):
                 return default
             return self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
         finally:
-            setrecursionlimit(limit)
+            resume_counting(limit)
 
     @uncounted
     def require(self, ctx: ReadContext, key: K) -> V:
@@ -187,7 +187,7 @@ class Table(Generic[K, V]):
                 ctx.store.put(self._key(ctx, key), self.rows.encode(ctx, row))
             self._charge_key(ctx)
         finally:
-            setrecursionlimit(limit)
+            resume_counting(limit)
 
     @uncounted
     def delete(self, ctx: Context, key: K) -> bool:

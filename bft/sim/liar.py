@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -74,15 +74,8 @@ from bft.sim.signatures.symbolic import Registry, SymbolicSigner
 
 T = TypeVar("T")
 Header = Authenticated[PrePrepare]
-Move = Callable[[Replica], Sequence[Any]]  # the messages for a replica with this core
+Move = Callable[["Liar", Replica], Sequence[Any]]  # the messages for a replica with this core
 
-#: Each move is a method of `Liar`.  Together they produce every kind of frame that a replica reads from a peer.
-MOVES: Final = (
-    *("replay", "alter", "vote", "propose", "leave_view", "acknowledge", "begin_view", "shorten", "serve", "certify"),
-    *("accuse", "claim", "complain", "ask", "answer", "say_ready", "fetch", "serve_state", "bypass_core"),
-)
-#: A claim that nothing proves can mislead a replica only while it stands, so those moves are drawn more often.
-STANDING_LIES: Final = (*MOVES, *2 * ("claim", "complain", "ask", "answer", "say_ready"))
 _ANSWERS: Final = {FetchBatches: "serve", FetchBodies: "serve", FetchState: "serve_state", QueryStable: "answer"}
 _CLAIMS: Final = frozenset({Status, ReplyStable, ViewChangeAck, StateChunk, Batches})
 _SLOPPY: Final = 0.2  # the fraction of incomplete certificates that are sent anyway
@@ -120,7 +113,6 @@ class Liar:
         self._lost_until: Seq = 0  # the checkpoint that the liar claims to wait for, as an amnesiac
         self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock minus virtual time, as last reported by a replica
         self.overruled: set[type] = set()  # the claims that its replicas withhold, because of a standing lie
-        self.moves: Final[dict[str, Move]] = {name: getattr(self, f"_{name}") for name in MOVES}
 
     # --- what the liar knows
 
@@ -180,7 +172,7 @@ class Liar:
         target = chance.choice(cores)
         for name in moves:
             try:
-                messages = self.moves[name](target)
+                messages = self.moves[name](self, target)
             except _Impossible:
                 continue
             if name == self._standing_lie:
@@ -557,6 +549,34 @@ class Liar:
             Probe(sent_ns=size, echo_ns=size, held_ns=first, wall_ns=0, votes=bool(data)),
         )
         return chance.sample(messages, 2)
+
+    #: Together, the moves produce every kind of frame that a replica reads from a peer.
+    moves: ClassVar[dict[str, Move]] = {
+        "replay": _replay,
+        "alter": _alter,
+        "vote": _vote,
+        "propose": _propose,
+        "leave_view": _leave_view,
+        "acknowledge": _acknowledge,
+        "begin_view": _begin_view,
+        "shorten": _shorten,
+        "serve": _serve,
+        "certify": _certify,
+        "accuse": _accuse,
+        "claim": _claim,
+        "complain": _complain,
+        "ask": _ask,
+        "answer": _answer,
+        "say_ready": _say_ready,
+        "fetch": _fetch,
+        "serve_state": _serve_state,
+        "bypass_core": _bypass_core,
+    }
+
+
+MOVES: Final = tuple(Liar.moves)
+#: A claim that nothing proves can mislead a replica only while it stands, so those moves are drawn more often.
+STANDING_LIES: Final = (*MOVES, *2 * ("claim", "complain", "ask", "answer", "say_ready"))
 
 
 class LiarsReplica(Behaviour):

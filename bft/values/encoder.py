@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 
 from bft.contract.canonical import dumps_in_order, work_of
-from bft.contract.state_machine import ReadStore
+from bft.contract.stores import ReadStore
 from bft.rules.limits import DIGITS_MAX, LONG_JSON_BYTES, SHORT_NUMBER_END, UNPAID_WORK_MAX
 from bft.rules.prices import Prices
 from bft.rules.refusals import TYPE_WORDS, TypedRefusal, quoted_name

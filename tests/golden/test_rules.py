@@ -43,7 +43,7 @@ NOT_RULES = {
     "governance/policy.py": "_GRANTS_MAX",
     "governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
-    "contract/call_stack.py": "FRAMEWORK_DEPTH",
+    "contract/call_stack.py": "_FRAMEWORK_DEPTH _STORE_DEPTH",
     "contract/canonical.py": "BACKSLASH _QUOTE",
     "values/encoder.py": "_NUMBER_END",  # follows from a limit
     "values/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits

@@ -46,7 +46,8 @@ def test_the_simulated_liar_sends_every_type_of_frame_and_ready_statement(monkey
         send(self, message, *arguments, **named)
 
     monkeypatch.setattr(Liar, "_send", note)
-    monkeypatch.setattr(Liar, "_replay", lambda *_: [Complaint(0)])
+    monkeypatch.setattr(Liar, "_replay", lambda *_: [Complaint(0)])  # which other moves call
+    monkeypatch.setitem(Liar.moves, "replay", Liar._replay)
     for seed in range(40):
         if missing:
             faults = {"volleys": 8, "lies": 8, "stalls": 2, "changes": 1, "prologue": False}

@@ -1,4 +1,4 @@
-"""FROZEN: gives a service the same recursion depth on every replica, so that RecursionError can be a refusal.
+"""Gives a service the same recursion depth on every replica, so that RecursionError can be a refusal.
 
 Python counts depth from the bottom of the stack, but execution, dry runs and replays reach the service at different
 depths, so the limit is set on entry.  From version 3 of execution on, only the service's own frames count:

@@ -1,4 +1,4 @@
-"""FROZEN: the canonical encoding of a typed service, JSON without whitespace, fractions or unnecessary escapes.
+"""The canonical encoding of a typed service, JSON without whitespace, fractions or unnecessary escapes.
 
 Every value has exactly one encoding.  For example, a call is `["pay",{"to":"south","amount":30}]`.  The rules are in
 docs/reference/typed-encoding.md.

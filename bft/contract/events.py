@@ -1,4 +1,4 @@
-"""FROZEN: a service's events, and the encoding of subscription requests and their answers."""
+"""A service's events, and the encoding of subscription requests and their answers."""
 
 import struct
 from collections.abc import Callable

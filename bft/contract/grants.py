@@ -1,4 +1,4 @@
-"""FROZEN: the access rights of a client, available to a service as `ctx.grants`."""
+"""The access rights of a client, available to a service as `ctx.grants`."""
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence

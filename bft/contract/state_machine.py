@@ -1,4 +1,4 @@
-"""FROZEN: `StateMachine` and the contexts, the interface between a replicated service and the framework.
+"""`StateMachine` and the contexts, the interface between a replicated service and the framework.
 
 A service is a deterministic function of `ctx.store`.  It must depend only on the context and the operation, keep all
 of its state in the store, and never read a clock, a source of randomness or a file.

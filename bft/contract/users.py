@@ -1,4 +1,4 @@
-"""FROZEN: calls on behalf of a user, as in `["bid",{...},"alice"]`.  Requires version 2 of execution or later.
+"""Calls on behalf of a user, as in `["bid",{...},"alice"]`.  Requires version 2 of execution or later.
 
 The user's name is part of the operation, so it is covered by the client's signature, the receipt and the journal.  The
 name is local to the client's member, and the service always sees it prefixed with that member's name.

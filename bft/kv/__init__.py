@@ -3,6 +3,8 @@
 `records` describes what is stored.  `table` provides the keys at each revision, using `history` and `expiry`.
 `reads`, `writes`, `transactions` and `imports` execute the `operations`, and `service` ties them together.
 See docs/coding/key-value.md.
+
+Results depend on this package: tests/golden/test_executions.py tells whether a change is safe.
 """
 
 from typing import TYPE_CHECKING

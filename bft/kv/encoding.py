@@ -237,7 +237,7 @@ def _end(ttl: float | timedelta | None, lease: SupportsIndex = 0) -> tuple[int |
 
 
 def _bounds(start: bytes | str, end: bytes | str | None) -> list[Any]:
-    """Truncate the bounds of a range to a length beyond which they cannot affect which keys are selected."""
+    """Shorten overlong bounds.  They still select the same keys, because they remain longer than any key."""
     return [None if bound is None else as_bytes(bound)[: KEY_BYTES_MAX + 1] for bound in (start, end)]
 
 

@@ -1,4 +1,7 @@
-"""The public API for writing a replicated service.  See `bft.testing` for the tools to test one."""
+"""The public API for writing a replicated service.  See `bft.testing` for the tools to test one.
+
+Results depend on this package: tests/golden/test_executions.py tells whether a change is safe.
+"""
 
 from msgspec import Meta
 

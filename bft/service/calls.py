@@ -1,4 +1,4 @@
-"""FROZEN: a method of a typed service, and the encoding of a call to it."""
+"""A method of a typed service, and the encoding of a call to it."""
 
 from collections.abc import Callable
 from contextlib import suppress

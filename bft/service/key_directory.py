@@ -1,4 +1,4 @@
-"""FROZEN: `KeyDirectory`, in which members publish the public keys for sealed values.
+"""`KeyDirectory`, in which members publish the public keys for sealed values.
 
 This code runs as part of a user's service, but the digest of the service's release does not cover it.  Its
 declarations, results and work must therefore never change, and it can never gain an operation.

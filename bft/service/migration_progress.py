@@ -1,4 +1,4 @@
-"""FROZEN: the progress of a table's migration, stored under `$migrations/TABLE`."""
+"""The progress of a table's migration, stored under `$migrations/TABLE`."""
 
 from typing import Final, NamedTuple
 

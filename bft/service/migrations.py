@@ -1,4 +1,4 @@
-"""FROZEN: converts the rows of a table to its newest generation after an upgrade, one slice in each batch.
+"""Converts the rows of a table to its newest generation after an upgrade, one slice in each batch.
 
 A table's *generation* is the latest version of the service that added a migration or an index to it, or retired one of
 its indexes.  Each row is stamped with its generation.  Older rows are converted on the fly when they are read, so

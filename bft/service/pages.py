@@ -1,4 +1,4 @@
-"""FROZEN: `Page`, a slice of a table or an index, with a cursor that a client can use to fetch the next one."""
+"""`Page`, a slice of a table or an index, with a cursor that a client can use to fetch the next one."""
 
 import re
 from collections.abc import Callable, Iterator

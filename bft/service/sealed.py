@@ -1,4 +1,4 @@
-"""FROZEN: values that only selected members can read, and that a service can verify when they are revealed.
+"""Values that only selected members can read, and that a service can verify when they are revealed.
 
 This module is the service's side, which handles no secrets.  Clients seal and open values with `bft.sealing`.  The
 construction is described in docs/coding/private-values.md.

@@ -1,4 +1,4 @@
-"""FROZEN: converts between JSON and the parts of a key or of an index's value, for `bft.service.table_queries`.
+"""Converts between JSON and the parts of a key or of an index's value, for `bft.service.table_queries`.
 
 Any part may be written as a string, so that a caller such as the shell does not need to know its type.
 """

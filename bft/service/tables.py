@@ -1,4 +1,4 @@
-"""FROZEN: the data of a typed service, which is `Table`, a sorted mapping, with its indexes and migrations.
+"""The data of a typed service, which is `Table`, a sorted mapping, with its indexes and migrations.
 
     TABLE/KEY                   the row, prefixed with `GENERATION:` if that is above 1 (see `bft.service.migrations`)
     $indexes/INDEX/VALUE KEY    KEY

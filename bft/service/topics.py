@@ -1,4 +1,4 @@
-"""FROZEN: `Topic`, the events of a typed service."""
+"""`Topic`, the events of a typed service."""
 
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload

@@ -187,11 +187,6 @@ class Simulation:
         ]
         return [*correct, *byzantine]
 
-    @property
-    def shared_parts(self) -> tuple[Scheduler, Registry, Trace]:
-        """The parts that all epochs of a simulation share."""
-        return self.scheduler, self._registry, self._trace
-
     def run(self) -> Run:
         """Run the simulation to completion and return its results.  Raises `Violation` if a property does not hold."""
         try:

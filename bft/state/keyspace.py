@@ -1,4 +1,4 @@
-"""FROZEN: the keys under one prefix of the working tree, with a buffer for writes that can still be undone."""
+"""The keys under one prefix of the working tree, with a buffer for writes that can still be undone."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator

@@ -1,1 +1,4 @@
-"""The type system of typed services: schemas, scalars, keys, encoders and declarations."""
+"""The type system of typed services: schemas, scalars, keys, encoders and declarations.
+
+Results depend on this package: tests/golden/test_executions.py tells whether a change is safe.
+"""

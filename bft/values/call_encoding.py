@@ -1,4 +1,4 @@
-"""FROZEN: the encoding of a typed call, for code that has its schema but not the service's class."""
+"""The encoding of a typed call, for code that has its schema but not the service's class."""
 
 from bft.contract.canonical import dumps_in_order
 from bft.values.schema import Mismatch, Schema, conform

@@ -1,4 +1,4 @@
-"""FROZEN: the encoding of one declared type, for a result, a row, an event, or the arguments of a method."""
+"""The encoding of one declared type, for a result, a row, an event, or the arguments of a method."""
 
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""FROZEN: the encoding of table keys and index values.  The rules are in docs/reference/typed-encoding.md."""
+"""The encoding of table keys and index values.  The rules are in docs/reference/typed-encoding.md."""
 
 from collections.abc import Callable
 from datetime import date, datetime, timedelta

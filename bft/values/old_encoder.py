@@ -1,4 +1,4 @@
-"""FROZEN: how versions 1 and 2 of execution encode a value: they encode, decode and encode it again, and then charge.
+"""How versions 1 and 2 of execution encode a value: they encode, decode and encode it again, and then charge.
 
 It is kept so that clusters that have not upgraded still run, and their histories can be replayed.  Its work comes
 before its charge, which is why `bft.values.encoder` has replaced it.

@@ -1,4 +1,4 @@
-"""FROZEN: checks on a value that decoding does not perform.  They run for every row, so they must be fast."""
+"""Checks on a value that decoding does not perform.  They run for every row, so they must be fast."""
 
 import re
 from base64 import b64decode

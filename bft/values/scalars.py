@@ -1,4 +1,4 @@
-"""FROZEN: dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
+"""Dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
 
 A replica uses msgspec only to read the canonical texts, not to write them or to parse client input, because it rounds
 nanoseconds up, shifts an instant whose UTC offset includes seconds, and formats small decimals with an exponent.

@@ -1,4 +1,4 @@
-"""FROZEN: converts a typed service's declared types to JSON Schema, and validates values against those schemas.
+"""Converts a typed service's declared types to JSON Schema, and validates values against those schemas.
 
 We write the schemas and the validation messages ourselves because they are returned to clients as results, so replicas
 must agree on them regardless of their versions of msgspec and Python.

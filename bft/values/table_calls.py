@@ -1,4 +1,4 @@
-"""FROZEN: the names and arguments of the queries in `table_queries`, for the clients that encode them."""
+"""The names and arguments of the queries in `table_queries`, for the clients that encode them."""
 
 from typing import Final
 

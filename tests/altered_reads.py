@@ -1,6 +1,6 @@
 """A replicated state that executes correctly, and whose answers to reads a test may alter."""
 
-from bft.contract.store_hooks import Poll
+from bft.contract.store_hooks import PollResult
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import ReadContext, StateMachine
@@ -20,8 +20,8 @@ class AlteredReads(ReplicatedState):
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         return self._true.query(operation, client=client, client_name=client_name)
 
-    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         return self._true.poll(operation, since, client=client, client_name=client_name)
 
-    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         return self._true.poll_events(question, since, client=client, client_name=client_name)

@@ -343,7 +343,7 @@ class ProcessStatus(Struct, frozen=True, kw_only=True):
     blank_volume: str = ""  # the id of a volume that may still get a first start
 
 
-class ReplicaStatus(ProcessStatus, frozen=True, kw_only=True):
+class ReportedStatus(ProcessStatus, frozen=True, kw_only=True):
     """The status of a replica of the current epoch."""
 
     # --- the protocol

@@ -20,7 +20,7 @@ class Quiet(NamedTuple):
     next: int  #: The revision that the next change to any key will have.
 
 
-class Poll(NamedTuple):
+class PollResult(NamedTuple):
     """The current answer to a watch and, if the answer contains nothing new, what the watch is waiting for."""
 
     answer: bytes
@@ -78,7 +78,7 @@ class StoreHooks:
         applies.  The operations already have their results at this point, so an exception stops the replica.
         """
 
-    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll | None:
+    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> PollResult | None:
         """Answer a watch that is known to have no events before revision `since`, which is 0 for a new watch.
 
         If the result has `quiet` set, the replica holds the watch instead of answering it, and polls again when

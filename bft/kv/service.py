@@ -7,7 +7,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from bft.contract.state_machine import Context, ReadContext, StateMachine
-from bft.contract.store_hooks import Changes, Poll, Quiet, StoreHooks
+from bft.contract.store_hooks import Changes, PollResult, Quiet, StoreHooks
 from bft.contract.stores import ReadStore
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
@@ -179,16 +179,16 @@ class KeyValue(StoreHooks, StateMachine):
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         return pack(self._read(KeyTable(ctx, self._retention), op.decode(operation, ctx.store.rules)))
 
-    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
+    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> PollResult:
         """Answer a query.  A request for events that finds none up to the current revision waits for a change."""
         asked = op.decode(operation, ctx.store.rules)
         table = KeyTable(ctx, self._retention)
         if not isinstance(asked, op.Events):
-            return Poll(pack(self._read(table, asked)))
+            return PollResult(pack(self._read(table, asked)))
         result = self._read(table, replace(asked, since=max(asked.since, since)))
         following = table.head.revision + 1
         is_quiet = isinstance(result, Events) and not result.events and result.next >= following and not asked.until
-        return Poll(pack(result), Quiet(asked.start, asked.end, following) if is_quiet else None)
+        return PollResult(pack(result), Quiet(asked.start, asked.end, following) if is_quiet else None)
 
     def changes(self, ctx: ReadContext, since: int) -> Changes | None:
         return reads.changed_keys(KeyTable(ctx, self._retention), since)

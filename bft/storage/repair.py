@@ -29,7 +29,7 @@ from bft.storage.wal_format import Identity
 ASIDE: Final = "discarded-"
 
 
-class Finding(NamedTuple):
+class PartCondition(NamedTuple):
     """The condition of one part of the directory."""
 
     part: str
@@ -45,7 +45,7 @@ def is_lost(directory: Path) -> bool:
         raise EnvironmentFailure.of_file(directory, error) from error
 
 
-def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding]:
+def examine(directory: Path, identity: Identity, limits: Limits) -> list[PartCondition]:
     """Read the entire WAL and saved state, and report the condition of each.  The caller must hold the lock.
 
     Raises ForeignDataError, or StorageFailure if a read fails.
@@ -57,17 +57,17 @@ def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding
             present = of_epoch(entries, limits.parameters.begins.seq) or ()
             for _ in decode_records(segments.load(present), limits, truncated=truncated):
                 pass
-            wal = Finding("wal", True, f"{len(present)} records for batches after {truncated}")
+            wal = PartCondition("wal", True, f"{len(present)} records for batches after {truncated}")
         except ForeignDataError:
             raise
         except DataDirectoryError as error:
-            wal = Finding("wal", False, str(error))
+            wal = PartCondition("wal", False, str(error))
         try:
-            return [wal, Finding("state", True, _read_state(directory, identity, limits, truncated))]
+            return [wal, PartCondition("state", True, _read_state(directory, identity, limits, truncated))]
         except ForeignDataError:
             raise
         except DataDirectoryError as error:
-            return [wal, Finding("state", False, str(error))]
+            return [wal, PartCondition("state", False, str(error))]
     except OSError as error:
         raise StorageFailure(f"{error.filename or directory}: {error.strerror}") from error
 

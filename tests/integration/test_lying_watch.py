@@ -12,7 +12,7 @@ import pytest
 import bft
 from bft import kv
 from bft.contract.results import Ok, decode_result, encode_error, encode_ok
-from bft.contract.store_hooks import Poll
+from bft.contract.store_hooks import PollResult
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import StateMachine
 from tests.altered_reads import AlteredReads
@@ -81,7 +81,7 @@ class LiesToWatchers(AlteredReads):
         self._lie = lie
         self.lied = asyncio.Event()
 
-    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         true = decode_result(super().poll(operation, client=client, client_name=client_name).answer)
         assert isinstance(true, Ok)
         events, following = msgpack.unpackb(true.value)
@@ -89,7 +89,7 @@ class LiesToWatchers(AlteredReads):
         answer = bytes(msgpack.packb(self._lie(events, since, following)))
         kv.decode_events(answer)  # a malformed lie would test nothing
         self.lied.set()
-        return Poll(encode_ok(answer))
+        return PollResult(encode_ok(answer))
 
 
 class Says(AlteredReads):
@@ -100,9 +100,9 @@ class Says(AlteredReads):
         self._said = answer
         self.lied = asyncio.Event()
 
-    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         self.lied.set()
-        return Poll(self._said)
+        return PollResult(self._said)
 
 
 COMPACTED = encode_ok(bytes(msgpack.packb([FAR])))

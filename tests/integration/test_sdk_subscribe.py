@@ -11,7 +11,7 @@ from bft.cli import main
 from bft.client import _watch
 from bft.contract.events import EventPage, Subscription, encode_answer
 from bft.contract.results import encode_ok
-from bft.contract.store_hooks import Poll
+from bft.contract.store_hooks import PollResult
 from bft.service import Offset, ServiceEvent
 from tests.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
@@ -24,13 +24,13 @@ SERVICE = "tests.emitter:Emitter"
 class Liar(AlteredReads):
     """Invents an event for the topic `invents`, hides those of `hides`, and tells other subscribers they are late."""
 
-    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         _, since, topic, _ = Subscription.decode(question)
         lies = {
             b"invents": EventPage((ServiceEvent(Offset(since), topic, b"lie"),), since + 1),
             b"hides": EventPage((), 1 << 60),
         }
-        return Poll(encode_ok(encode_answer(lies.get(topic, 1 << 60))))
+        return PollResult(encode_ok(encode_answer(lies.get(topic, 1 << 60))))
 
 
 async def test_a_lying_replica_cannot_invent_or_hide_events_or_end_a_subscription(tmp_path):

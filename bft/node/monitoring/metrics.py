@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from bft.config.status import JournalExtent, JournalRisks, ProcessStatus, ReplicaStatus, TurnAroundStatus
+from bft.config.status import JournalExtent, JournalRisks, ProcessStatus, ReportedStatus, TurnAroundStatus
 from bft.core.effects import ViewChangeCause
 from bft.protocol.rejections import Rejection
 
@@ -104,14 +104,14 @@ class StatusCollector(Collector):
             "1 if the replica votes and hears a quorum that votes",
             value=int(not status.not_ready),
         )
-        if isinstance(status, ReplicaStatus):  # otherwise the replica waits to be added, or was removed
+        if isinstance(status, ReportedStatus):  # otherwise the replica waits to be added, or was removed
             yield from self._of_member(status)
             yield from self._waits(status)
             yield from self._delays(status)
             if status.journal and status.journal_risks:
                 yield from self._journal(status.journal, status.journal_risks)
 
-    def _of_member(self, status: ReplicaStatus) -> Iterator[Metric]:
+    def _of_member(self, status: ReportedStatus) -> Iterator[Metric]:
         status = replace(
             status,
             rejections=_NO_REJECTIONS | status.rejections,
@@ -205,7 +205,7 @@ class StatusCollector(Collector):
                 family.add_metric([archive.name], getattr(archive, part))
             yield family
 
-    def _waits(self, status: ReplicaStatus) -> Iterator[Metric]:
+    def _waits(self, status: ReportedStatus) -> Iterator[Metric]:
         """Yield the wait times.  Only overdue tenants get their own series, so a healthy cluster has none."""
         waits_ms = status.waits_ms
         longest_s = max(waits_ms.values(), default=0) / 1e3
@@ -218,7 +218,7 @@ class StatusCollector(Collector):
                 overdue.add_metric([tenant], wait_ms / 1e3)
         yield overdue
 
-    def _delays(self, status: ReplicaStatus) -> Iterator[Metric]:
+    def _delays(self, status: ReportedStatus) -> Iterator[Metric]:
         delays = status.delays
         yield GaugeMetricFamily(
             "bft_cpu_wait_ratio",

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 
-from bft.config.status import ReplicaStatus
+from bft.config.status import ReportedStatus
 from bft.ops.status.finding import Finding, Kind, named
 from bft.protocol.quorum import Quorums
 
@@ -13,7 +13,7 @@ _REMEDY = (
 )
 
 
-def find_clones(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> tuple[list[Finding], list[str]]:
+def find_clones(statuses: Sequence[ReportedStatus], quorums: Quorums) -> tuple[list[Finding], list[str]]:
     """Return a finding for each replica whose clone f+1 peers report, and a note if fewer do, because they may lie."""
     findings = []
     notes = []
@@ -31,7 +31,7 @@ def find_clones(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> tuple[li
     return findings, notes
 
 
-def _reported_hosts(statuses: Sequence[ReplicaStatus], replica: int) -> dict[int, set[str]]:
+def _reported_hosts(statuses: Sequence[ReportedStatus], replica: int) -> dict[int, set[str]]:
     """Return the addresses of the clones of `replica`, by the peer that reports them."""
     reports = {}
     for status in statuses:

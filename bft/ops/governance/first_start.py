@@ -20,7 +20,7 @@ from bft.client.identity import ClientIdentity, identity_directory, load_identit
 from bft.codec import Begin, Limits, MessageType, decode_body
 from bft.codec.sizes import STATE_PIECE
 from bft.config import ClusterConfig, ReplicaEntry
-from bft.config.status import ReplicaStatus
+from bft.config.status import ReportedStatus
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
 from bft.net.tcp import explain
 from bft.ops.directory import local_epochs, replicas_by_key
@@ -118,7 +118,7 @@ async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIde
         trouble = f"{_reason(error)} (dialled {cluster.located[replica].client})"
         return Position(trouble, denies_access=isinstance(error, AccessDenied))
     return Position(
-        stable=status.stable_checkpoint.seq if isinstance(status, ReplicaStatus) else None,
+        stable=status.stable_checkpoint.seq if isinstance(status, ReportedStatus) else None,
         blank_volume=status.blank_volume if _VOLUME_ID.fullmatch(status.blank_volume) else "",
         not_ready=status.not_ready,
         has_lost_disk=status.obstacle is Obstacle.AMNESIA,

@@ -11,7 +11,7 @@ from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.codec import Defragment, Limits, MessageType, decode_body
 from bft.config import ClusterConfig
-from bft.config.status import ReplicaStatus
+from bft.config.status import ReportedStatus
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
 from bft.net.tcp import explain
 from bft.ops.directory import ClusterDirectory
@@ -82,7 +82,7 @@ async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdent
     """Defragment one replica, and return the size of its file in bytes before and after."""
     async with connected(config, replica, identity) as connection:
 
-        def read(answer: tuple[int, bytes]) -> ReplicaStatus:
+        def read(answer: tuple[int, bytes]) -> ReportedStatus:
             kind, body = answer
             if kind != MessageType.INSPECTION:
                 raise BadResponse("the replica sent an unexpected response")

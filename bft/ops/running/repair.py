@@ -17,7 +17,7 @@ from bft.storage.wal_format import Identity
 class RepairResult(NamedTuple):
     """The findings of a repair, and the action taken."""
 
-    findings: list[repair.Finding]
+    findings: list[repair.PartCondition]
     aside: Path | None  #: where the old data is kept
     conclusion: str
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from bft.config.status import DISK_HANGS_MS, ReplicaStatus
+from bft.config.status import DISK_HANGS_MS, ReportedStatus
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.finding import Finding, Kind, listed, named
 from bft.ops.status.first_start import awaiting_first_start
@@ -94,7 +94,7 @@ def judge_with_markers(cluster: ClusterDirectory, observations: Sequence[Observa
     return judge(observations, cluster.config.parameters, awaiting_first_start(cluster, observations))
 
 
-def _batch_without_shared_state(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> int | None:
+def _batch_without_shared_state(statuses: Sequence[ReportedStatus], quorums: Quorums) -> int | None:
     """Return a batch after which no quorum can have the same state, or None if the reports do not prove that.
 
     A replica that reports no root for a batch is assumed to agree with the largest group.  If that group still is no
@@ -153,7 +153,7 @@ def _why_no_quorum(observations: Sequence[Observation], participation: Participa
     )
 
 
-def _flaws(statuses: Sequence[ReplicaStatus], overdue: Overdue | None, tolerates: int, quorums: Quorums) -> str:
+def _flaws(statuses: Sequence[ReportedStatus], overdue: Overdue | None, tolerates: int, quorums: Quorums) -> str:
     flaws = []
     if sum(bool(status.disk.writes_refused) for status in statuses) >= quorums.weak:
         flaws.append("refuses writes that add data")

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bft.config import Address, ClusterConfig
 from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.config.status import ReplicaStatus
+from bft.config.status import ReportedStatus
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.net.resolver import resolve_blocking, unanswered
 from bft.ops import launcher
@@ -49,7 +49,7 @@ class Observation:
     id: int
     address: Address  # the address for other replicas, according to this machine
     asked: Address
-    status: ReplicaStatus  # has only the defaults if the replica did not answer
+    status: ReportedStatus  # has only the defaults if the replica did not answer
     trouble: str  # empty if it answered
     proofs: "tuple[Evidence, ...]" = ()  # verified, so they can be trusted even if this replica is faulty
     invalid_evidence: str = ""  # why an accusation in the status failed verification
@@ -61,7 +61,7 @@ class Observation:
         return not self.trouble
 
 
-def answers(observations: Sequence[Observation]) -> list[ReplicaStatus]:
+def answers(observations: Sequence[Observation]) -> list[ReportedStatus]:
     """Return the statuses of the replicas that answered."""
     return [o.status for o in observations if o.reachable]
 
@@ -290,7 +290,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
 
     def unreachable(trouble: str) -> Observation:
         return Observation(
-            replica, config.located[replica].peer, asked, ReplicaStatus(id=replica), trouble or "no answer"
+            replica, config.located[replica].peer, asked, ReportedStatus(id=replica), trouble or "no answer"
         )
 
     try:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from bft.config.status import PeerLink, ReplicaStatus
+from bft.config.status import PeerLink, ReportedStatus
 from bft.ops.status.observation import CONNECTION_TIMEOUT_S, Observation, answers
 from bft.protocol.parameters import SECOND, Parameters
 from bft.protocol.quorum import Quorums
@@ -69,7 +69,7 @@ def participation_of(observations: Sequence[Observation], parameters: Parameters
     )
 
 
-def _diverged(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> set[int]:
+def _diverged(statuses: Sequence[ReportedStatus], quorums: Quorums) -> set[int]:
     """Return the replicas whose state so many others contradict that it cannot be part of a stable checkpoint."""
     rooted = [status for status in statuses if status.state_root]
     diverged = set()
@@ -80,7 +80,7 @@ def _diverged(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> set[int]:
     return diverged
 
 
-def _broken_pairs(statuses: Sequence[ReplicaStatus], parameters: Parameters) -> set[frozenset[int]]:
+def _broken_pairs(statuses: Sequence[ReportedStatus], parameters: Parameters) -> set[frozenset[int]]:
     pairs = set()
     for status in statuses:
         peers = [peer.id for peer in status.peers if is_broken(peer)]
@@ -99,7 +99,7 @@ def _broken_among(replicas: set[int], broken: Collection[frozenset[int]]) -> Cou
     return Counter([end for link in broken if link <= replicas for end in link])
 
 
-def _leads(status: ReplicaStatus, everyone: Sequence[ReplicaStatus]) -> dict[int, ClockLead]:
+def _leads(status: ReportedStatus, everyone: Sequence[ReportedStatus]) -> dict[int, ClockLead]:
     error_ns = int(CONNECTION_TIMEOUT_S * SECOND)  # the replicas did not all answer at the same moment
     leads = {}
     for other in everyone:

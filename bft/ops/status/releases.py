@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from bft.config.status import ApprovedTerms, ReleaseStatus, ReplicaStatus
+from bft.config.status import ApprovedTerms, ReleaseStatus, ReportedStatus
 from bft.governance.releases import ReleaseCommand
 from bft.ops.status.finding import Finding, Kind, named, only, quoted
 from bft.ops.status.observation import Observation, answers
@@ -20,7 +20,7 @@ class Approved(NamedTuple):
     is_published: bool
 
 
-def release_of(status: ReplicaStatus) -> ReleaseStatus:
+def release_of(status: ReportedStatus) -> ReleaseStatus:
     """Return a replica's report on its release.  The built-in service has none, so it gets the defaults."""
     return status.release or ReleaseStatus()
 
@@ -116,7 +116,7 @@ def release_findings(observations: Sequence[Observation], quorums: Quorums) -> I
         yield Finding(Kind.RELEASE, None, text, "run `bft cluster upgrade` to add it")
 
 
-def _unapproved_code(statuses: Sequence[ReplicaStatus], approved: str) -> Iterator[Finding]:
+def _unapproved_code(statuses: Sequence[ReportedStatus], approved: str) -> Iterator[Finding]:
     """Report other code under version 1 of execution, where it is approved only once the replicas run it."""
     codes = {status.id: status.runtime.code if status.runtime else "" for status in statuses}
     others = [replica for replica, code in codes.items() if code != approved]
@@ -138,7 +138,7 @@ def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list
     return sorted([warning for warning, count in said.items() if count >= quorums.weak])
 
 
-def _problem_at(status: ReplicaStatus) -> tuple[str, str] | None:
+def _problem_at(status: ReportedStatus) -> tuple[str, str] | None:
     """Return the problem with one replica's release, and its remedy."""
     release = release_of(status)
     if release.obstacle:

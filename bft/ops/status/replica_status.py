@@ -9,7 +9,7 @@ from msgspec import Struct, convert
 from msgspec.structs import asdict, fields
 
 from bft.codec.versions import UPGRADE_ADVICE
-from bft.config.status import Accusation, ProcessStatus, ReplicaStatus
+from bft.config.status import Accusation, ProcessStatus, ReportedStatus
 from bft.governance.versions import Versions
 from bft.ops.escaping import plain
 from bft.protocol.samples import INTERVAL_S, Sample
@@ -28,9 +28,9 @@ def read_process(document: Any) -> ProcessStatus:
     return _read(document, ProcessStatus, required=("id",))
 
 
-def read_status(document: Any, *, n: int) -> ReplicaStatus:
+def read_status(document: Any, *, n: int) -> ReportedStatus:
     """Parse the status of a replica in a cluster of `n` replicas.  Raises ValueError."""
-    status = _read(document, ReplicaStatus, required=_REQUIRED)
+    status = _read(document, ReportedStatus, required=_REQUIRED)
     if len(status.peers) > n or len(status.evidence) > n:
         raise ValueError(f"it lists more than {n} peers or accusations")
     Versions.parse(status.execution.active)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final
 
-from bft.config.status import ReplicaStatus
+from bft.config.status import ReportedStatus
 from bft.core.liveness.slow_primary import REPORTED
 from bft.ops.status.finding import Finding, Kind, quoted
 from bft.protocol.quorum import Quorums
@@ -23,12 +23,12 @@ _SLOW_PRIMARY_SHARE: Final = 0.6  # of the tolerated turn-around; BftSlowPrimary
 _OR_WAIT_LONGER: Final = "or raise the timeouts with `bft settings set` to avoid view changes"
 
 
-def causes_of_slowness(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> list[Finding]:
+def causes_of_slowness(statuses: Sequence[ReportedStatus], quorums: Quorums) -> list[Finding]:
     """Return a finding for each measured cause."""
     return [*_disks(statuses), *_cpus(statuses), *_links(statuses), *_service(statuses, quorums)]
 
 
-def slow_primary_notes(statuses: Sequence[ReplicaStatus], primary: int | None, quorums: Quorums) -> list[str]:
+def slow_primary_notes(statuses: Sequence[ReportedStatus], primary: int | None, quorums: Quorums) -> list[str]:
     """Return a note if f + 1 backups find that the primary uses up most of the delay that they tolerate."""
     reports = [status.turn_around for status in statuses if status.turn_around and status.primary == primary]
     slow = [
@@ -45,7 +45,7 @@ def slow_primary_notes(statuses: Sequence[ReplicaStatus], primary: int | None, q
     return [note]
 
 
-def throttling_notes(statuses: Sequence[ReplicaStatus], primary: int | None, quorums: Quorums) -> list[str]:
+def throttling_notes(statuses: Sequence[ReportedStatus], primary: int | None, quorums: Quorums) -> list[str]:
     """Return a note for each tenant that f + 1 replicas or the primary throttle for a noticeable share of the time.
 
     Clients send their writes to the primary, so often no backup can confirm its report.  The note then names it as the
@@ -73,7 +73,7 @@ def throttling_notes(statuses: Sequence[ReplicaStatus], primary: int | None, quo
     return notes
 
 
-def _disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _disks(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     for status in statuses:
         # A replica without a CPU notices the end of a sync late, too.
         if status.delays.sync_ms - status.delays.loop_lag_ms >= _SLOW_SYNC_MS:
@@ -81,7 +81,7 @@ def _disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
             yield Finding(Kind.SLOW_DISK, status.id, text, f"give it a faster disk of its own, {_OR_WAIT_LONGER}")
 
 
-def _cpus(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _cpus(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     for status in statuses:
         delays = status.delays
         if delays.cpu_wait_percent >= _STARVED_PERCENT:
@@ -93,7 +93,7 @@ def _cpus(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
         yield Finding(Kind.STARVED_CPU, status.id, text, "give it a core of its own, without a CPU limit")
 
 
-def _links(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _links(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     round_trips_ms = {(status.id, peer.id): peer.round_trip_ms for status in statuses for peer in status.peers}
     for one, other in combinations(filter(_reads_promptly, statuses), 2):
         round_trip_ms = min(round_trips_ms.get((one.id, other.id), 0), round_trips_ms.get((other.id, one.id), 0))
@@ -103,13 +103,13 @@ def _links(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
             yield Finding(Kind.SLOW_LINK, None, text, f"check the network for congestion and loss, {_OR_WAIT_LONGER}")
 
 
-def _reads_promptly(status: ReplicaStatus) -> bool:
+def _reads_promptly(status: ReportedStatus) -> bool:
     """Check that a long round trip would be the network's fault, and not that of a probe lying unread."""
     delays = status.delays
     return delays.sync_ms < _SLOW_SYNC_MS and delays.cpu_wait_percent < _STARVED_PERCENT and not delays.slow_operation
 
 
-def _service(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[Finding]:
+def _service(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Finding]:
     reports = [status.delays.slow_operation for status in statuses if status.delays.slow_operation]
     if len(reports) < quorums.weak:
         return

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from bft.config.status import ReplicaStatus, TransferFigures
+from bft.config.status import ReportedStatus, TransferFigures
 from bft.ops.status.finding import Finding, Kind, listed, named, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken
@@ -69,7 +69,7 @@ def _unreachable(observations: Sequence[Observation]) -> Iterator[Finding]:
             yield Finding(Kind.UNREACHABLE, o.id, f"replica {o.id} {problem} at {o.asked}: {o.trouble}")
 
 
-def _not_voting(status: ReplicaStatus, obstacle: Obstacle | None) -> Iterator[Finding]:
+def _not_voting(status: ReportedStatus, obstacle: Obstacle | None) -> Iterator[Finding]:
     """Explain an obstacle.  View changes, lag and releases are explained by comparing the replicas instead."""
     replica = status.id
     match obstacle:
@@ -86,7 +86,7 @@ def _not_voting(status: ReplicaStatus, obstacle: Obstacle | None) -> Iterator[Fi
             yield Finding(Kind.NOT_READY, replica, f"replica {replica} is not ready: {quoted(status.not_ready)}")
 
 
-def _low_disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _low_disks(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     for status in statuses:
         disk = status.disk
         if disk.space_low or disk.space_tight:
@@ -95,7 +95,7 @@ def _low_disks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
             yield Finding(Kind.DISK_SPACE, status.id, text, _FREE_SPACE)
 
 
-def _views(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _views(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     changing = [status for status in statuses if not status.active]
     for status in changing:
         text = f"replica {status.id} is in a view change to view {status.view}"
@@ -108,7 +108,7 @@ def _views(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
         yield Finding(Kind.VIEW_CHANGE, None, f"views differ: {shown}")
 
 
-def _rejoin_waits(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[Finding]:
+def _rejoin_waits(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Finding]:
     """Report how long a replica has to wait for help with rejoining, which only its peers know."""
     if len(statuses) < quorums.weak:
         return
@@ -119,7 +119,7 @@ def _rejoin_waits(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterat
             yield Finding(Kind.REJOIN_WAIT, status.id, text)
 
 
-def _connections(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _connections(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     """Report broken links between replicas that both answer.  A replica that is down has its own finding."""
     answering = {status.id for status in statuses}
     for status in statuses:
@@ -136,7 +136,7 @@ def _connections(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
             yield Finding(Kind.NO_CONNECTION, status.id, text)
 
 
-def _clocks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _clocks(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     """Report clocks that are so far apart that a replica may refuse the proposals of every other replica."""
     times = {status.id: status.time for status in statuses if status.time is not None}
     if not times or max(times.values()) - min(times.values()) < _CLOCKS_APART_S:
@@ -146,7 +146,7 @@ def _clocks(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
     yield Finding(Kind.CLOCK, None, text)
 
 
-def _behind(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[Finding]:
+def _behind(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Finding]:
     stable = [status.stable_checkpoint.seq for status in statuses]
     newest = quorums.vouched(stable) if len(stable) > quorums.f else 0
     for status in statuses:
@@ -170,7 +170,7 @@ def _so_far(transfer: TransferFigures | None) -> str:
     )
 
 
-def _old_images(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _old_images(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     for status in statuses:
         image = status.image
         if image and image.running != image.wanted:
@@ -179,7 +179,7 @@ def _old_images(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
             yield Finding(Kind.OLD_IMAGE, status.id, text, remedy)
 
 
-def _runtimes(statuses: Sequence[ReplicaStatus]) -> Iterator[Finding]:
+def _runtimes(statuses: Sequence[ReportedStatus]) -> Iterator[Finding]:
     """Report replicas that run a user's service with different Pythons or code, even before their states differ."""
     pythons = {status.id: status.runtime.python for status in statuses if status.runtime}
     unbound = [status for status in statuses if not release_of(status).is_bound]  # `release_findings` has the others
@@ -200,7 +200,7 @@ def _holders(claims: Mapping[int, str]) -> dict[str, list[int]]:
     return holders
 
 
-def _failures(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[Finding]:
+def _failures(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Finding]:
     """Report exceptions that the service raised during the last hour.
 
     An exception in a query may be seen only by the replica that the client chose.
@@ -224,7 +224,7 @@ def _failures(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[F
             yield Finding(Kind.SERVICE_FAILS, None, text, remedy)
 
 
-def _states(statuses: Sequence[ReplicaStatus], quorums: Quorums) -> Iterator[Finding]:
+def _states(statuses: Sequence[ReportedStatus], quorums: Quorums) -> Iterator[Finding]:
     """Report different states after the same batch.  If more than f replicas differ, the service is at fault."""
     for seq in sorted({status.last_executed for status in statuses}):
         roots = {

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from bft.config.status import LieCounts, LieSubject
-from bft.contract.store_hooks import Poll
+from bft.contract.store_hooks import PollResult
 from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause, ViewChangeStarted
 from bft.core.events import Event, Instant, Received, Start, TransferLeadership
 from bft.core.ports import Executor, Signer, TransferableState, WrittenBatches
@@ -194,10 +194,10 @@ class _ByzantineReads(Reads):
     def answer(self, context: ReadContext, operation: bytes) -> bytes:
         return self._told(operation, super().answer(context, operation))
 
-    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         answer, quiet = super().poll(operation, since, client=client, client_name=client_name)
-        return Poll(self._told(operation, answer), quiet)
+        return PollResult(self._told(operation, answer), quiet)
 
-    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
         answer, quiet = super().poll_events(question, since, client=client, client_name=client_name)
-        return Poll(self._told(question, answer), quiet)
+        return PollResult(self._told(question, answer), quiet)

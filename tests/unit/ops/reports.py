@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from bft.config import Address
-from bft.config.status import ReplicaStatus
+from bft.config.status import ReportedStatus
 from bft.ops.status.observation import Observation
 from bft.ops.status.replica_status import read_status
 from bft.protocol.parameters import Parameters
@@ -33,4 +33,4 @@ def up(replica: int, **changes: Any) -> Observation:
 
 
 def down(replica: int) -> Observation:
-    return Observation(replica, ADDRESS, ADDRESS, ReplicaStatus(id=replica), "connection refused")
+    return Observation(replica, ADDRESS, ADDRESS, ReportedStatus(id=replica), "connection refused")

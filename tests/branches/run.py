@@ -25,6 +25,7 @@ from rich.table import Table
 ROOT = Path(__file__).parents[2]
 _WORK = ROOT / "build" / "coverage-sim"
 _COVERAGE = (sys.executable, "-m", "coverage")
+_MEASURED = "bft/core/*,bft/rounds/*,bft/protocol/quorum.py"
 _DENSE_IN_A_PART = 500
 _LONG_IN_A_PART = 20
 
@@ -64,7 +65,7 @@ def unreached(report: dict[str, Any]) -> Iterator[Branch]:
 
 def _run_part(arguments: list[str]) -> int:
     """Run `bft sim` under coverage.py, and print its violations.  Returns their number."""
-    measured = ("run", "--branch", "--parallel-mode", f"--data-file={_WORK}/data", "--include=bft/core/*,bft/rounds/*")
+    measured = ("run", "--branch", "--parallel-mode", f"--data-file={_WORK}/data", f"--include={_MEASURED}")
     command = (*_COVERAGE, *measured, "-m", "bft.cli.main", "sim", "--jobs=1", "--json", *arguments)
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if '"results"' not in done.stdout:

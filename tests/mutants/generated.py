@@ -12,7 +12,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-_PACKAGES: Final = ("bft/core", "bft/rounds")
+_FILES: Final = ("bft/core/**/*.py", "bft/rounds/**/*.py", "bft/protocol/quorum.py")
 _OTHER_COMPARISONS: Final[dict[type[ast.cmpop], tuple[type[ast.cmpop], ...]]] = {
     ast.Lt: (ast.LtE,),
     ast.LtE: (ast.Lt,),
@@ -54,7 +54,7 @@ class GeneratedMutant:
 
 def generate(root: Path) -> list[GeneratedMutant]:
     """Return all mutants of the core and the rounds in the tree at `root`."""
-    files = [file for package in _PACKAGES for file in sorted((root / package).rglob("*.py"))]
+    files = [file for pattern in _FILES for file in sorted(root.glob(pattern))]
     return [mutant for file in files for mutant in mutants_of(str(file.relative_to(root)), file.read_text())]
 
 

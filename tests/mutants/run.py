@@ -30,6 +30,7 @@ _ROOT = Path(__file__).resolve().parents[2]
 _CAUGHT_BY_FILE = Path(__file__).with_name("caught_by.json")
 _QUICK_TESTS = ("tests/paper", "tests/datadriven")
 _PROTOCOL_TESTS = [f"tests/unit/{name}" for name in ("governance", "rounds", "execution", "scheduling", "core")]
+_TESTED_WITH = {"contract": "service", "values": "service", "releases": "config"}  # they have no folder in tests/unit
 _NEIGHBOURS = 6  # how many of the latest verdicts suggest a test file for the next mutant
 _CONFIRMED_TOGETHER = 20
 _INTERRUPTED = threading.Event()
@@ -123,6 +124,7 @@ def stages_for(weakened: str, likely: Sequence[str] = ()) -> list[list[str]]:
     """
     path = Path(weakened)
     package = path.parts[1] if path.parts[0] == "bft" else path.parts[0]
+    package = _TESTED_WITH.get(package, package)
     own, quick, protocol = (_test_files(*each) for each in ([f"tests/unit/{package}"], _QUICK_TESTS, _PROTOCOL_TESTS))
     first = [file for file in own if path.stem in Path(file).stem]
     first += [file for file in likely if file in own + quick + protocol]

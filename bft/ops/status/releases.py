@@ -79,7 +79,7 @@ def unused_releases(observations: Sequence[Observation]) -> set[str]:
     return {release_of(o.status).code for o in observations if _is_unused(o.status)}
 
 
-def _is_unused(status: ReplicaStatus) -> bool:
+def _is_unused(status: ReportedStatus) -> bool:
     release = release_of(status)
     return bool(release.running) and release.code not in (release.running, status.approved_code, *release.successors)
 

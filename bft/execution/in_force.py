@@ -5,6 +5,7 @@ from functools import cache
 from hashlib import sha256
 from typing import Final
 
+from bft.bounds import Bounds
 from bft.contract.state_machine import StateMachine
 from bft.execution.own_release import OwnRelease, ReleaseStore, encode_declarations
 from bft.execution.position import Position
@@ -14,6 +15,7 @@ from bft.governance.releases import Override, Releases, Successor
 from bft.governance.settings import encode_settings
 from bft.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.protocol.messages import Seq
+from bft.protocol.quorum import Quorums
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES, Rules
 from bft.state.store import Store, SystemRecords
@@ -30,12 +32,12 @@ class InForce:
         self._calls: Final = calls
         self.records: Final = SystemRecords(store.system)
         self.policy = Policy()
-        self.limit_bounds: Final = calls.hooks.limit_bounds
         self.settings: Mapping[str, int] = {}  # values set by admin commands; replaced, never modified in place
         self._pending_settings: Mapping[str, int] | None = None  # in force after this batch
         self.known_versions = Versions(NEWEST, calls.service.version)  # by bft and the installed release
         self.own = OwnRelease()
         self.releases: Final = Releases(self.records)
+        self.replica_keys: tuple[bytes, ...] = ()  # of the current epoch
         self._store: ReleaseStore | None = None  # only a replica of a custom service has one
         self.running = ""  # the release that executes the next batch
         self._running_since: Seq = 0
@@ -78,6 +80,10 @@ class InForce:
         self._keys.set_quotas({base + prefix: limits for prefix, limits in policy.quotas.items()})
 
     # --- the settings
+
+    @property
+    def limit_bounds(self) -> Mapping[str, Bounds]:
+        return self._calls.hooks.limit_bounds
 
     def change_settings(self, change: Mapping[str, int]) -> None:
         """Change settings with effect from the next batch, so that a whole batch runs under the same limits."""
@@ -205,12 +211,26 @@ class InForce:
             return self.own.objections[0]
         if self._calls.service.version < self.versions.service:
             return f"it does not know version {self.versions.service} of the service"
+        if self._is_missing_override():
+            return f"the other replicas override it; stop this one, and run `bft replica override DIR {self.own.code}`"
         return ""
+
+    def _is_missing_override(self) -> bool:
+        """Return whether f + 1 replicas override with the installed release, and the operator has not decided here.
+
+        A replica with a new disk knows of no override, and would diverge.  Only the installed release counts, because
+        a faulty primary can order the statements again just after a switch, and must not stop the others that way.
+        """
+        overrides = self.releases.overrides
+        if not overrides or self.running == self.own.code or self.approved_code in self.own.overrides:
+            return False
+        declaring = [key for key in self.replica_keys if overrides.get(key) == self.own.code]
+        return bool(declaring) and len(declaring) >= Quorums.of(len(self.replica_keys)).weak
 
     @property
     def is_overridden(self) -> bool:
         """Whether the operator has replaced the release in force."""
-        return self.is_bound and self.own.overrides.get(self.approved_code) == self.running
+        return self.is_bound and self.own.overrides.get(self.approved_code) == self.running != self.approved_code
 
     def encoded_declarations(self, version: int) -> bytes:
         """Return the declarations of the running release for a version of the service, as JSON."""
@@ -220,7 +240,9 @@ class InForce:
         """Return the subject of the READY that the replica with this key should send about a release, or None."""
         if not (self.may_execute and self.is_bound):
             return None
-        if self.is_overridden and self.releases.overrides.get(key) != self.running:
+        # The release in force is declared too, to take back an override that was cancelled or ordered after its end.
+        is_lasting = self.is_overridden or self.running == self.approved_code
+        if is_lasting and self.releases.overrides.get(key, self.approved_code) != self.running:
             return Override(self.running, self._running_since).encode()
         # The release in force is its own successor if only the version of execution changes.
         for code in (self.approved_code, self.own.code):

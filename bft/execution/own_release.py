@@ -28,11 +28,14 @@ class OwnRelease(NamedTuple):
     source_code: str = ""  # the digest of its Python source only, which identifies it in version 1 of execution
     objections: tuple[str, ...] = ()  # why version 2 of execution refuses it
     overrides: Mapping[str, str] = MappingProxyType({})  # the release that runs instead of each replaced one
+    override_ends: Mapping[str, Seq] = MappingProxyType({})  # the batch of the next switch, for those that it has ended
     inherited: Inherited = Inherited()
 
     def code_after(self, seq: Seq, in_force: str) -> str:
         """Return the release that executes the batch after `seq`.  `in_force` is "" if the state binds no release."""
         code = self.inherited.code if seq < self.inherited.until else in_force
+        if code in self.override_ends and seq >= self.override_ends[code]:
+            return code  # the members have put it in force again
         return self.overrides.get(code, code) or self.code
 
 

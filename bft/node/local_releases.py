@@ -4,6 +4,8 @@ import shutil
 from contextlib import closing, suppress
 from typing import Final
 
+import structlog
+
 from bft.config import ReplicaConfig
 from bft.contract.loader import ServiceNotFound
 from bft.contract.state_machine import StateMachine
@@ -15,6 +17,8 @@ from bft.releases.release import Release, find_release
 from bft.releases.search_path import RELEASE_PATH
 from bft.storage.release_note import ReleaseNote
 from bft.values.declarations import declarations_of
+
+_log = structlog.get_logger()
 
 
 class LocalReleases:
@@ -66,7 +70,10 @@ class LocalReleases:
         if code == self.installed_code:
             return self.installed.create(self._options)
         if release is None:
-            raise ServiceNotFound(f"it is neither in the data directory nor on {RELEASE_PATH}")
+            raise ServiceNotFound(
+                f"it is not on this machine; add it to {RELEASE_PATH} and restart (`bft journal releases` extracts "
+                "it from an archive)"
+            )
         try:
             self._loaded = LoadedService(self._service, release, parent=self._data)
         except OSError as error:
@@ -83,8 +90,12 @@ class LocalReleases:
     def installed_declarations(self, version: int) -> bytes:
         if version not in self._declarations:
             # Annotations are resolved through `sys.modules`, where another release may be now.
-            with closing(LoadedService(self._service, self.installed.release, parent=self._data)) as code:
-                self._declarations[version] = encode_declarations(declarations_of(code.cls, version))
+            try:
+                with closing(LoadedService(self._service, self.installed.release, parent=self._data)) as code:
+                    self._declarations[version] = encode_declarations(declarations_of(code.cls, version))
+            except (OSError, ServiceNotFound) as error:
+                _log.warning("could not import the installed release again; restart the replica", error=str(error))
+                self._declarations[version] = b""
         return self._declarations[version]
 
     def remove_stale_copies(self) -> None:

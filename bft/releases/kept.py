@@ -11,9 +11,6 @@ from bft.releases.search_path import release_path
 from bft_crypto import files
 
 KEPT_RELEASES: Final = "releases"  # the folder that contains DIGEST.zip for each release
-MISSING_REMEDY: Final = (
-    "add that release to BFT_RELEASE_PATH and restart; `bft journal releases` extracts it from an archive"
-)
 
 
 def kept_at(directory: Path, digest: str) -> Path:

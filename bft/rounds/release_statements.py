@@ -79,6 +79,8 @@ class ReleaseStatements:
 
     def _approves(self, code: str) -> bool:
         in_force = self._in_force
+        if in_force.rules.switches_code:  # the answer would make that replica run a successor before the switch
+            return False
         is_sound = self._core.last_executed > 0 and not self._core.repairing
         return is_sound and in_force.is_bound and code in in_force.approved_codes
 

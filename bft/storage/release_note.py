@@ -48,6 +48,7 @@ class ReleaseNote(Struct, frozen=True):
     replaced: tuple[str, ...] = ()  # the earlier releases that may have been in force since the saved checkpoint
     switched_at: Seq = 0  # a batch after which none of them has been in force
     overrides: dict[str, str] = {}  # the release that the operator runs instead of each of these
+    override_ends: dict[str, Seq] = {}  # the batch of the next switch, for the overrides that it has ended
     inherited: Inherited | None = None  # None in a note of 0.3 or earlier
     override: str = ""  # the override of the release in force, in the form that 0.3 reads and writes
     is_from_0_2: bool = True  # no later bft has started on the directory since 0.2 wrote the note, without this field
@@ -78,7 +79,10 @@ class ReleaseNote(Struct, frozen=True):
         if not self.approved and approved and seq:
             return replace(note, inherited=Inherited(approved[0], seq))
         if self.approved and approved[:1] != self.approved[:1]:
-            return replace(note, replaced=(*self.replaced, self.approved[0]), switched_at=seq)
+            old = self.approved[0]
+            note = replace(note, replaced=(*self.replaced, old), switched_at=seq)
+            if old in self.overrides and seq:  # at 0, a restored state only replaces the one of the founding
+                note = replace(note, override_ends={old: seq} | self.override_ends)
         return note
 
     def once_saved(self, checkpoint: Seq) -> "ReleaseNote":
@@ -87,17 +91,15 @@ class ReleaseNote(Struct, frozen=True):
         if self.inherited is not None and checkpoint >= self.inherited.until:
             note = replace(note, inherited=Inherited())
         if checkpoint >= self.switched_at:
-            ended = set(self.replaced) - set(self.approved[:1])
+            ended = (set(self.replaced) - set(self.approved[:1])) | set(self.override_ends)
             overrides = {code: other for code, other in self.overrides.items() if code not in ended}
-            note = replace(note, replaced=(), overrides=overrides)
+            note = replace(note, replaced=(), overrides=overrides, override_ends={})
         return note
 
     def overriding(self, replaced: str, code: str) -> "ReleaseNote":
-        """Return the note with `code` running instead of `replaced`.  If they are the same, the override ends."""
-        overrides = {**self.overrides, replaced: code}
-        if code == replaced:
-            del overrides[replaced]
-        return replace(self, overrides=overrides)
+        """Return the note with `code` running instead of `replaced`.  They are the same to cancel an override."""
+        ends = {each: seq for each, seq in self.override_ends.items() if each != replaced}
+        return replace(self, overrides=self.overrides | {replaced: code}, override_ends=ends)
 
     def objection_to(self, installed: str) -> str:
         """Return why the replica must not move on from bft 0.2 with the release `installed`, or "" if it may.

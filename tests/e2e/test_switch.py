@@ -116,10 +116,8 @@ def test_a_joiner_needs_the_release_in_force(shop: ProcessCluster, code: ShopCod
     old = code_digest(SERVICE)
     approve_successor(shop, code)
     replace = ("cluster", "reconfigure", shop.directory, "--replace", "3")
-    shop.bft(*replace, code=ExitCode.UNAVAILABLE)
-    wait_until(lambda: f"install {old} there" in (shop.replica(0) / launcher.LOG_FILE).read_text())
+    assert old in shop.bft(*replace, code=ExitCode.SERVICE)
     (tmp_path / "elsewhere").rename(shop.directory / "releases")
-    launcher.stop([shop.replica(4)], grace_s=0)
     shop.bft(*replace)
     assert sell(shop) == 200
     shop.bft("cluster", "restart", shop.directory, "--together")
@@ -144,6 +142,27 @@ def test_an_override_of_the_successor_leaves_earlier_batches_to_the_old_release(
     shop.bft("cluster", "upgrade", shop.directory, "--together")  # each start replays the refund
     shop.bft("cluster", "restart", shop.directory, "--together")
     assert sell(shop) == 111
+
+
+def test_a_wiped_replica_waits_for_the_override_that_the_others_have(
+    shop: ProcessCluster, code: ShopCode, tmp_path: Path
+) -> None:
+    shop.up()
+    stop(shop)
+    code.install(price=1)
+    shop.bft("cluster", "restart", shop.directory, "--together", "--override")
+    assert sell(shop) == 1
+    shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")
+    kill(shop, 3)
+    shutil.rmtree(shop.replica(3) / "data")
+    launcher.start(shop.replica(3))
+    wait_until(lambda: "`bft replica override " in str(shop.status()["findings"]))
+    kill(shop, 3)
+    shop.bft("replica", "override", shop.replica(3), code_digest(SERVICE))
+    shop.up("--replica", "3")
+    wait_until(lambda: shop.status()["tolerates"] == 1)
+    kill(shop, 2)
+    assert sell(shop) == 2
 
 
 def test_version_4_of_execution_takes_effect_before_a_new_release_is_proposed(tmp_path: Path, code: ShopCode) -> None:

@@ -9,7 +9,6 @@ from bft.governance.releases import ReleaseCommand
 from bft.ops.status.finding import Finding, Kind, named, only, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.quorum import Quorums
-from bft.releases.kept import MISSING_REMEDY
 
 
 class Approved(NamedTuple):
@@ -142,7 +141,7 @@ def _problem_at(status: ReportedStatus) -> tuple[str, str] | None:
     """Return the problem with one replica's release, and its remedy."""
     release = release_of(status)
     if release.obstacle:
-        return f"nothing is executed without the release {release.running}: {release.obstacle}", MISSING_REMEDY
+        return f"nothing is executed, because the release {release.running} cannot run: {release.obstacle}", ""
     if release.objection and release.may_execute and release.code in release.successors:
         return (
             f"the installed release cannot take effect: {release.objection}",

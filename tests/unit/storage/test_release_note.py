@@ -1,6 +1,6 @@
 """A replica keeps each release and each override for as long as a restart could need it."""
 
-from bft.execution.own_release import Inherited
+from bft.execution.own_release import Inherited, OwnRelease
 from bft.storage.release_note import ReleaseNote
 
 FOUNDED = ReleaseNote().taken_over("a").after(0, ("a",))
@@ -34,7 +34,13 @@ def test_a_lagging_replica_keeps_the_override_of_a_release_that_it_has_not_reach
 
 
 def test_replacing_a_release_with_itself_cancels_its_override():
-    assert FOUNDED.overriding("a", "fix").overriding("a", "a") == FOUNDED
+    assert FOUNDED.overriding("a", "fix").overriding("a", "a").needed == {"a"}
+
+
+def test_an_override_does_not_apply_if_its_release_takes_effect_again():
+    note = FOUNDED.overriding("a", "fix").after(3, ("b",)).after(6, ("a",))
+    own = OwnRelease(overrides=note.overrides, override_ends=note.override_ends)
+    assert (own.code_after(2, "a"), own.code_after(6, "a"), note.once_saved(8).overrides) == ("fix", "a", {})
 
 
 def test_the_batches_before_a_cluster_was_bound_are_replayed_with_its_first_release():

@@ -73,6 +73,7 @@ _NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not v
         MessageType.JOURNAL_NOTE,
         MessageType.ASK_RECEIPT,
         MessageType.ASK_EVENT_RECEIPT,
+        MessageType.ASK_USER_RECEIPT,
         MessageType.RECEIPT,
     }
 )

@@ -14,7 +14,7 @@ from typing import Final
 from bft.codec.wire import MessageType
 
 FIRST_WIRE_VERSION: Final = 10  # no longer negotiated, but still in the header of each type that release 0.1 had
-WIRE_VERSIONS: Final = (12, 11)  # the supported versions, newest first; 0.2.0 introduced 11, and 0.3.0 introduced 12
+WIRE_VERSIONS: Final = (13, 12, 11)  # newest first; 0.2.0 introduced 11, 0.3.0 introduced 12, and 13 is not released
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
 # Each type that release 0.1 does not have, with its wire version.
@@ -28,6 +28,7 @@ _LATER_TYPES: Final[dict[int, int]] = {
     MessageType.BEGIN: 11,
     MessageType.PROBE: 12,
     MessageType.POLL: 12,
+    MessageType.ASK_USER_RECEIPT: 13,
 }
 INTRODUCED_IN: Final[dict[int, int]] = dict.fromkeys(MessageType, FIRST_WIRE_VERSION) | _LATER_TYPES
 

@@ -74,6 +74,7 @@ class MessageType(IntEnum):
     BEGIN = 77
     PROBE = 78
     POLL = 79
+    ASK_USER_RECEIPT = 80
 
 
 def natural(value: Any, name: str) -> int:

@@ -6,7 +6,7 @@ from typing import Annotated, Final, NamedTuple, Protocol
 
 from msgspec import Meta
 
-from bft.contract.users import Roles, decode_roles, encode_roles
+from bft.contract.users import Roles, decode_roles, decode_user, encode_roles, encode_user
 from bft.errors import BftError
 from bft.messagepack import pack, typed_reader
 from bft.rules.limits import (
@@ -18,9 +18,10 @@ from bft.rules.limits import (
 from bft.rules.refusals import RefusalKind
 
 _OFFSETS: Final = struct.Struct(">QQ")
-# Before a selection of roles, the prefix has its length and is padded.  Release 0.2 therefore refuses it as too long.
+# Before a user or roles, the prefix has its length and is padded.  Release 0.2 therefore refuses it as too long.
 _PADDED: Final = struct.Struct(f">QQH{TOPIC_BYTES_MAX}s")
 MAY_SUBSCRIBE: Final = b'["$may_subscribe",'  # a query, followed by a `Subscription`; the answer is `true` or `false`
+ACCEPTS_USERS: Final = MAY_SUBSCRIBE + b'"user"]'  # a query whose answer is `true` if a subscription may name a user
 
 
 class Offset(int):
@@ -90,30 +91,37 @@ class Subscription(NamedTuple):
     since: int
     topic_prefix: bytes
     roles: Roles | None = None  # only these of the client's roles apply
+    user: str | None = None  # without the member's name
 
     def encode(self) -> bytes:
+        """Encode the subscription.  Raises ApplicationError if the user's name is invalid."""
         prefix = self.topic_prefix
-        if self.roles is None:
+        if self.user is not None:
+            suffix = encode_user(self.user, self.roles)
+        elif self.roles is not None:
+            suffix = encode_roles(self.roles)
+        else:
             return _OFFSETS.pack(self.first, self.since) + prefix
-        return _PADDED.pack(self.first, self.since, len(prefix), prefix) + encode_roles(self.roles)
+        return _PADDED.pack(self.first, self.since, len(prefix), prefix) + suffix
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Subscription":
         """Decode a subscription.  Raises ApplicationError if it is malformed."""
-        roles = decode_roles(encoded[_PADDED.size :])
-        if roles is not None:
+        suffix = encoded[_PADDED.size :]
+        user, roles = decode_user(suffix) or (None, decode_roles(suffix))
+        if user is not None or roles is not None:
             first, since, length, padded = _PADDED.unpack_from(encoded)
             if length <= TOPIC_BYTES_MAX:
-                return cls(first, since, padded[:length], roles)
+                return cls(first, since, padded[:length], roles, user)
         if not 0 <= len(encoded) - _OFFSETS.size <= TOPIC_BYTES_MAX:
             raise RefusalKind.SUBSCRIPTION_MALFORMED.error(bytes_max=TOPIC_BYTES_MAX)
         first, since = _OFFSETS.unpack_from(encoded)
         return cls(first, since, encoded[_OFFSETS.size :])
 
 
-def may_subscribe_query(topic_prefix: bytes, roles: Roles | None) -> bytes:
-    """Encode the query whether the client may subscribe with these roles.  It exists from version 3 of execution on."""
-    return MAY_SUBSCRIBE + Subscription(0, 0, topic_prefix, roles).encode()
+def may_subscribe_query(topic_prefix: bytes, roles: Roles | None, user: str | None) -> bytes:
+    """Encode the query whether the client may subscribe for this user.  It exists from version 3 of execution on."""
+    return MAY_SUBSCRIBE + Subscription(0, 0, topic_prefix, roles, user).encode()
 
 
 class EventPage(NamedTuple):

@@ -65,8 +65,8 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     lost_offsets: range
     client: bytes  #: The client's raw 32-byte Ed25519 public key.
     client_name: str  #: The name in the client's certificate.
-    #: The user on whose behalf the client is calling a typed service, prefixed with the client's member:
-    #: `north/alice`.  It is empty if the client is acting for itself, and inside a timer.
+    #: The user on whose behalf the client is calling a typed service or subscribing, prefixed with the client's
+    #: member: `north/alice`.  It is empty if the client is acting for itself, and inside a timer.
     user: str = ""
     #: The client's access rights.  None while access control is disabled, in which case every client may use every key.
     grants: Grants | None
@@ -241,6 +241,7 @@ class StateMachine(ABC):
         """Return whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.
 
         By default, all clients may subscribe while access control is disabled, and none may while it is enabled.
+        From version 4 of execution on, `ctx.user` is set if the client subscribes on behalf of a user.
         Replicas check again periodically and before each answer, so a subscription ends when the right is withdrawn.
         """
         return ctx.grants is None

@@ -18,6 +18,7 @@ ACT_FOR_USERS: Final = "act-for-users"  #: The role that a client needs in order
 USER: Final = re.compile(r"[!#-\[\]-~]{1,255}")  # printable ASCII that JSON does not escape, like OpenID's `sub` claim
 ROLE: Final = re.compile(r"[!#-Z^-~]{1,64}")  # likewise, but without square brackets
 _ROLES: Final = re.compile(rf'\[("{ROLE.pattern}"(,"{ROLE.pattern}"){{0,{USER_ROLES_MAX - 1}}})?\]'.encode())
+_NAMED: Final = re.compile(rf'"(?P<user>{USER.pattern})"(,(?P<roles>{_ROLES.pattern.decode()}))?'.encode())
 
 Roles: TypeAlias = tuple[str, ...]  # sorted, and without duplicates
 
@@ -42,15 +43,28 @@ def decode_roles(encoded: bytes) -> Roles | None:
     return selection_of(encoded.decode().split('"')[1::2]) if _ROLES.fullmatch(encoded) else None
 
 
+def encode_user(user: str | None, roles: Roles | None) -> bytes:
+    """Encode a user as `"alice"` or `"alice",["trader"]`.  Raises ApplicationError for a bad or missing name."""
+    if user is None or not USER.fullmatch(user):
+        raise TypedRefusal.USER_MALFORMED.error()
+    if roles is None:
+        return b'"%s"' % user.encode()
+    return b'"%s",%s' % (user.encode(), encode_roles(roles))
+
+
+def decode_user(encoded: bytes) -> tuple[str, Roles | None] | None:
+    """Reverse `encode_user`, or return None if the bytes are malformed."""
+    match = _NAMED.fullmatch(encoded)
+    if match is None:
+        return None
+    return match["user"].decode(), decode_roles(match["roles"] or b"")
+
+
 def for_user(call: bytes, user: str | None, roles: Roles | None = None) -> bytes:
     """Append the user's name and roles to a call, unless both are None.  Raises ApplicationError for a bad name."""
     if user is None and roles is None:
         return call
-    if user is None or not USER.fullmatch(user):
-        raise TypedRefusal.USER_MALFORMED.error()
-    if roles is None:
-        return b'%s,"%s"]' % (call[:-1], user.encode())
-    return b'%s,"%s",%s]' % (call[:-1], user.encode(), encode_roles(roles))
+    return b"%s,%s]" % (call[:-1], encode_user(user, roles))
 
 
 def split_roles(call: bytes) -> tuple[bytes, Roles]:

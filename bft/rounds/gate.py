@@ -65,7 +65,7 @@ _JOURNAL: Final = frozenset(
 )
 _QUESTIONS: Final = frozenset(
     {MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, MessageType.ASK_JOURNAL, *_JOURNAL_READS, *_ADMIN_ONLY}
-    | {MessageType.ASK_RECEIPT, MessageType.ASK_EVENT_RECEIPT, MessageType.ARCHIVED}
+    | {MessageType.ASK_RECEIPT, MessageType.ASK_EVENT_RECEIPT, MessageType.ASK_USER_RECEIPT, MessageType.ARCHIVED}
 )
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}

@@ -7,7 +7,9 @@ turn, so that tenant is charged for it.  The answer contains either one request 
 from bisect import bisect_right
 from typing import Final
 
-from bft.codec import AskEventReceipt, AskReceipt, Limits, ReceiptAnswer, Unproven
+from bft.codec import AskEventReceipt, AskReceipt, AskUserReceipt, Limits, ReceiptAnswer, Unproven
+from bft.contract.events import Subscription
+from bft.contract.users import decode_user
 from bft.core.replica import Replica
 from bft.errors import VerificationFailed
 from bft.execution.replicated_state import ReplicatedState
@@ -26,7 +28,7 @@ _UNNAMED: Final = Provenance("", 0)  # the client knows the cluster and has the 
 
 
 class Receipts:
-    """Answers ASK_RECEIPT and ASK_EVENT_RECEIPT."""
+    """Answers ASK_RECEIPT, ASK_EVENT_RECEIPT and ASK_USER_RECEIPT."""
 
     def __init__(self, core: Replica, state: ReplicatedState, journal: JournalKeeper, limits: Limits) -> None:
         self._core = core
@@ -79,15 +81,22 @@ class Receipts:
             return Unproven.NOT_SIGNED
         signed, batch = self._read(seq)
         for place, event in enumerate(batch.events):
-            if event.offset == offset and self._may_see(remote, event.topic, question.topic_prefix):
+            if event.offset == offset and self._may_see(remote, event.topic, question):
                 return receipt_of_event(_UNNAMED, signed, batch, place)
         is_after_gap = seq > 1 and self._segments.first_of(seq - 1) not in self._files.sizes
         return Unproven.NOT_KEPT if is_after_gap else Unproven.DENIED
 
-    def _may_see(self, remote: Remote, topic: bytes, prefix: bytes) -> bool:
-        """Check whether a subscription to `prefix`, or to the whole topic, would currently deliver the event."""
+    def _may_see(self, remote: Remote, topic: bytes, question: AskEventReceipt) -> bool:
+        """Check whether a subscription to the prefix, or to the whole topic, would currently deliver the event."""
+        named = decode_user(question.user) if isinstance(question, AskUserReceipt) else (None, None)
+        if named is None:
+            return False
+        user, roles = named
+        prefix = question.topic_prefix
         return topic.startswith(prefix) and any(
-            self._state.reads.may_subscribe(each, client=remote.key, client_name=remote.subject.name)
+            self._state.reads.may_subscribe(
+                Subscription(0, 0, each, roles, user), client=remote.key, client_name=remote.subject.name
+            )
             for each in (prefix, topic)
         )
 

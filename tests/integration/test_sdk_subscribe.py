@@ -25,7 +25,7 @@ class Liar(AlteredReads):
     """Invents an event for the topic `invents`, hides those of `hides`, and tells other subscribers they are late."""
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> PollResult:
-        _, since, topic, _ = Subscription.decode(question)
+        _, since, topic, _, _ = Subscription.decode(question)
         lies = {
             b"invents": EventPage((ServiceEvent(Offset(since), topic, b"lie"),), since + 1),
             b"hides": EventPage((), 1 << 60),

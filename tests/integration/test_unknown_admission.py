@@ -9,7 +9,7 @@ import pytest
 import bft
 from bft.client._direct.admin_connection import connected
 from bft.client.admin import Admin, BadResponse, inspect
-from bft.codec import AskEventReceipt, AskReceipt, Inspect, Prove, Query, Watch
+from bft.codec import AskEventReceipt, AskReceipt, AskUserReceipt, Inspect, Prove, Query, Watch
 from bft.codec.signer import KeySigner
 from bft.core.events import StateDamaged
 from bft.governance.pending_commands import CommandKind
@@ -47,6 +47,7 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
         Prove(1, stored_key(b"secret")),
         AskReceipt(1, 1, b""),
         AskEventReceipt(1, 1, b""),
+        AskUserReceipt(1, 1, b"", b'"alice"'),
         Query(1, (encode_get(b"secret"),)),
         Watch(0, 1, encode_get(b"secret")),
         KeySigner(key, cluster.domain).sign(register),

@@ -23,13 +23,15 @@ from tests.integration.harness import PATIENT, add_client, make_cluster, running
 from tests.integration.identity_provider import AUDIENCE, Issuer
 
 MAPPING = RoleMapping.parse("groups", ["cn=finance,dc=north=pay:out", "staff=clerk", "staff=auditor"])
+OFFICE = f"{Office.__module__}:Office"
 GRANTED = Policy(POLICY)
 FINANCE = ["staff", "cn=finance,dc=north"]
 
 
 @asynccontextmanager
-async def portal(directory: Path, version: int, policy: Policy = GRANTED) -> AsyncIterator[bft.Client]:
-    service = f"{Office.__module__}:Office"
+async def portal(
+    directory: Path, version: int, policy: Policy = GRANTED, service: str = OFFICE
+) -> AsyncIterator[bft.Client]:
     versions = Versions(version, 1)
     make_cluster(directory, service=service, policy=policy, versions=versions, checkpoint_interval=8, **PATIENT)
     add_client(directory, "ada")
@@ -38,9 +40,11 @@ async def portal(directory: Path, version: int, policy: Policy = GRANTED) -> Asy
 
 
 @asynccontextmanager
-async def gateway(client: bft.Client, issuer: Issuer) -> AsyncIterator[aiohttp.ClientSession]:
+async def gateway(
+    client: bft.Client, issuer: Issuer, roles: RoleMapping | None = MAPPING
+) -> AsyncIterator[aiohttp.ClientSession]:
     address = f"127.0.0.1:{free_base_port(1)}"
-    provider = Provider(issuer.url, AUDIENCE, roles=MAPPING)
+    provider = Provider(issuer.url, AUDIENCE, roles=roles)
     async with (
         listening(client, GatewayListener(address, None), provider=provider),
         aiohttp.ClientSession(f"http://{address}") as session,

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from bft.client._errors import NotSignedYet, ReceiptGone, by_reason
 from bft.client._ports import ReplicaConnections
-from bft.codec import AskEventReceipt, AskReceipt, ReceiptAnswer, Unproven, encode_frame
+from bft.codec import AskEventReceipt, AskReceipt, AskUserReceipt, ReceiptAnswer, Unproven, encode_frame
 from bft.errors import ApplicationError, BftError, NoQuorum, VerificationFailed
 from bft.proofs.epochs import Epochs
 from bft.proofs.event_receipt import EventReceipt
@@ -126,7 +126,11 @@ class JournalReceipts:
         ordered = sorted(found.values(), key=lambda each: (each[1].session, each[1].number))
         return [replace(receipt, position=at) for receipt, _ in ordered for at in range(len(receipt.results))]
 
-    async def of_event(self, offset: int, topic_prefix: bytes, name: str, wait_policy: WaitPolicy) -> EventReceipt:
+    async def of_event(
+        self, offset: int, topic_prefix: bytes, name: str, wait_policy: WaitPolicy, user: bytes = b""
+    ) -> EventReceipt:
+        """Return the receipt of an event.  `user` is the result of `encode_user`, or empty for the client itself."""
+
         def take(encoded: bytes, epochs: Epochs) -> EventReceipt:
             receipt = replace(EventReceipt.decode(encoded), provenance=epochs.provenance(epochs.current.epoch))
             event = receipt.verify(epochs).event
@@ -135,7 +139,10 @@ class JournalReceipts:
             return receipt
 
         what = f"offset {offset}"
-        got = await self._get(AskEventReceipt(next(self._nonces), offset, topic_prefix), take, what, wait_policy)
+        fields = (next(self._nonces), offset, topic_prefix)
+        # A replica whose wire version is too old for a user does not support the version of execution in force either.
+        question = AskUserReceipt(*fields, user) if user else AskEventReceipt(*fields)
+        got = await self._get(question, take, what, wait_policy)
         if isinstance(got, Unproven):
             raise _refused(got, what, event_denial(offset, name))
         return got

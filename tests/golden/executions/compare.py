@@ -14,6 +14,7 @@ from tests.golden.executions import (
     key_value,
     large_store,
     refusals,
+    subscribers,
     table_reads,
     typed,
     user_roles,
@@ -29,7 +30,7 @@ class Recording(NamedTuple):
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 # The release that introduced each version of execution.  Its folder has the version's files.
-RELEASE_OF_VERSION = {1: "0.1", 2: "0.2", 3: "0.3"}
+RELEASE_OF_VERSION = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.4"}
 RECORDINGS = {
     "execution.txt": Recording(key_value.lines, since="0.1"),
     "work.txt": Recording(key_value.work_lines, since="0.1"),
@@ -42,6 +43,7 @@ RECORDINGS = {
     "key_directory.txt": Recording(key_directory.lines, since="0.3"),
     "cutoffs.txt": Recording(cutoffs.lines, since="0.3"),
     "table_reads.txt": Recording(table_reads.lines, since="0.3"),
+    "subscribers.txt": Recording(subscribers.lines, since="0.4"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 

@@ -14,7 +14,7 @@ from tests.unit.codec.later_forms import ExamineTenant, add_later_forms
 from tests.unit.net.ends import NEW, RELEASE_0_2, End
 
 
-@pytest.mark.parametrize(("known", "agreed"), [(NEW, 12), (RELEASE_0_2, 11)])
+@pytest.mark.parametrize(("known", "agreed"), [(NEW, 13), (RELEASE_0_2, 11)])
 async def test_the_sdk_knows_the_version_once_it_is_connected(tmp_path, monkeypatch, known, agreed):
     add_later_forms(monkeypatch)
     make_cluster(tmp_path)

@@ -67,6 +67,7 @@ def test_client_connections_accept_only_client_and_admin_message_types():
         MessageType.PROVE,
         MessageType.ASK_RECEIPT,
         MessageType.ASK_EVENT_RECEIPT,
+        MessageType.ASK_USER_RECEIPT,
         MessageType.FETCH_STATE,
         MessageType.INSPECT,
         MessageType.POLL,

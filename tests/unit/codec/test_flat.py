@@ -6,9 +6,11 @@ import pytest
 from msgspec.structs import astuple
 
 from bft.codec import (
+    WIRE_VERSIONS,
     AskEventReceipt,
     AskReady,
     AskReceipt,
+    AskUserReceipt,
     Entries,
     EpochProofs,
     Examine,
@@ -52,6 +54,7 @@ LARGEST = [
     ("client", Examine(BIG, BIG, bytes(4097))),
     ("client", Resume(BIG, bytes(32))),
     ("client", AskEventReceipt(BIG, BIG, bytes(256))),
+    ("client", AskUserReceipt(BIG, BIG, bytes(256), bytes(8192))),
     ("sdk", EpochProofs(bytes(1 << 20))),
     ("sdk", Refusal(BIG, BIG, "é" * 128)),
     ("sdk", WatchProgress((BIG,) * 16_384, BIG, BIG)),
@@ -61,7 +64,7 @@ NAMES = [type(message).__name__ for _, message in LARGEST]
 
 
 def received(message, bounds):
-    ((kind, body),) = FrameSplitter(bounds).feed(encode_frame(message))
+    ((kind, body),) = FrameSplitter(bounds, max(WIRE_VERSIONS)).feed(encode_frame(message))
     return decode_body(kind, body, LIMITS).unverified
 
 

@@ -19,9 +19,9 @@ from bft.protocol.messages import FetchBatches
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster, replica_config, running
 from tests.unit.codec.later_forms import ShortNewView, add_later_forms
-from tests.unit.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, End
+from tests.unit.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, End
 
-LATER = ("bft/13", "bft/12")
+LATER = ("bft/14", "bft/13")
 OLD_FORM = encode_frame(FetchBatches(7))
 
 
@@ -57,12 +57,14 @@ def short_new_view(end: End) -> Any:
 @pytest.mark.parametrize(
     ("offered", "known", "agreed"),
     [
-        (NEW, NEW, 12),
+        (NEW, NEW, 13),
+        (NEW, RELEASE_0_3, 12),
+        (RELEASE_0_3, NEW, 12),
         (NEW, RELEASE_0_2, 11),
         (RELEASE_0_2, NEW, 11),
-        (LATER, NEW, 12),
-        (NEW, LATER, 12),
-        (NEW[::-1], NEW, 12),
+        (LATER, NEW, 13),
+        (NEW, LATER, 13),
+        (NEW[::-1], NEW, 13),
         (("bft/11",), NEW, 11),
     ],
 )
@@ -80,8 +82,8 @@ async def test_status_shows_that_peers_and_admins_negotiated_the_newest_version(
         async with connected(node.config.cluster, 0, identity_of(directory, "admin")):
             await until(lambda: node.rounds.connections.of_clients)
             status = node.status()
-    assert [peer["wire_version"] for peer in status["peers"]] == [12, None, None]
-    assert status["client_wire_versions"] == {"12": 1}
+    assert [peer["wire_version"] for peer in status["peers"]] == [13, None, None]
+    assert status["client_wire_versions"] == {"13": 1}
 
 
 async def test_a_peer_with_an_older_version_affects_only_its_own_connection(directory):
@@ -94,7 +96,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
         agreed = {each.remote.replica: each.wire_version for each in listener.connections}
         for dialler in diallers:
             dialler.close()
-    assert agreed == {0: 12, 3: 11, 2: 12}
+    assert agreed == {0: 13, 3: 11, 2: 13}
 
 
 # --- a man in the middle
@@ -102,7 +104,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
 
 def _alpn_extension(hello: bytes) -> int:
     """Where the ALPN extension begins in a ClientHello: type, length, and length of the list precede the names."""
-    return hello.index(b"\x06bft/12") - 6
+    return hello.index(b"\x06bft/13") - 6
 
 
 def _without_offer(hello: bytes) -> bytes:
@@ -119,7 +121,7 @@ def _without_offer(hello: bytes) -> bytes:
 
 
 def _with_lower_offer(hello: bytes) -> bytes:
-    return hello.replace(b"bft/12", b"bft/09")
+    return hello.replace(b"bft/13", b"bft/09")
 
 
 @asynccontextmanager
@@ -146,7 +148,7 @@ async def man_in_the_middle(target: Address, edit: Callable[[bytes], bytes]) -> 
         await done.wait()
 
 
-@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/11")])
+@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/12")])
 async def test_the_handshake_fails_if_the_offered_versions_are_tampered_with(directory, edit, selected):
     dialler = End(directory, 0, NEW)
     listener = End(directory, 1, NEW)
@@ -165,7 +167,7 @@ async def test_a_proxy_that_changes_nothing_does_not_lower_the_version(directory
         await dialler.dial(address, 1)
         dialler.close()
     assert dialler.connection.was_open
-    assert dialler.connection.wire_version == 12
+    assert dialler.connection.wire_version == 13
 
 
 async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_handshakes(directory):
@@ -179,7 +181,7 @@ async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_ha
     peer = config.cluster.replicas[1].peer
     async with await asyncio.start_server(hang_up, peer.host, peer.port), running(config):
         await until(lambda: len(offers) >= 3)
-    assert all(b"\x06bft/12\x06bft/11" in offer for offer in offers[:3])
+    assert all(b"\x06bft/13\x06bft/12\x06bft/11" in offer for offer in offers[:3])
 
 
 # --- a newer message type
@@ -230,7 +232,7 @@ async def test_a_replica_rejects_and_logs_connections_without_a_common_version(t
             assert heard == version_notice(11)
             await until(lambda: any(each["event"] == "connection refused" for each in logs))
     (reason,) = [each["reason"] for each in logs if each["event"] == "connection refused"]
-    assert "requires version 12 or 11, but the other end runs bft 0.1" in reason
+    assert "requires version 13 or 12 or 11, but the other end runs bft 0.1" in reason
 
 
 @pytest.mark.parametrize("known", [RELEASE_0_1, ("bft/99",)])

@@ -5,7 +5,15 @@ from typing import Any
 
 import pytest
 
-from bft.codec import AskEventReceipt, AskReceipt, JournalSignature, ReceiptAnswer, Unproven, encode_payload
+from bft.codec import (
+    AskEventReceipt,
+    AskReceipt,
+    AskUserReceipt,
+    JournalSignature,
+    ReceiptAnswer,
+    Unproven,
+    encode_payload,
+)
 from bft.journal.entries import JournalEntry
 from bft.journal.notes import JournalCheckpoint
 from bft.journal.records import JournalEvent, decode_record
@@ -250,3 +258,9 @@ def test_an_offset_lost_in_a_restore_is_reported_as_not_kept(paid, monkeypatch):
 def test_a_recovering_replica_issues_no_event_receipts(paid, monkeypatch):
     monkeypatch.setattr(type(paid.machine.core), "readable", False)
     assert paid.event("bob", 2) is Unproven.RECOVERING
+
+
+@pytest.mark.parametrize("user", [b'"alice"', b"", b"\xff"])
+def test_a_user_who_is_malformed_or_named_without_the_right_does_not_get_the_clients_receipt(paid, user):
+    assert isinstance(paid.event("ada", 1), bytes)
+    assert paid.ask("ada", AskUserReceipt(1, 1, b"", user)) is Unproven.DENIED

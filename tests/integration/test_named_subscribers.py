@@ -1,0 +1,81 @@
+"""The service decides by a user's name which events and receipts she gets: on real nodes."""
+
+import asyncio
+import inspect
+from contextlib import aclosing
+from urllib.parse import quote
+
+import pytest
+
+import bft
+import bft.sync
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import UpgradeCommand, Versions
+from bft.ops.governance.approvals import Administrator
+from bft.ops.progress import ignore
+from bft.rounds.receipts import Receipts
+from tests.golden.executions.subscribers import Post
+from tests.integration.test_user_roles import MAPPING, gateway, portal
+from tests.releases import code_digest
+
+POST = f"{Post.__module__}:Post"
+
+
+async def test_a_user_gets_only_her_own_events_and_receipts_whatever_the_gateway_may_see(tmp_path, issuer):
+    async with portal(tmp_path, 4, service=POST) as client:
+        offsets = {user: await client.service(Post).write(f"owner/{user}") for user in ("alice", "carol")}
+        for mapping, (owner, offset) in zip((MAPPING, None), offsets.items(), strict=True):
+            stream = f"/subscribe?prefix={quote(f'letters/owner%2F{owner}/')}"
+            receipt = f"/receipt?offset={offset}&fresh=true"
+            async with gateway(client, issuer, mapping) as http:
+                for user, path, status in (
+                    (owner, f"{stream}&offset=1", 200),
+                    (owner, receipt, 200),
+                    ("mallory", f"{stream}&offset=1", 403),
+                    ("mallory", stream, 403),
+                    ("mallory", receipt, 403),
+                ):
+                    async with http.get(path, headers=issuer.bearer(sub=user, groups=["staff"])) as response:
+                        assert response.status == status, (user, path)
+
+
+async def test_a_faulty_replica_cannot_hand_a_user_the_receipt_of_another(tmp_path, monkeypatch):
+    monkeypatch.setattr(Receipts, "_may_see", lambda *_: True)
+    async with portal(tmp_path, 4, service=POST) as client:
+        offset = await client.service(Post).write("owner/carol")
+        with pytest.raises(bft.ApplicationError, match="there is no event"):
+            await client.service(Post, user="mallory").letters.receipt(offset, fresh=True)
+
+
+async def test_the_blocking_client_sends_the_name(tmp_path):
+    def first_offset() -> int:
+        with bft.sync.connect(tmp_path, identity="ada") as blocking:
+            return next(blocking.subscribe("letters/owner%2Falice/", offset=1, user="alice")).offset
+
+    async with portal(tmp_path, 4, service=POST) as client:
+        assert await client.service(Post).write("owner/alice") == await asyncio.to_thread(first_offset)
+
+
+async def test_running_subscriptions_are_judged_by_name_from_the_upgrade_on(
+    tmp_path, tmp_path_factory, monkeypatch, caplog
+):
+    code = tmp_path_factory.mktemp("code")  # an upgrade requires a release, and the tests are too large for one
+    imports = "from bft.service import Context, ReadContext, Service, Topic, operation\n"
+    (code / "post.py").write_text(imports + inspect.getsource(Post))
+    monkeypatch.syspath_prepend(code)
+    async with portal(tmp_path, 3, service="post:Post") as client:
+        own, foreign = [
+            client.subscribe("letters/owner%2Fcarol/", offset=1, user=user) for user in ("carol", "mallory")
+        ]
+        async with aclosing(own), aclosing(foreign):
+            before = await client.service(Post).write("owner/carol")
+            assert [(await anext(each)).offset for each in (own, foreign)] == [before, before]
+            assert caplog.text.count("run `bft cluster upgrade`") == 1
+
+            async with Administrator.open(tmp_path, identity="admin", timeout_s=60, report=ignore) as administrator:
+                command = UpgradeCommand(Versions(4, 1), code_digest("post:Post"))
+                await administrator.enact(CommandKind.UPGRADE, command.encode())
+            after = await client.service(Post).write("owner/carol")
+            with pytest.raises(bft.ApplicationError, match="does not allow"):
+                await anext(foreign)
+            assert (await anext(own)).offset == after

@@ -42,7 +42,7 @@ def test_upgrading_from_0_3_0_under_load_fails_no_call(
 ) -> None:
     """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short.
 
-    The store begins with an earlier version of execution, so that there is a switch even if today's code adds none.
+    The store begins with an earlier version of execution, so that one command has to make several switches.
     """
     protocol = {"checkpoint_interval": 8, "window": 32, "archive_batches_max": 16}
     form = scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)], execution=execution)

@@ -135,13 +135,10 @@ def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release, new: Rele
 
 
 def _switch_to_newest_execution(mixed: MixedCluster, old: Release, new: Release) -> None:
-    """After the switch, the old release refuses the data unless it knows that version too."""
+    """After the switch, the old release refuses the data."""
     new.bft("cluster", "upgrade", mixed.directory, *PATIENT)
     assert mixed.settle()["execution"]["active"].startswith(f"{NEWEST}.")
 
-    if NEWEST == OLD_EXECUTION:
-        mixed.install(3, old)
-        return
     mixed.stop(3)
     error = old.bft_error("replica", "run", mixed.directory / "replica-3", code=ExitCode.OUTDATED)
     assert f"version {NEWEST}." in error

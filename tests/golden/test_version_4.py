@@ -1,24 +1,13 @@
 """Version 4 of execution changes no result, apart from accepting a subscriber's name."""
 
-import re
-from collections.abc import Iterable
-
 import pytest
 
 from bft.rules.versions import RULES
-from tests.golden.executions.compare import RECORDINGS, path_of
-
-
-def without_roots(lines: Iterable[str]) -> list[str]:
-    """Keep the results, the work and the writes.  The root also covers when the next checkpoint is due."""
-    return [re.sub(r": [0-9a-f]{16} (?=[0-9a-f]{16})", ": ", line) for line in lines]
+from tests.golden.executions.compare import RECORDINGS, difference
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", RECORDINGS)
-def test_version_4_has_the_results_of_version_3_unless_a_subscriber_is_named(name: str, monkeypatch) -> None:
-    """Some results contain the version's number, so the new rules run under the old number."""
+def test_the_rules_of_version_4_reproduce_every_recording_of_version_3_that_names_no_subscriber(monkeypatch) -> None:
+    """The version's number is part of the state, so the new rules run under the old number."""
     monkeypatch.setattr("bft.execution.in_force.RULES", {**RULES, 3: RULES[4]})
-    recorded = without_roots(path_of(name, 3).read_text().splitlines())
-    executed = without_roots(RECORDINGS[name].lines(3))
-    assert (executed != recorded) == (name == "subscribers.txt")
+    assert [name for name in RECORDINGS if difference(name, 3)] == ["subscribers.txt"]

@@ -31,7 +31,7 @@ from bft.cli.output import (
     showing_progress,
     warn_of_retired,
 )
-from bft.errors import ServiceError, VerificationFailed
+from bft.errors import VerificationFailed
 
 if TYPE_CHECKING:
     from bft.ops.journal.selection import Moment
@@ -51,6 +51,9 @@ _archive_option = click.option(
 )
 _trust_option = click.option(
     "--trust-prepared", is_flag=True, help="Continue past a prepared batch that a later view may have replaced."
+)
+_releases_option = click.option(
+    "--releases", metavar="DIR", type=PATH, help="Also look for the service's releases in DIR."
 )
 
 
@@ -133,6 +136,7 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 @_archive_option
 @_until_option
 @_trust_option
+@_releases_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def verify(
     files: tuple[Path, ...],
@@ -141,15 +145,16 @@ def verify(
     archive: Path | None,
     until: "Moment | None",
     trust_prepared: bool,
+    releases: Path | None,
     as_json: bool,
 ) -> None:
     """Verify backups offline, using only the public keys in cluster.toml, and report what they would restore.
 
-    The batches after the latest checkpoint are executed on a copy of the state, so if you run your own service, it must
-    be installed. The copy is kept in TMPDIR, or next to the first FILE if no temporary directory is writable. Exits
-    with 8 if a FILE contains anything that was not signed by a quorum.
+    The batches after the latest checkpoint are executed on a copy of the state, so if you run your own service, the
+    releases that executed them must be on this machine. The copy is kept in TMPDIR, or next to the first FILE if no
+    temporary directory is writable. Exits with 8 if a FILE contains anything that was not signed by a quorum.
     """
-    with _opened(files, cluster, archive, until, trust_prepared=trust_prepared) as found:
+    with _opened(files, cluster, archive, until, trust_prepared=trust_prepared, releases=releases) as found:
         warn_of_retired(found.retired)
         if as_json:
             fields = ("seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "archived", "left_out")
@@ -171,8 +176,12 @@ def _opened(
     until: "Moment | None",
     *,
     trust_prepared: bool,
+    releases: Path | None,
+    override: bool = False,
     near: Path | None = None,
 ) -> Iterator["BackedUpState"]:
+    from bft.ops.journal.release_choice import Code
+    from bft.ops.releases import release_folders_near
     from bft.ops.restore.backup import open_backups
     from bft.proofs.epochs import load_epochs
 
@@ -180,6 +189,9 @@ def _opened(
         raise click.UsageError(
             "no backup was specified: pass a backup file, or --archive with an archive that starts at the first batch"
         )
+    folders = release_folders_near(cluster, archive)
+    if releases is not None:
+        folders.append(releases)
     with ExitStack() as stack:
         with showing_progress() as progress:
             opening = open_backups(
@@ -189,6 +201,7 @@ def _opened(
                 archive=archive,
                 trust_prepared=trust_prepared,
                 near=near,
+                code=Code(folders=folders, override=override),
                 progress=progress,
             )
             found = stack.enter_context(opening)
@@ -199,9 +212,8 @@ def _describe(found: "BackedUpState") -> list[str]:
     """Describe what the backups contain and what they cannot prove."""
     from bft.config import short_id
     from bft.ops.descriptions.commands import moment
-    from bft.ops.releases import installed_release
     from bft.protocol.quorum import Quorums
-    from bft.releases.runtime import runtime_of
+    from bft.releases.runtime import python_version
 
     config = found.config
     later = found.seq - found.checkpoint
@@ -217,16 +229,9 @@ def _describe(found: "BackedUpState") -> list[str]:
         lines.append(f"  and {found.archived} batches from the archive, which produced the recorded results")
     if stored := later - found.archived:
         lines.append(f"  and {stored - found.prepared} committed and {found.prepared} prepared batches")
-    if later:
-        runtime = runtime_of(installed_release(config.service))
-        if runtime:
-            lines.append(
-                f"  executed by the code {runtime.code} on {runtime.python}, which must match what the replicas ran"
-            )
-    if found.missed_release:
-        lines.append(
-            f"  THAT CODE IS NOT APPROVED, so results may differ: the release in force is {found.missed_release}"
-        )
+    if found.choice.periods:
+        lines += [f"  {period.describe()}" for period in found.choice.periods]
+        lines.append(f"  executed on {python_version()}; the code and Python must match what the replicas ran")
     if found.ends_in_doubt:
         lines.append(f"  without {found.left_out} later batches, because {_doubt(found)}")
     elif found.left_out:
@@ -272,6 +277,7 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
 @_archive_option
 @_until_option
 @_trust_option
+@_releases_option
 @click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
 @click.option("--name", help="First part of the cluster's id. Default: DIR's name, or consortium if you pass cards.")
 @click.option("--threshold", type=click.IntRange(1), help="With cards: how many members must approve a change.")
@@ -280,7 +286,7 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
 @place_options
 @key_options
 @click.option(
-    "--override", is_flag=True, help="Execute the last batches with the installed release, even if it is not approved."
+    "--override", is_flag=True, help="Execute the batches of the last release in force with the installed code instead."
 )
 @click.pass_context
 def restore(
@@ -292,6 +298,7 @@ def restore(
     archive: Path | None,
     until: "Moment | None",
     trust_prepared: bool,
+    releases: Path | None,
     directory: Path,
     name: str | None,
     threshold: int | None,
@@ -339,18 +346,25 @@ def restore(
             "options for replicas and keys cannot be used with cards, which already specify them: "
             "pass these options to `bft member init` instead"
         )
-    with _opened(backups, cluster, archive, until, trust_prepared=trust_prepared, near=directory) as found:
+    with _opened(
+        backups,
+        cluster,
+        archive,
+        until,
+        trust_prepared=trust_prepared,
+        releases=releases,
+        override=override,
+        near=directory,
+    ) as found:
         if found.ends_in_doubt:
             raise VerificationFailed(
                 f"nothing was restored: {_doubt(found)}; add another replica's backup, or pass --until {found.seq} "
                 f"to omit the {found.left_out} later batches, or --trust-prepared to execute them"
             )
-        if found.missed_release and not override:
-            raise ServiceError(
-                "nothing was restored: the batches after the backup's checkpoint must be executed, but the installed "
-                f"code is not approved; put the release {found.missed_release} on PYTHONPATH (see `releases` in the "
-                "old cluster's directory), or pass --override to correct a service that has halted"
-            )
+        stated = found.stated
+        if stated.is_bound and not override:
+            found.choice.require(stated.in_force, "nothing was restored: the new cluster")
+        is_overridden = override or bool(found.choice.override_for(found.seq + 1, stated, found.config))
         warn_of_retired(found.retired)
         old = found.config
         terms = Terms(name=name, threshold=threshold, anyway=anyway)
@@ -370,6 +384,11 @@ def restore(
     click.echo(
         f"a new journal begins, whose first entry refers to the old one: {end.size} batches, root {end.root.hex()}"
     )
+    if stated.is_bound and (is_overridden or stated.pending):
+        click.echo(
+            f"the new cluster runs the release {stated.in_force[:12]}, because overrides and approvals of successors "
+            "are not restored: propose the newer code with `bft cluster upgrade`"
+        )
     click.echo("the policy was restored too: any right that was withdrawn after that time is valid again")
     click.echo("keep the old cluster.toml and cluster.epochs: they are required to verify the old cluster's receipts")
     if len(made.members) < len(old.members):

@@ -753,7 +753,7 @@ def reconfigure(
 @click.option(
     "--no-trial",
     is_flag=True,
-    help="Do not try migrations on a copy of your data first. Failing rows will be set aside, and duplicates kept.",
+    help="Do not try the release on your data first. A migration sets failing rows aside and keeps duplicates.",
 )
 def upgrade(
     directory: Path,

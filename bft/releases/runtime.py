@@ -20,5 +20,9 @@ def runtime_of(release: Release | None) -> Runtime | None:
     """
     if release is None:
         return None
-    python = f"{platform.python_implementation()} {platform.python_version()}"
-    return Runtime(python, release.digest or release.source_digest)
+    return Runtime(python_version(), release.digest or release.source_digest)
+
+
+def python_version() -> str:
+    """Return the name and version of this interpreter."""
+    return f"{platform.python_implementation()} {platform.python_version()}"

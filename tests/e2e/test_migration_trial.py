@@ -6,10 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from bft.errors import ExitCode
+from bft.errors import ExitCode, ServiceError
 from bft.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
-from bft.ops.governance.migration_trial import try_migrations
+from bft.ops.trial.upgrade_trial import try_upgrade
+from bft.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
 
@@ -38,6 +39,27 @@ def directory(tmp_path: Path) -> Iterator[Path]:
     stop(ProcessCluster(tmp_path / "c"))
 
 
+@pytest.mark.slow
+def test_calls_before_a_checkpoint_are_tried_whether_the_replicas_are_local_or_not(
+    directory: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = make_shop(directory)
+    shop.up()
+    call(shop, "refund", "item=vase")
+    shop.bft("backup", directory, "--fresh", "--out", directory.parent / "backup")
+    code.install(refund="raise KeyError(item)")
+    assert "fails with KeyError: 'vase'" in shop.bft("cluster", "upgrade", directory, code=ExitCode.SERVICE)
+
+    told: list[str] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(ClusterDirectory, "local", [])
+        with pytest.raises(ServiceError, match="fails on data or calls"):
+            try_upgrade(ClusterDirectory.open(directory), Versions(NEWEST, 1), report=told.append)
+        patch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
+        try_upgrade(ClusterDirectory.open(directory), Versions(NEWEST, 1), report=told.append)
+    assert ("fresh backup" in told[0], "a copy needs" in told[-1]) == (True, True)
+
+
 def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(
     directory: Path, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -55,8 +77,8 @@ def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(
     with monkeypatch.context() as patch:
         patch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=-1))
         warnings: list[str] = []
-        try_migrations(ClusterDirectory.open(directory), 1, 2, report=warnings.append)
-    assert warnings[0].startswith("warning: going on without trying the migration")
+        try_upgrade(ClusterDirectory.open(directory), Versions(NEWEST, 2), report=warnings.append)
+    assert warnings[0].startswith("warning: going on without trying the release")
 
     shop.bft("cluster", "upgrade", directory, "--no-trial")
     wait_until(lambda: shop.status()["service"]["migrations"]["sold"]["is_complete"])

@@ -21,7 +21,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.ops.journal.archive.reader import Archive
-from bft.ops.journal.release_periods import Standing
+from bft.ops.journal.release_choice import Standing
 from bft.ops.journal.replay import replay_archive
 from bft.protocol.messages import Batch, Request, RequestKind
 from bft.service import Context, Service

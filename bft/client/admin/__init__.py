@@ -13,7 +13,7 @@ import msgspec.json
 from bft.client._client import Client
 from bft.client._direct.admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
 from bft.client._direct.discovery import discover
-from bft.client._journal.reader import POLL_S, JournalReader, NotServed, ProvenHead
+from bft.client._journal.reader import POLL_S, JournalReader, NotServed, ProvenHead, journal_batches
 from bft.client._journal.sources import JournalSources, PresentReplicas
 from bft.client._proofs.receipts import Prover, WithReceipt
 from bft.client._result import Result
@@ -46,6 +46,7 @@ __all__ = [
     "connected",
     "discover",
     "inspect",
+    "journal_batches",
 ]
 
 VALID_NS: Final = 7 * 86_400 * 10**9

@@ -12,7 +12,6 @@ from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import UpgradeCommand, Versions, is_code_digest
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
-from bft.ops.governance.migration_trial import try_migrations
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.status.observation import Observation, observe
@@ -24,6 +23,7 @@ from bft.ops.status.versions import (
     older_bft_advice,
     versions_in_force,
 )
+from bft.ops.trial.upgrade_trial import try_upgrade
 from bft.protocol.quorum import Quorums
 from bft.rules.versions import NEWEST, RULES
 
@@ -43,7 +43,7 @@ def upgrade_cluster(
 ) -> None:
     """Switch, one version at a time, to the newest version that the observed replicas support.
 
-    Does not wait for the replicas in `without`.  With `trial`, migrations are first tried on a copy of the data.
+    Does not wait for the replicas in `without`.  With `trial`, the code is first tried on a copy of the data.
     Raises NotYet or another BftError.
     """
     quorums = Quorums.of(len(cluster.config.replicas))
@@ -61,7 +61,7 @@ def upgrade_cluster(
     while wanted is not None:
         service_in_force = versions_in_force(observations, quorums).service
         if trial and wanted.versions.service > service_in_force:
-            try_migrations(cluster, service_in_force, wanted.versions.service, report=report)
+            try_upgrade(cluster, wanted.versions, report=report)
         _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
         with_code = f", with the code {wanted.code}" if wanted.code else ""

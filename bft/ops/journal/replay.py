@@ -6,16 +6,16 @@ entry.  The journal records are only used to explain what differs.
 """
 
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import datetime
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from traceback import extract_tb
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
-from bft.codec import Limits, MessageType, encode_body
+from bft.codec import MessageType, encode_body
 from bft.config import ClusterConfig
 from bft.config.cluster import KEY_VALUE
 from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
@@ -28,13 +28,13 @@ from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import describe, event_line, operation_lines
 from bft.ops.journal.reexecution import Reexecution
-from bft.ops.journal.release_periods import ReleaseChoice, ReleasePeriod
-from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
+from bft.ops.journal.release_choice import Code, EarlyStart, ReleaseChoice, ReleasePeriod
+from bft.ops.journal.releases import ReleaseHistory, history_of
 from bft.ops.journal.restored_state import first_difference
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import ignore
 from bft.proofs.evidence import open_evidence
-from bft.proofs.journal import JournalBatch, read_batch
+from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
 from bft.releases.runtime import Runtime, runtime_of
@@ -47,6 +47,8 @@ from bft_crypto.verifier import verify
 
 _KEY_SHOWN: Final = 120  # bytes
 
+T = TypeVar("T")
+
 
 class JournalDiffers(BftError):
     """Executing the batches does not reproduce the journal that the replicas signed.
@@ -56,10 +58,11 @@ class JournalDiffers(BftError):
 
     exit_code = ExitCode.DIVERGED
 
-    def __init__(self, text: str, seq: Seq, details: list[str]) -> None:
+    def __init__(self, text: str, seq: Seq, details: list[str], early_starts: Sequence[EarlyStart] = ()) -> None:
         super().__init__(text)
         self.seq = seq
         self.details = details  #: human-readable lines, already escaped
+        self.early_starts = early_starts  # each of them might explain the difference
 
 
 class MissingBatches(BftError):
@@ -88,13 +91,6 @@ class Replayed(NamedTuple):
     archived: Seq = 0  #: the archive's last batch
 
 
-class Code(NamedTuple):
-    """The code that executes the batches of a user-defined service.  Code is never taken from the archive itself."""
-
-    service: str = ""  #: a service to try instead of the cluster's own
-    releases: Path | None = None  #: a folder with approved releases, in addition to the installed one
-
-
 def replay_archive(
     archive: Archive,
     *,
@@ -102,29 +98,52 @@ def replay_archive(
     genesis: Path | None = None,
     service: str = "",
     releases: Path | None = None,
+    kept: Sequence[Path] = (),
     until: Moment | None = None,
     compare: Path | None = None,
     progress: Callable[[int, int], None] = ignore,
 ) -> Replayed:
     """Execute the archive from the beginning, or from the checkpoint in `backup`, keeping the state in TMPDIR.
 
-    Each range of batches is executed with its approved release if that is installed or in the folder `releases`, and
-    otherwise with the installed code.  If `compare` is given, the state must match that backup at its checkpoint.
+    Each batch is executed with its release, which must be installed, on BFT_RELEASE_PATH, or in one of the folders
+    `releases` and `kept`.  If `compare` is given, the state must match that backup at its checkpoint.
     `progress` is called with the number of batches done and the total.  Raises JournalDiffers or another BftError.
     """
     last = last_before(archive, until) if isinstance(until, datetime) else until
     last = archive.size if last is None else min(last, archive.size)
-    with replaying(archive, backup, genesis, Code(service, releases), progress) as replay:
-        if last <= replay.run.first:
-            raise InvalidArgument(
-                f"nothing to replay: the replay would start after batch {replay.run.first}, but the archive or --until "
-                f"ends with batch {last}"
-            )
-        replay.require_batches(last)
-        if compare is not None:
-            replay.compare_with(compare, last)
-        replay.advance(last, last)
-        return replay.result()
+
+    def attempt(code: Code) -> Replayed:
+        with replaying(archive, backup, genesis, code, progress) as replay:
+            if last <= replay.run.first:
+                raise InvalidArgument(
+                    f"nothing to replay: the replay would start after batch {replay.run.first}, but the archive or "
+                    f"--until ends with batch {last}"
+                )
+            replay.require_batches(last)
+            if compare is not None:
+                replay.compare_with(compare, last)
+            replay.advance(last, last)
+            return replay.result()
+
+    return trying_early_starts(attempt, Code(service, kept if releases is None else [releases, *kept]))
+
+
+def trying_early_starts(attempt: Callable[[Code], T], code: Code) -> T:
+    """Call `attempt`, and repeat it as long as a successor that ran early could explain a difference.
+
+    Before version 4 of execution an approved successor was allowed to execute, and only the results show that it did.
+    """
+    furthest: JournalDiffers | None = None
+    while True:
+        try:
+            return attempt(code)
+        except JournalDiffers as error:
+            if furthest is None or error.seq > furthest.seq:
+                furthest = error
+        untried = [each for each in furthest.early_starts if each not in code.early_starts]
+        if not untried:
+            raise furthest
+        code = code._replace(early_starts=[*code.early_starts, untried[-1]])
 
 
 @contextmanager
@@ -134,8 +153,10 @@ def replaying(
     """Set up a replay that has not executed anything yet, keeping its state in TMPDIR.  Raises BftError."""
     with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
         first, base = _beginning(archive, blocks, backup, genesis)
-        with closing(Reexecution(archive.epochs, blocks, base, first, code.service)) as run:
-            yield Replay(archive, run, code, backup or genesis, progress)
+        config = archive.epochs.current
+        history = ReleaseHistory() if config.service == KEY_VALUE else history_of(archive)
+        with closing(Reexecution(archive.epochs, blocks, base, first, ReleaseChoice(config, code, history))) as run:
+            yield Replay(archive, run, backup or genesis, progress)
 
 
 class Replay:
@@ -145,7 +166,6 @@ class Replay:
         self,
         archive: Archive,
         run: Reexecution,
-        code: Code,
         began_with: Path | None,
         progress: Callable[[int, int], None],
     ) -> None:
@@ -153,8 +173,6 @@ class Replay:
         self._archive = archive
         self._began_with = began_with
         self._progress = progress
-        history = ReleaseHistory() if run.service == KEY_VALUE else history_of(archive)
-        self._choice = ReleaseChoice(run.service, history, code.releases, is_trial=bool(code.service))
         self._requests = 0
         self._compared = run.first
         self._time_ns = 0
@@ -176,8 +194,7 @@ class Replay:
         """Execute the archive's batches up to `seq`.  `last` is used only for reporting progress."""
         run = self.run
         for batch in self._archive.batches(run.seq + 1, seq):
-            self._choice.prepare(run)
-            execute_checked(run, batch, self._choice)
+            execute_checked(run, batch)
             self._requests += len(batch.batch.requests)
             self._time_ns = batch.entry.time_ns
             if batch.entry.state:
@@ -187,7 +204,6 @@ class Replay:
     def execute_stored(self, stored: StoredBatch) -> None:
         """Execute the next batch from a backup, which has no results to compare."""
         batch = load_signed(stored)
-        self._choice.prepare(self.run)
         self.run.execute(batch)
         self._requests += len(batch.requests)
         self._time_ns = batch.time_ns
@@ -225,9 +241,10 @@ class Replay:
         details = [f"the first difference is under the key {key[:_KEY_SHOWN]!r} of the state's tree"] if key else []
         if self._compared > run.first:
             details.append(f"the states were equal at checkpoint {self._compared}")
-        details += _about_code(run, run.state.in_force.approved_codes, None)
+        details += _about_code(run, run.state.in_force.approved_codes)
         text = f"{what} does not follow from the journal up to batch {run.seq}"
-        return JournalDiffers(text, min(self._compared + 1, run.seq), details)
+        first = min(self._compared + 1, run.seq)
+        return JournalDiffers(text, first, details, run.choice.possible_early_starts(first))
 
     def result(self) -> Replayed:
         run = self.run
@@ -240,7 +257,7 @@ class Replay:
             runtime=runtime_of(None if run.code is None else run.code.release),
             in_force=run.state.in_force.versions,
             known=run.known_versions,
-            periods=tuple(self._choice.periods),
+            periods=tuple(run.choice.periods),
             fingerprint=self._archive.epochs.configs[0].fingerprint,
             began_with=self._began_with,
             from_backups=self._from_backups,
@@ -307,7 +324,7 @@ def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
 # --- one batch
 
 
-def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseChoice | None = None) -> None:
+def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
     """Execute the next batch.  Raise JournalDiffers unless it is properly signed and reproduces the archive's entry."""
     entry = recorded.entry
     config = run.epochs.config_at(run.seq + 1)
@@ -318,16 +335,16 @@ def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseCho
     if forged := list(_forgeries(recorded.batch, config, recorded)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
     approved = run.state.in_force.approved_codes
-    correction = None if choice is None else choice.correction_for(run)
-    about_code = partial(_about_code, run, approved, correction)
-    leaf, record = run.execute(recorded.batch)
+    about_code = partial(_about_code, run, approved)
+    leaf = run.execute(recorded.batch)
     if leaf != entry.encode():
-        recomputed = read_batch(JournalEntry.decode(leaf), record, Limits.of(config.parameters))
+        recomputed = run.last_batch()
         if entry.state != recomputed.entry.state and recomputed.entry.state and entry.seq > run.first + 1:
             roots = entry.state, recomputed.entry.state
             raise _state_differs(run, entry.seq - 1, roots, about_code())
         details = [*_first_difference(recorded, recomputed, config), *_about_bug(run.bug), *about_code()]
-        raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details)
+        early_starts = run.choice.possible_early_starts(entry.seq)
+        raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details, early_starts)
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
         raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), about_code())
@@ -371,7 +388,7 @@ def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], about
         *about_code,
     ]
     text = f"the replay differs from the journal in the state, which diverged in the batches {first} to {seq}"
-    return JournalDiffers(text, min(first, run.seq), details)
+    return JournalDiffers(text, min(first, run.seq), details, run.choice.possible_early_starts(first))
 
 
 def _first_difference(recorded: JournalBatch, recomputed: JournalBatch, config: ClusterConfig) -> list[str]:
@@ -439,7 +456,7 @@ def _about_bug(bug: BaseException | None) -> list[str]:
     return [plain(f"in this batch the service raised {bug!r}{where}")]
 
 
-def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correction | None) -> list[str]:
+def _about_code(run: Reexecution, approved: tuple[str, ...]) -> list[str]:
     """List the possible causes of a difference.  `approved` contains the release in force and its successors.
 
     Only the built-in service is known to give the same results on every machine, so only then are faulty replicas the
@@ -462,12 +479,9 @@ def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correct
             "the replay ran different code: extract the approved releases with `bft journal releases` and pass "
             "--releases"
         )
-    if correction is not None and correction.code != runtime.code:
-        causes.append(
-            f"operators had overridden the release with {correction.code}, as batch {correction.stated_at} records: "
-            "add it to --releases"
-        )
-    causes += [f"the replicas already ran the approved successor {code}" for code in successors if code != runtime.code]
+    if not run.state.in_force.rules.switches_code:
+        missing = [code for code in successors if run.choice.find(code) is None]
+        causes += [f"the replicas already ran the approved successor {code}: add it to --releases" for code in missing]
     causes += [
         "this machine has a different Python, or different versions of the service's libraries, than the replicas had",
         "the service is not deterministic",

@@ -4,7 +4,7 @@ import asyncio
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -37,7 +37,9 @@ from bft.ops.founding.new_cluster import Genesis, Terms
 from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
-from bft.ops.journal.replay import MissingBatches
+from bft.ops.journal.reexecution import Reexecution
+from bft.ops.journal.release_choice import Code
+from bft.ops.journal.replay import MissingBatches, trying_early_starts
 from bft.ops.journal.restored_state import Inputs, first_state, lists_in, revocations_after
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
@@ -243,11 +245,14 @@ def open_backups(
     archive: Path | None = None,
     trust_prepared: bool = False,
     near: Path | None = None,
+    code: Code = Code(),  # noqa: B008 (immutable)
     progress: Callable[[int, int], None] = ignore,
+    on_batch: Callable[[Reexecution], None] = ignore,
 ) -> Iterator[BackedUpState]:
     """Verify backups of one cluster, and execute their batches and those of `archive` up to `until`.
 
     The state is kept in temporary files in the nearest existing directory above `near`, by default in TMPDIR.
+    `code` says where the service's releases are.  `on_batch` is called after each batch.
     `progress` is called with the number of batches executed so far and the total.  Raises BftError.
     """
     backups = []
@@ -257,11 +262,26 @@ def open_backups(
     opened = None if archive is None else Archive.open(archive, epochs)
     last = _last_before(until, opened) if isinstance(until, datetime) else until
     places = [_temporary_directory([*paths, archive])] if near is None else near.absolute().parents
-    with scratch_blocks(next(filter(Path.is_dir, places))) as blocks:
-        known = opened.epochs if opened else epochs
-        yield replay(
-            backups, known, blocks, until=last, archive=opened, trust_prepared=trust_prepared, progress=progress
-        )
+    place = next(filter(Path.is_dir, places))
+    known = opened.epochs if opened else epochs
+    with ExitStack() as stack:
+
+        def attempt(code: Code) -> BackedUpState:
+            stack.close()  # removes the blocks of the previous attempt
+            blocks = stack.enter_context(scratch_blocks(place))
+            return replay(
+                backups,
+                known,
+                blocks,
+                code,
+                until=last,
+                archive=opened,
+                trust_prepared=trust_prepared,
+                progress=progress,
+                on_batch=on_batch,
+            )
+
+        yield trying_early_starts(attempt, code)
 
 
 def _temporary_directory(inputs: Sequence[Path | None]) -> Path:
@@ -414,7 +434,7 @@ def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
     """Return the terms, extended with the backups' state and the old cluster's service and settings."""
     config = old.config
     state = first_state(old.old, inputs)
-    genesis = Genesis(state.root, state.export(), config.service_options, config.parameters)
+    genesis = Genesis(state.root, state.export(), config.service_options, config.parameters, old.releases_to_keep())
     return replace(terms, service=config.service, genesis=genesis)
 
 

@@ -19,22 +19,29 @@ An archive contributes its batches too, and each of them must reproduce the resu
 The result depends only on the set of backups, not on their order.
 """
 
+import heapq
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final
 
 from bft.config import ClusterConfig
+from bft.config.cluster import KEY_VALUE
 from bft.errors import ConfigurationError, VerificationFailed
+from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
+from bft.ops.journal.release_choice import Code, ReleaseChoice
+from bft.ops.journal.releases import ReleaseHistory, StatedReleases, history_after, history_of
 from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, load_signed, require_same_journal
 from bft.ops.journal.restored_state import OldState
 from bft.ops.progress import ignore
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch
-from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.messages import Batch, ReplicaId, Seq
+from bft.releases.release import Release
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.storage.backup import Backup, StoredBatch
@@ -56,8 +63,8 @@ class BackedUpState:
     prepared: int  #: the number of executed batches that are not known to have committed
     archived: int  #: the number of executed batches that came from an archive
     left_out: int  #: the number of batches that were skipped because they follow a gap or `until`
-    #: The release in force, if batches without recorded results were executed with code that was not approved.
-    missed_release: str = ""
+    choice: ReleaseChoice  #: finds releases; its `periods` say which code executed the batches
+    base: Snapshot | None  #: the state at `checkpoint`, or None if it is empty
     #: True if the last batch is only prepared, and later ones were skipped because a later view may have replaced it.
     ends_in_doubt: bool = False
     backups: Sequence[Backup] = ()
@@ -66,6 +73,17 @@ class BackedUpState:
     @property
     def old(self) -> OldState:
         return OldState(self.snapshot, self.seq, self.epochs)
+
+    @property
+    def stated(self) -> StatedReleases:
+        return StatedReleases.read(self.snapshot, self.config)
+
+    def releases_to_keep(self) -> list[Release]:
+        """Return the release in force, its successors and its override, as far as they are on this machine."""
+        stated = self.stated
+        digests = [stated.in_force, *stated.pending, self.choice.override_for(self.seq + 1, stated, self.config)]
+        found = [self.choice.find(digest) for digest in digests if digest]
+        return [release for release in found if release is not None]
 
     @property
     def time_ns(self) -> int:
@@ -77,11 +95,13 @@ def replay(
     backups: Sequence[Backup],
     epochs: Epochs,
     blocks: Blocks,
+    code: Code,
     *,
     until: Seq | None = None,
     archive: Archive | None = None,
     trust_prepared: bool = False,
     progress: Callable[[int, int], None] = ignore,
+    on_batch: Callable[[Reexecution], None] = ignore,
 ) -> BackedUpState:
     """Merge verified backups and an archive into a state in `blocks`, stopping after batch `until`.
 
@@ -109,21 +129,18 @@ def replay(
     is_over = False
     if archive is not None and snapshot is not None:
         require_same_journal(archive, checkpoint, snapshot)
-    missed_release = ""
+    initial = snapshot
+    history = _history(range(checkpoint + 1, last + 1), initial, epochs, archive, chosen)
+    choice = ReleaseChoice(epochs.current, code, history)
     if last > checkpoint:
-        with closing(Reexecution(epochs, blocks, snapshot, checkpoint)) as run:
-            approved = set(run.state.in_force.approved_codes)
+        with closing(Reexecution(epochs, blocks, snapshot, checkpoint, choice)) as run:
             for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
                 if not _execute(run, batch):
                     break
                 if archive is not None and isinstance(batch, StoredBatch):
                     _require_archived_root(run, archive, batch)
-                approved.update(run.state.in_force.approved_codes)
+                on_batch(run)
                 progress(run.seq - checkpoint, last - checkpoint)
-            in_force = run.state.in_force
-            release = None if run.code is None else run.code.release
-            if in_force.rules.binds_release and release is not None and release.digest not in approved - {""}:
-                missed_release = in_force.approved_code
         snapshot = run.finish()
         seq = run.seq
         is_over = run.is_at_end_of_epoch
@@ -150,11 +167,37 @@ def replay(
         prepared=sum([not batch.is_committed for batch in stored]),
         archived=seq - checkpoint - len(stored),
         left_out=0 if is_over and not kept else later,
-        missed_release=missed_release if stored else "",
+        choice=choice,
+        base=initial,
         ends_in_doubt=seq == doubted,
         backups=backups,
         archive=archive,
     )
+
+
+def _history(
+    wanted: range, base: Snapshot | None, epochs: Epochs, archive: Archive | None, chosen: Mapping[Seq, StoredBatch]
+) -> ReleaseHistory:
+    """Read the replicas' statements.  Batches beyond the wanted ones may declare an override that began earlier."""
+    if epochs.current.service == KEY_VALUE or not wanted:
+        return ReleaseHistory()
+    kept = [] if archive is None else archive.ranges
+    stored = ((seq, chosen[seq].load()) for seq in sorted(chosen) if not any(seq in part for part in kept))
+    archived = () if archive is None else _archived_from(wanted.start, archive)
+    batches = heapq.merge(stored, archived, key=itemgetter(0))
+    stated = StatedReleases.read(base, epochs.configs[0])
+    history = history_after(wanted.start - 1, stated, batches, epochs)
+    if archive is not None and not stated.is_bound:
+        history.approved_at = history_of(archive).approved_at
+    history.switches = [switch for switch in history.switches if switch.seq in wanted]
+    return history
+
+
+def _archived_from(first: Seq, archive: Archive) -> Iterator[tuple[Seq, Batch]]:
+    for part in without(archive.ranges, [range(first)]):
+        for found in archive.read(part.start, part.stop - 1):
+            if not isinstance(found, range):
+                yield found.entry.seq, found.batch
 
 
 def _highest_checkpoint(backups: Sequence[Backup], epochs: Epochs, until: Seq | None) -> Backup | None:

@@ -7,6 +7,7 @@ recomputed and compared.
 
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -15,7 +16,8 @@ from bft.errors import InvalidArgument, VerificationFailed
 from bft.governance.audit_trail import Restore
 from bft.ops.journal.archive.opening import Progress, open_archive
 from bft.ops.journal.archive.reader import Archive
-from bft.ops.journal.replay import Code, MissingBatches, Replay, Replayed, load_genesis, replaying
+from bft.ops.journal.release_choice import Code
+from bft.ops.journal.replay import MissingBatches, Replay, Replayed, load_genesis, replaying, trying_early_starts
 from bft.ops.journal.restored_state import OldState, first_difference, first_state, inputs_in
 from bft.ops.progress import ignore
 from bft.ops.restore.backup_replay import choose_batches
@@ -55,8 +57,8 @@ def replay_earlier(
             raise VerificationFailed(
                 f"{each.archive.path} belongs to a different service, but a restore never changes the service"
             )
-    results = []
-    for old, new in pairwise(clusters):
+
+    def attempt(old: _Cluster, new: _Cluster, code: Code) -> Replayed:
         with (
             scratch_blocks(Path(tempfile.gettempdir())) as blocks,
             replaying(old.archive, backup if old is clusters[0] else None, old.genesis, code, progress) as replay,
@@ -76,8 +78,9 @@ def replay_earlier(
             key = first_difference(derived, claimed)
             if key is not None:
                 raise replay.differs_from(f"the initial state in {new.genesis}", key)
-            results.append(replay.result())
-    return results
+            return replay.result()
+
+    return [trying_early_starts(partial(attempt, old, new), code) for old, new in pairwise(clusters)]
 
 
 def _clusters(

@@ -1,8 +1,8 @@
 """What the trial of a migration and the status tell an operator about the rows."""
 
-from bft.ops.governance.migration_trial import Trial, migrate
 from bft.ops.status.observation import Observation
 from bft.ops.status.service import migration_notes, service_report
+from bft.ops.trial.migration import Trial, migrate
 from bft.protocol.quorum import Quorums
 from tests.unit.ops.reports import up
 from tests.unit.service.indexed import BY_TONS, DOUBLING, Store

@@ -18,13 +18,15 @@ REPLACED = replace(CONFIG, replicas=(*CONFIG.replicas[:3], replace(CONFIG.replic
 
 
 def history(
-    *statements: tuple[ClusterConfig, int, Override | Runs], founding: ClusterConfig = CONFIG
+    *statements: tuple[ClusterConfig, int, Override | Runs], founding: ClusterConfig = CONFIG, time_ns: int = 0
 ) -> ReleaseHistory:
     """Read an archive that has one batch for each statement, given with its epoch and its replica."""
     batches = []
     for seq, (config, replica, subject) in enumerate(statements, FIRST):
         request = SimpleNamespace(message=ready_statement(config.replica_keys[replica], subject.encode(), seq))
-        batches.append(SimpleNamespace(entry=SimpleNamespace(seq=seq), batch=SimpleNamespace(requests=[request])))
+        batches.append(
+            SimpleNamespace(entry=SimpleNamespace(seq=seq), batch=SimpleNamespace(requests=[request], time_ns=time_ns))
+        )
     epochs = SimpleNamespace(current=founding, configs=[founding], config_at=lambda seq: statements[seq - FIRST][0])
     kept = range(FIRST, FIRST + len(batches))
     archive: Any = SimpleNamespace(epochs=epochs, ranges=[kept], size=kept.stop - 1, read=lambda *_: batches)
@@ -54,3 +56,7 @@ def test_one_replica_cannot_revive_an_override_that_another_has_withdrawn():
 def test_the_file_of_a_restored_cluster_cannot_approve_a_release():
     assert history(founding=replace(CONFIG, release=CODE)).approved_at == {CODE: 0}
     assert history(founding=replace(CONFIG, release=CODE, genesis_root=bytes(32))).approved_at == {}
+
+
+def test_a_primary_cannot_revive_an_override_by_ordering_old_statements():
+    assert history((CONFIG, 0, Override(CODE, 64)), (CONFIG, 1, Override(CODE, 64)), time_ns=10**18).corrections == []

@@ -1,31 +1,17 @@
-"""Tries the migrations of the installed release on a copy of the state, before an upgrade is final.
+"""Runs the migrations of an upgrade to their end on a copy of the state, and reports rows that fail or collide."""
 
-The copy is a verified backup, if possible of a local replica's files, so no other member is trusted.  Clients
-keep writing meanwhile, so a row can still fail after a trial that passed.  The replicas then set it aside.
-"""
-
-import shutil
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from itertools import islice
-from pathlib import Path
 from typing import Final, NamedTuple, cast
 
-from bft.config import load_replica
-from bft.contract.loader import ServiceNotFound
 from bft.contract.typed_hooks import MigrationReport
 from bft.core.clock import EMPTY_BATCH_GAP_NS
-from bft.errors import ApplicationError, BftError, EnvironmentFailure, ServiceError
+from bft.errors import ApplicationError, ServiceError
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
-from bft.ops.directory import ClusterDirectory, local_epochs
 from bft.ops.escaping import plain
-from bft.ops.journal.reexecution import Reexecution
 from bft.ops.progress import Report, ignore
-from bft.ops.restore.backup import back_up_replica, open_backups, take_backup
-from bft.releases.importer import loaded
 from bft.rules.limits import MIGRATION_RETRY_DOUBLINGS_MAX, STORE_KEY_BYTES_MAX, TIMER_RETRY_NS
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST
@@ -33,15 +19,12 @@ from bft.service import migrations
 from bft.service.typed import tables_of
 from bft.state.snapshot import Snapshot
 from bft.state.tree_keys import application_key
-from bft.storage.scratch import scratch_directory
-from bft.storage.snapshot import STATE
 
 _SHOWN_ROWS: Final = 5
 _SHOWN_CAUSE_LENGTH: Final = 200
-_REPORT_EVERY_S: Final = 5.0
+REPORT_EVERY_S: Final = 5.0
 _CHECKPOINT_BATCHES: Final = 64  # a checkpoint lets the copy delete the blocks that it has replaced
 _STALLED_BATCHES_MAX: Final = 32  # isolating a failing row takes about ten
-_SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
 
 
 class TableTrial(NamedTuple):
@@ -78,71 +61,7 @@ class Trial(NamedTuple):
                 pairs = plain("; ".join(map(" and ".join, collisions)))
                 yield f"{report.table}: duplicates in a new unique index: {report.duplicates:,}, starting with {pairs}"
         if any(table.report.set_aside for table in self.tables):
-            yield f"the first row failed with {plain(self.cause[:_SHOWN_CAUSE_LENGTH])}"
-
-
-def try_migrations(cluster: ClusterDirectory, in_force: int, wanted: int, *, report: Report) -> None:
-    """Report what an upgrade between these versions of the service would do to the data.
-
-    Raises ServiceError if rows fail or collide.  If no copy can be made, it only warns.
-    """
-    try:
-        with loaded(cluster.config.service) as code:
-            if not any(migrations.changes_rows(table, in_force, wanted) for table in tables_of(code.cls)):
-                return
-        with _copy_of_state(cluster, report) as state:
-            trial = migrate(state, wanted, report=report)
-    except ServiceError:
-        raise
-    except (BftError, OSError, ServiceNotFound) as error:
-        report(f"warning: going on without trying the migration on your data: {error}")
-        return
-    for line in trial.lines():
-        report(line)
-    if not trial.has_passed:
-        raise ServiceError(
-            f"nothing was changed: rows fail or collide in the migration to version {wanted}; correct the rows or the "
-            "code, or pass --no-trial to upgrade regardless"
-        )
-
-
-@contextmanager
-def _copy_of_state(cluster: ClusterDirectory, report: Report) -> Iterator[ReplicatedState]:
-    with scratch_directory(Path(tempfile.gettempdir())) as scratch:
-        if cluster.is_on_hosts:
-            report("trying the migration on a fresh backup")
-            take_backup(cluster.directory, scratch / "backup", identity=cluster.administrator or "admin", fresh=True)
-        else:
-            _back_up_local_replica(cluster, scratch / "backup", report)
-        with (
-            open_backups([scratch / "backup"], local_epochs(cluster.directory), trust_prepared=True) as copy,
-            closing(Reexecution(copy.epochs, copy.snapshot.blocks, copy.snapshot, copy.seq)) as run,
-        ):
-            run.use_release(None)
-            yield run.state
-
-
-def _back_up_local_replica(cluster: ClusterDirectory, out: Path, report: Report) -> None:
-    files = {replica: load_replica(cluster.replica(replica)).data / STATE for replica in cluster.local}
-    present = [replica for replica, file in files.items() if file.parent.is_dir()]
-    if not present:
-        raise EnvironmentFailure(f"{cluster.directory} has no replica's data")
-    replica = max(present, key=lambda each: _last_write_ns(files[each].parent))
-    place = Path(tempfile.gettempdir())
-    needed = _SPACE_FACTOR * _size_of(files[replica])
-    if shutil.disk_usage(place).free < needed:
-        raise EnvironmentFailure(f"a copy needs {needed >> 20:,} MiB in {place}; TMPDIR selects another directory")
-    report(f"trying the migration on a copy of the state of replica {replica}")
-    back_up_replica(cluster.replica(replica), out)
-
-
-def _last_write_ns(data: Path) -> int:
-    """A replica that has been down for a while has an old state."""
-    return max([file.stat().st_mtime_ns for file in (data, *data.iterdir())])
-
-
-def _size_of(file: Path) -> int:
-    return file.stat().st_size if file.exists() else 0
+            yield f"the first row failed with {plain(self.cause)}"
 
 
 def migrate(state: ReplicatedState, version: int, *, report: Report = ignore) -> Trial:
@@ -152,7 +71,7 @@ def migrate(state: ReplicatedState, version: int, *, report: Report = ignore) ->
     """
     earlier = state.in_force.versions.service
     causes: list[str] = []
-    state.calls.on_bug = lambda bug: None if causes else causes.append(_cause_of(bug))
+    state.calls.on_bug = lambda bug: None if causes else causes.append(cause_of(bug))
     state.in_force.use_versions(Versions(NEWEST, version))
     state.timers.on_state_changed()
     seconds = _run_to_end(state, report)
@@ -170,16 +89,19 @@ def migrate(state: ReplicatedState, version: int, *, report: Report = ignore) ->
     return Trial(tables, "".join(causes))
 
 
-def _cause_of(bug: BaseException) -> str:
+def cause_of(bug: BaseException) -> str:
+    """Describe an exception briefly.  The text may contain a client's input."""
     if isinstance(bug, ApplicationError) and bug.code == RefusalKind.STORE_KEY_LENGTH.code:
         return f"`{bug.code}`: its key and its value in a new index exceed {STORE_KEY_BYTES_MAX:,} bytes together"
-    return f"{type(bug).__name__}: {bug}"
+    return f"{type(bug).__name__}: {bug}"[:_SHOWN_CAUSE_LENGTH]
 
 
 def _run_to_end(state: ReplicatedState, report: Report) -> dict[str, float]:
     """Return the seconds after which a cluster would have converted each table, if its machines are like this one."""
     position = state.position
-    time_ns = position.time_ns + (TIMER_RETRY_NS << MIGRATION_RETRY_DOUBLINGS_MAX)  # version 2 may be waiting at a row
+    time_ns = position.time_ns
+    if any(each.failing_key for each in state.reads.migrations()):  # version 2 waits at such a row
+        time_ns += TIMER_RETRY_NS << MIGRATION_RETRY_DOUBLINGS_MAX
     seq = position.seq + position.seq % 2
     seconds: dict[str, float] = {}
     elapsed_s = 0.0
@@ -192,10 +114,9 @@ def _run_to_end(state: ReplicatedState, report: Report) -> dict[str, float]:
         stalled = stalled + 1 if rows_left == rows_before else 0
         if stalled > _STALLED_BATCHES_MAX:
             raise ServiceError(
-                f"nothing was changed: the migration of the table {pending[0].table} makes no progress; test it with "
-                "`ServiceHarness`, or pass --no-trial to upgrade regardless"
+                f"the migration of the table {pending[0].table} makes no progress; test it with `ServiceHarness`"
             )
-        if time.monotonic() > reported_at + _REPORT_EVERY_S:
+        if time.monotonic() > reported_at + REPORT_EVERY_S:
             reported_at = time.monotonic()
             report(f"{rows_left:,} rows are left")
 

@@ -1,0 +1,201 @@
+"""Chooses the code with which a restore, a replay or a trial executes each batch, and reports whether it was approved.
+
+A batch runs the release in force in the state before it, or the override that f + 1 replicas have declared.  The
+release is found on this machine by its digest.  It is never taken from an archive or a backup, and other code never
+stands in for it unless the operator asks for that.
+
+Older histories say less.  Version 1 of execution bound no release.  Under versions 2 and 3, replicas of bft 0.2 and 0.3
+ran an approved successor as soon as they restarted with it, beginning at their last checkpoint.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from enum import StrEnum
+from functools import cache, partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bft.config import ClusterConfig
+from bft.errors import ServiceError
+from bft.ops.journal.releases import ReleaseHistory, StatedReleases
+from bft.ops.releases import installed_release
+from bft.protocol.messages import Seq
+from bft.protocol.quorum import Quorums
+from bft.releases.kept import find_by_digest
+from bft.releases.release import Release
+from bft.releases.search_path import RELEASE_PATH
+
+
+class EarlyStart(NamedTuple):
+    """A successor that executed the batches after the checkpoint `since`, although it was not in force yet."""
+
+    code: str
+    since: Seq
+
+
+class Code(NamedTuple):
+    """Where the code of a user-defined service is, and what the caller knows beyond the history."""
+
+    service: str = ""  #: an installed service to try instead of the cluster's own
+    folders: Sequence[Path] = ()  #: searched for releases, in addition to BFT_RELEASE_PATH and the installed code
+    override: bool = False  #: the installed release replaces the last release in force
+    early_starts: Sequence[EarlyStart] = ()  #: a later entry takes precedence
+
+
+class Standing(StrEnum):
+    """How the code that a replay ran relates to what the members approved."""
+
+    IN_FORCE = "in force"
+    APPROVED = "approved for other batches"
+    CORRECTION = "an override that was approved afterwards"
+    OVERRIDE = "an override that was not approved"
+    UNAPPROVED = "never approved"
+    UNBOUND = "no release was in force"
+
+
+class ReleasePeriod(NamedTuple):
+    """A run of consecutive batches that had the same release in force and were replayed with the same code."""
+
+    first: Seq
+    last: Seq
+    in_force: str  #: "" if no release was set at founding or by an upgrade
+    code: str
+    standing: Standing
+
+    def describe(self) -> str:
+        batches = f"batches {self.first} to {self.last}: executed by the code {self.code}"
+        match self.standing:
+            case Standing.IN_FORCE:
+                return f"{batches}, which is the approved release"
+            case Standing.UNBOUND:
+                return f"{batches}; the members had not approved any release"
+            case Standing.APPROVED:
+                return f"{batches}, which the members approved, but the release in force was {self.in_force}"
+            case Standing.CORRECTION:
+                return f"{batches}, with which operators overrode {self.in_force}; the members approved it afterwards"
+            case Standing.OVERRIDE:
+                return (
+                    f"{batches}, with which operators overrode {self.in_force}, and the members have NOT APPROVED that"
+                )
+        return f"{batches}, which was NEVER APPROVED; the approved release was {self.in_force}"
+
+
+class ReleaseChoice:
+    """Chooses the code for consecutive batches of one cluster."""
+
+    def __init__(self, config: ClusterConfig, code: Code, history: ReleaseHistory) -> None:
+        self.service: Final = code.service or config.service
+        self.find: Final = cache(partial(find_by_digest, self.service, folders=code.folders))
+        self.periods: Final[list[ReleasePeriod]] = []
+        self._code: Final = code
+        self._history: Final = history
+        self._interval: Final = config.parameters.checkpoint_interval
+        self._installed: Final = installed_release(self.service)
+        # A backup records no results that could reveal an early start.  But the quorum that announced a successor had
+        # executed with it at least since the checkpoint before.
+        announced = [EarlyStart(each.code, self._checkpoint_before(each.seq)) for each in history.switches]
+        self._early_starts: Final = [*announced, *code.early_starts]
+        self._could_start_until: Final[dict[str, Seq]] = {}  # by successor
+        self._last_override: tuple[str, StatedReleases] | None = None  # with the last state in which it was declared
+
+    def release_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> Release | None:
+        """Return the release for batch `seq`.  Raises ServiceError if it is not on this machine.
+
+        None leaves it to Python's import, because the service is built in, or is neither installed nor named by digest.
+        """
+        if self._code.service or self._is_replaced(seq, stated):
+            return self._installed
+        if not stated.is_bound:
+            return self._likeliest(seq, stated)
+        digest = self.override_for(seq, stated, config) or self._early_successor(seq, stated) or stated.in_force
+        return self.require(digest, f"batch {seq}")
+
+    def require(self, digest: str, needed_by: str) -> Release:
+        """Return the release with this digest.  Raises ServiceError if it is not on this machine."""
+        release = self.find(digest)
+        if release is None:
+            raise ServiceError(
+                f"{needed_by} requires the release {digest}, which is not on this machine; copy it from `releases` in "
+                "a replica's data, or extract it with `bft journal releases --out DIR` and review it, and add its "
+                f"folder to {RELEASE_PATH}"
+            )
+        return release
+
+    def override_for(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> str:
+        """Return the digest of the release with which f + 1 replicas overrode the one in force, or ""."""
+        declared = self._declared_override(seq, stated, config)
+        if declared or self._last_override is None or not stated.rules.switches_code:
+            return declared
+        # A new version of execution with the same release clears the declarations, but the override continues.
+        code, earlier = self._last_override
+        return code if earlier.in_force == stated.in_force and earlier.versions != stated.versions else ""
+
+    def _declared_override(self, seq: Seq, stated: StatedReleases, config: ClusterConfig) -> str:
+        """Replicas can declare an override only after they have used it.  From then on, the state records it."""
+        counts = Counter([code for key, code in stated.overrides.items() if key in config.replica_keys])
+        weak = Quorums.of(len(config.replicas)).weak
+        for correction in reversed(self._history.corrections):
+            if correction.since < seq and (seq <= correction.stated_at or counts[correction.code] >= weak):
+                return correction.code
+        return next((code for code, count in counts.most_common(1) if count >= weak), "")
+
+    def _is_replaced(self, seq: Seq, stated: StatedReleases) -> bool:
+        """Return whether `Code.override` covers the batch.  Earlier releases still execute their own batches."""
+        last_switch = self._history.switches[-1:]
+        return self._code.override and all(seq > each.seq or stated.in_force == each.code for each in last_switch)
+
+    def _likeliest(self, seq: Seq, stated: StatedReleases) -> Release | None:
+        """Without a binding, prefer the code that the last upgrade named, and then the code that a later one names."""
+        if self._installed is not None and self._installed.source_digest == stated.in_force:
+            return self._installed
+        later = [code for code, approved_at in self._history.approved_at.items() if approved_at >= seq]
+        named = filter(None, (stated.in_force, *later))
+        return next(filter(None, map(self.find, named)), self._installed)
+
+    # --- successors that ran before they were in force
+
+    def _early_successor(self, seq: Seq, stated: StatedReleases) -> str:
+        if stated.rules.switches_code:
+            return ""
+        started = [each.code for each in self._early_starts if each.since < seq and each.code in stated.pending]
+        return started[-1] if started else ""
+
+    def possible_early_starts(self, seq: Seq) -> list[EarlyStart]:
+        """Return the early starts that could explain a difference in batch `seq`, as far as their code is here."""
+        since = self._checkpoint_before(seq)
+        possible = [code for code, until in self._could_start_until.items() if until > since]
+        return [EarlyStart(code, since) for code in possible if not self._code.service and self.find(code)]
+
+    def _checkpoint_before(self, seq: Seq) -> Seq:
+        return (seq - 1) // self._interval * self._interval
+
+    # --- what was executed
+
+    def note(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> None:
+        """Record which code executes a batch."""
+        if declared := self._declared_override(seq, stated, config):
+            self._last_override = declared, stated
+        elif not self.override_for(seq, stated, config):
+            self._last_override = None
+        if not stated.rules.switches_code:
+            self._could_start_until.update(dict.fromkeys(stated.pending, seq))
+        code = release.digest or release.source_digest
+        standing = self._standing(seq, stated, config, release)
+        last = self.periods[-1] if self.periods else None
+        if last is not None and (last.in_force, last.code, last.standing) == (stated.in_force, code, standing):
+            self.periods[-1] = last._replace(last=seq)
+        else:
+            self.periods.append(ReleasePeriod(seq, seq, stated.in_force, code, standing))
+
+    def _standing(self, seq: Seq, stated: StatedReleases, config: ClusterConfig, release: Release) -> Standing:
+        history = self._history
+        code = release.digest or release.source_digest
+        if not stated.in_force:
+            return Standing.UNBOUND
+        if stated.in_force == code or (stated.in_force == release.source_digest and not stated.is_bound):
+            return Standing.IN_FORCE
+        if code == self.override_for(seq, stated, config) or self._is_replaced(seq, stated):
+            approvals = [history.last_approved_at.get(code, 0)]
+            approvals += [switch.seq for switch in history.switches if switch.code == code]
+            return Standing.CORRECTION if code in stated.pending or max(approvals) >= seq else Standing.OVERRIDE
+        return Standing.APPROVED if code in history.approved_at or code in stated.pending else Standing.UNAPPROVED

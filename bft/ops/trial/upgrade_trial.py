@@ -1,0 +1,100 @@
+"""Tries the installed release on a copy of the state, before an upgrade is final.
+
+The copy is a verified backup, if possible of a local replica's files, so no other member is trusted.  Clients keep
+writing meanwhile, so a row can still fail after a trial that passed.
+"""
+
+import asyncio
+import shutil
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from bft.client.identity import identity_directory, load_identity
+from bft.config import load_replica
+from bft.errors import BftError, EnvironmentFailure, ServiceError
+from bft.governance.versions import Versions
+from bft.ops.directory import ClusterDirectory, local_epochs
+from bft.ops.progress import Report
+from bft.ops.releases import installed_release, release_folders
+from bft.ops.restore.backup import back_up_replica, take_backup
+from bft.ops.status.observation import observe
+from bft.ops.trial.process import Job, run_in_child
+from bft.ops.trial.recent_calls import RecentCalls
+from bft.protocol.quorum import Quorums
+from bft.storage.scratch import scratch_directory
+from bft.storage.snapshot import STATE
+
+_SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
+_JOURNAL_S: Final = 60.0
+
+
+def try_upgrade(cluster: ClusterDirectory, wanted: Versions, *, report: Report) -> None:
+    """Report what the installed release would do to the data and to recent calls under the `wanted` versions.
+
+    Raises ServiceError if the trial fails or the release in force is missing.  If no copy can be made, it only warns.
+    """
+    try:
+        _try_on_copy(cluster, wanted, report)
+    except ServiceError as error:
+        raise ServiceError(f"nothing was changed: {error}, or pass --no-trial to upgrade regardless") from error
+    except (BftError, OSError) as error:
+        report(f"warning: going on without trying the release on your data: {error}")
+
+
+def _try_on_copy(cluster: ClusterDirectory, wanted: Versions, report: Report) -> None:
+    successor = installed_release(cluster.config.service)
+    if successor is None:
+        raise EnvironmentFailure(f"{cluster.config.service} is not installed")
+    with scratch_directory(Path(tempfile.gettempdir())) as scratch:
+        backup = scratch / "backup"
+        copy = _copy_local_replica if cluster.local else _copy_over_network
+        recent = copy(cluster, backup, report)
+        run_in_child(Job(cluster.directory, backup, release_folders(cluster), recent, successor, wanted), report)
+
+
+def _copy_local_replica(cluster: ClusterDirectory, out: Path, report: Report) -> RecentCalls:
+    data = {replica: load_replica(cluster.replica(replica)).data for replica in cluster.local}
+    present = [replica for replica, path in data.items() if path.is_dir()]
+    if not present:
+        raise EnvironmentFailure(f"{cluster.directory} has no replica's data")
+    replica = max(present, key=lambda each: _last_write_ns(data[each]))
+    file = data[replica] / STATE
+    _require_space(file.stat().st_size if file.exists() else 0)
+    report(f"trying the release on a copy of the state of replica {replica}")
+    saved = back_up_replica(cluster.replica(replica), out)
+    recent = RecentCalls()
+    recent.read_local(data[replica], local_epochs(cluster.directory), saved.seq)
+    return recent
+
+
+def _last_write_ns(data: Path) -> int:
+    """A replica that has been down for a while has an old state."""
+    latest_ns = 0
+    for file in (data, *data.iterdir()):
+        with suppress(FileNotFoundError):  # the replica is running
+            latest_ns = max(latest_ns, file.stat().st_mtime_ns)
+    return latest_ns
+
+
+def _copy_over_network(cluster: ClusterDirectory, out: Path, report: Report) -> RecentCalls:
+    sizes = [o.status.disk.file_bytes for o in observe(cluster)]
+    _require_space(Quorums.of(len(sizes)).vouched(sizes))  # a faulty replica must not be able to cancel the trial
+    report("trying the release on a fresh backup")
+    name = cluster.administrator or "admin"
+    saved = take_backup(cluster.directory, out, identity=name, fresh=True)
+    identity = load_identity(identity_directory(cluster.directory, name))
+    recent = RecentCalls()
+    try:
+        asyncio.run(asyncio.wait_for(recent.fetch(identity, local_epochs(cluster.directory), saved.seq), _JOURNAL_S))
+    except (BftError, TimeoutError) as error:
+        report(f"warning: could not read all recent calls from the journal: {str(error) or 'it took too long'}")
+    return recent
+
+
+def _require_space(state_bytes: int) -> None:
+    place = tempfile.gettempdir()
+    needed = _SPACE_FACTOR * state_bytes
+    if shutil.disk_usage(place).free < needed:
+        raise EnvironmentFailure(f"a copy needs {needed >> 20:,} MiB in {place}; TMPDIR selects another directory")

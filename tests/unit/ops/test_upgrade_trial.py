@@ -1,0 +1,103 @@
+"""The trial stops a successor that fails where the release in force works, and no other."""
+
+from contextlib import suppress
+
+import pytest
+
+from bft.errors import ServiceError
+from bft.journal.entries import JournalEntry
+from bft.ops.progress import ignore
+from bft.ops.trial.process import Job, run, run_in_child
+from bft.ops.trial.recent_calls import RecentCalls
+from bft.proofs.journal import verify_batch
+from bft.releases.release import Release
+from tests.unit.ops.journaled import typed
+from tests.unit.ops.till import Till, till
+
+PASSED = "the trial found no new failure"
+
+
+def journal_of(cluster: Till) -> RecentCalls:
+    recent = RecentCalls()
+    for _, entry, record in cluster.written:
+        recent.add(verify_batch(JournalEntry.decode(entry), record, cluster.epochs))
+    return recent
+
+
+def job_for(cluster: Till, successor: Release, recent: RecentCalls | None = None) -> Job:
+    backup = cluster.backed_up(max(cluster.checkpoints))
+    folders = [cluster.directory / "releases"]
+    return Job(cluster.directory, backup, folders, recent or RecentCalls(), successor, cluster.config.versions)
+
+
+def tried(cluster: Till, successor: Release, recent: RecentCalls | None = None) -> str:
+    lines: list[str] = []
+    with suppress(ServiceError):
+        run(job_for(cluster, successor, recent), lines.append, ignore)
+    return "\n".join(lines)
+
+
+@pytest.mark.parametrize(
+    ("change", "finding"),
+    [
+        ({"step": "100"}, PASSED),
+        ({"unreadable": "row"}, "notes/n fails with AssertionError"),
+        ({"unreadable": "timer"}, "$timers/north"),
+        ({"indexed": "-total"}, "totals/a fails with TypeError: the function of the index by_total has changed"),
+        ({"indexed": "None"}, "the function of the index by_total has changed"),
+    ],
+)
+def test_stored_data_is_checked_without_a_new_version(tmp_path, change, finding):
+    cluster = Till(tmp_path, till())
+    cluster.call("north/ada", typed("add", key="a"), typed("note"))
+    cluster.until_checkpoint()
+    assert finding in tried(cluster, till(**change))
+
+
+@pytest.mark.parametrize("step", ["1 // total", "1 // (total - 1)", "self.add(ctx, key)"])
+def test_a_call_is_tried_on_the_state_before_it_and_on_the_latest(tmp_path, step):
+    cluster = Till(tmp_path, till())
+    cluster.add()
+    assert tried(cluster, till(step)).startswith("add by north/ada in batch 10 fails with ")
+
+
+def test_a_short_history_is_repeated_from_its_beginning(tmp_path):
+    cluster = Till(tmp_path, till())
+    cluster.add()
+    cluster.until_checkpoint()
+    assert "ZeroDivisionError" in tried(cluster, till("1 // total"), journal_of(cluster))
+
+
+def test_calls_and_rows_that_fail_under_both_releases_block_nothing(tmp_path):
+    cluster = Till(tmp_path, till("1 // (1 - total)"))
+    cluster.call("north/ada", typed("add", key="a"), typed("add", key="a"), typed("spoil"), b"\xff")
+    assert tried(cluster, till("2 // (1 - total)")).startswith(PASSED)
+
+
+def test_a_flood_does_not_displace_another_clients_call(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.ops.trial.recent_calls._CALLS_MAX", 2)
+    monkeypatch.setattr("bft.ops.trial.recent_calls._BYTES_MAX", 100)
+    cluster = Till(tmp_path, till())
+    flood = [typed(f"invented_{number}") for number in range(5)]
+    cluster.call("south/eve", *flood)
+    cluster.add()
+    cluster.call("south/eve", *flood)
+    assert [call.client_name for call in journal_of(cluster).sample()] == ["north/ada", "south/eve"]
+
+
+def test_a_long_check_reports_its_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.ops.trial.comparison.REPORT_EVERY_S", 0)
+    cluster = Till(tmp_path, till())
+    cluster.add("a")
+    cluster.add("b")
+    assert "totals: the new release has read 1 of 2" in tried(cluster, till("2"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("step", "fate"), [("os._exit(0)", "exit status 0"), ("time.sleep(600)", "hung for 3 s")])
+def test_a_successor_that_ends_or_hangs_the_process_fails_the_trial(tmp_path, step, fate):
+    cluster = Till(tmp_path, till())
+    cluster.add()
+    job = job_for(cluster, till(f"print('noise', flush=True) or {step}"))._replace(step_s=3)
+    with pytest.raises(ServiceError, match=f"{fate} while the new release was repeating add by north/ada"):
+        run_in_child(job, ignore)

@@ -1,0 +1,97 @@
+"""A small service with several releases, and a cluster without ordering in which a test decides which one runs."""
+
+from pathlib import Path
+
+from bft.codec.signer import KeySigner
+from bft.governance.pending_commands import CommandKind, encode_decision
+from bft.governance.releases import Override, ReleaseCommand, Runs
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import Versions
+from bft.protocol.messages import RequestKind
+from bft.releases.importer import loaded
+from bft.releases.kept import keep
+from bft.releases.release import Release
+from bft.rules.versions import NEWEST
+from bft.service import StateMachine
+from tests.unit.governance.consortium import key_of
+from tests.unit.ops.journaled import Journaled, of_service, typed
+
+_SERVICE = "till:Till"
+_SOURCE = """
+import os, time
+from bft.service import *
+
+class Note(Record):
+    text: str
+    def __post_init__(self):
+        assert self.text != {unreadable!r}
+
+class Till(Service):
+    totals = Table[str, int]()
+    by_total = totals.index(lambda total: {indexed})
+    notes = Table[str, Note]()
+
+    @operation
+    def add(self, ctx: Context, key: str) -> int:
+        total = self.totals.get(ctx, key, 0)
+        self.totals.put(ctx, key, total + ({step}))
+        return self.totals.require(ctx, key)
+
+    @operation
+    def note(self, ctx: Context) -> None:
+        self.notes.put(ctx, "n", Note("row"))
+        self.remind.schedule(ctx, ctx.time_ns + 10**15, Note("timer"))
+
+    @operation
+    def spoil(self, ctx: Context) -> None:
+        ctx.store.put(b"notes/spoiled", b"no row")
+
+    @timer
+    def remind(self, ctx: Context, note: Note) -> None: ...
+"""
+
+
+def till(step: str = "1", *, indexed: str = "total", unreadable: str = "") -> Release:
+    return Release.of_files("till", {b"": _SOURCE.format(step=step, indexed=indexed, unreadable=unreadable).encode()})
+
+
+def _instance(release: Release) -> StateMachine:
+    with loaded(_SERVICE, release) as code:
+        return code.create({})
+
+
+class Till(Journaled):
+    """Begins at checkpoint 8.  Its directory keeps every release that it has run or approved."""
+
+    def __init__(self, directory: Path, first: Release, execution: int = NEWEST) -> None:
+        config = of_service(_SERVICE, release=first.digest, versions=Versions(execution, 1))
+        super().__init__(config, lambda: _instance(first))
+        self.state.set_initial_versions(config.versions, first.digest)
+        self.directory = directory
+        directory.mkdir(exist_ok=True)
+        (directory / "cluster.toml").write_text(config.dump())
+        keep(directory, first)
+        self.until_checkpoint()
+
+    def add(self, key: str = "a", client: str = "north/ada") -> None:
+        self.call(client, typed("add", key=key))
+
+    def run(self, release: Release) -> None:
+        keep(self.directory, release)
+        self.state.in_force.use_service(_instance(release))
+
+    def approve_release(self, release: Release) -> None:
+        keep(self.directory, release)
+        self.call("north/admin", encode_decision("publish", release.encode()), kind=RequestKind.PROPOSAL)
+        self.agree(CommandKind.RELEASE, ReleaseCommand(self.config.versions, release.digest, bytes(32), b"").encode())
+
+    def announce(self, release: Release) -> None:
+        self.say(Runs(release.digest, self.config.versions), "r0", "r1", "r2")
+
+    def say(self, subject: Runs | Override, *replicas: str) -> None:
+        for key in map(key_of, replicas):
+            statement = ready_statement(key.public.raw, subject.encode(), self.now_ns)
+            self.execute(KeySigner(key, self.config.domain).sign(statement))
+
+    def backed_up(self, checkpoint: int) -> Path:
+        return self.backup(self.directory / "backup", checkpoint, until=self.seq)

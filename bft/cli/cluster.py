@@ -27,7 +27,7 @@ from bft.cli.options import (
     require_linux,
     settings_options,
 )
-from bft.cli.output import Group, examples, print_table, show_members, show_transfer
+from bft.cli.output import Group, examples, print_table, show_members, show_transfer, warn
 from bft.config.cluster import KEY_VALUE
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
@@ -134,7 +134,7 @@ def init(
     policy = Policy(rules)
     owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
     terms = Terms(name=name, service=service, policy=policy, protocol=protocol, service_options=service_options)
-    config = create_cluster(directory, owner, terms)
+    config = create_cluster(directory, owner, terms, warn)
     n = owner.replicas
     click.echo(f"cluster {short_id(config.cluster)} in {directory}: {n} replicas, {(n - 1) // 3} of them may be faulty")
     click.echo(next_step(directory))
@@ -187,7 +187,7 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
     loaded = {path: Card.load(path) for path in cards}
     lists = new_cluster.lists_beside(loaded)
     agreed = new_cluster.Terms(policy=initial_policy, versions=versions, revocations=lists, **terms)
-    show_members(new_cluster.found(directory, list(loaded.values()), agreed))
+    show_members(new_cluster.found(directory, list(loaded.values()), agreed, warn))
     for member, listed in sorted(lists.items()):
         click.echo(f"the cluster starts with revocation list {listed.number} of {member}: all members need that file")
     newest = new_cluster.newest_versions(agreed.service)

@@ -73,7 +73,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     from bft.governance.releases import ReleaseCommand
     from bft.ops.descriptions.commands import identifier, summary
     from bft.ops.governance.membership import warn_of_journal
-    from bft.ops.releases import premature, review_proposal
+    from bft.ops.releases import premature, reason_to_refuse
     from bft.ops.status.observation import observe, open_present
     from bft.proofs.changes import MemberChange
 
@@ -94,7 +94,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
             if declared is not None:
                 command = ReleaseCommand.decode(each.command)
                 seen = await asyncio.to_thread(lambda: observe(open_present(own.directory, target.identity)))
-                defect = premature(command, seen) or review_proposal(command, own.cluster.service, declared).defect
+                defect = premature(command, seen) or reason_to_refuse(command, own.cluster.service, declared, seen)
                 if defect:  # go on, so that a false proposal does not hide the others
                     refusals.append(f"proposal {identifier(each)} was not approved, because {defect}")
                     continue
@@ -103,7 +103,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
             if yes or click.confirm("approve it?"):
                 await own.approve(each)
         if refusals:
-            raise ServiceError(f"{refusals[0]}; to propose the release yourself, run `bft cluster upgrade`")
+            raise ServiceError(f"{refusals[0]}; to make a correct proposal, run `bft cluster upgrade`")
 
     as_member(target, review)
 

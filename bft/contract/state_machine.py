@@ -176,11 +176,10 @@ class StateMachine(ABC):
     """
 
     version: int = 1
-    """The newest version of the service's rules that this code implements.
+    """The version of the service that this code implements.
 
-    Increase it whenever an existing operation should produce different results or writes, and keep the old behaviour
-    for older versions by checking `ctx.version`.  Once all replicas run the new code, `bft cluster upgrade` increases
-    `ctx.version` on all of them simultaneously.
+    Increase it when you change the declarations or the format of stored data.  A release may behave differently from
+    its predecessor with or without a new version, because all replicas switch to its code at the same batch.
     """
 
     due_calls_max: int = 1

@@ -48,6 +48,14 @@ class TypedHooks:
         """Return the reasons, one line each, why version 2 of execution refuses a class that version 1 accepts."""
         return []
 
+    def defects(self) -> list[str]:
+        """Return the mistakes in the declarations that stop a new release, but not an approved one."""
+        return []
+
+    def warnings(self) -> list[str]:
+        """Return what the author of the declarations may have overlooked."""
+        return []
+
     def operation_names(self, calls: Sequence[bytes]) -> list[str]:
         """Return the name of the operation or query that each call invokes, or "".  It is empty without types."""
         return []

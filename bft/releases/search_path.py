@@ -71,6 +71,13 @@ def _containers(name: str, entries: Iterable[str]) -> list[str]:
     return found
 
 
+def is_loose_source(name: str) -> bool:
+    """Check whether a top-level module comes from a folder on the path into which no library was installed."""
+    if is_part_of_python(name):
+        return False
+    return any(not any(Path(entry).glob("*.dist-info")) for entry in _containers(name, search_path()))
+
+
 def neighbours_of(place: Path, *, among: Collection[str] | None = None) -> list[str]:
     """Return the code next to the package or module at `place`, as paths inside its container.
 

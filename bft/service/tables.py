@@ -101,6 +101,7 @@ class Table(Generic[K, V]):
             raise TypeError(f"{where} must specify the types of its keys and rows, as in Table[str, int]()")
         self.name = name
         self._prefix = name.encode() + b"/"
+        self._declared_key = declared[0]
         self._is_tuple = get_origin(declared[0]) is tuple
         parts = get_args(declared[0]) if self._is_tuple else declared[:1]
         self._parts = tuple([key_part(each, where, is_last=at == len(parts)) for at, each in enumerate(parts, 1)])
@@ -126,8 +127,8 @@ class Table(Generic[K, V]):
         """Declare a conversion for the rows that were written before version `since`.
 
         The migration must be declared in the same class as the table.  ``convert(key, row, version)`` returns the new
-        row, and must depend only on its arguments.  `version` is the version in force, which allows a later version to
-        correct the conversion.  The conversion must not change a row's value in any index that already existed.
+        row, and must depend only on its arguments.  `version` is the version in force.  A later release may correct
+        the conversion.  The conversion must not change a row's value in any index that already existed.
         """
         self._parts_made += 1
         return Migration(self, convert, since)

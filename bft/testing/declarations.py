@@ -1,11 +1,10 @@
-"""Runs the compatibility check that a replica performs when it starts with a new release, without a cluster."""
+"""Runs the compatibility check that `bft cluster upgrade` performs on a new release, without a cluster."""
 
 from pathlib import Path
 
-from bft.contract.typed_hooks import typed_hooks_of
 from bft.releases.importer import loaded
-from bft.releases.release import find_release
 from bft.service import StateMachine
+from bft.testing.releases import findings_of, name_of, saved_release
 from bft.values.declarations import Declarations, conflicts_between, declarations_of
 
 
@@ -21,12 +20,13 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
 
     Raises DeclarationsDiffer if `service` declares the version in force differently, for example because a field was
     renamed or a value was added without `since`.  Raises ValueError if the path contains no such release.
+    This protects older clients and stored rows.  The methods are free to behave differently.
 
     >>> from bft.kv import KeyValue
     >>> check_declarations(KeyValue, KeyValue)
     """
-    version, declared = _declared_by(in_force, f"{service.__module__}:{service.__qualname__}")
-    reasons = typed_hooks_of(service).objections()
+    version, declared = _declared_by(in_force, name_of(service))
+    reasons = list(findings_of(service).defects)
     if service.version < version:
         reasons.append(f"it has the older `version = {service.version}`: to undo a change, add a new version")
     else:
@@ -40,8 +40,5 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
 def _declared_by(in_force: type[StateMachine] | str | Path, name: str) -> tuple[int, Declarations]:
     if isinstance(in_force, type):
         return in_force.version, declarations_of(in_force, in_force.version)
-    release = find_release(name, Path(in_force))
-    if release is None or release.objection:
-        raise ValueError(release.objection if release else f"{in_force} contains no release of {name}")
-    with loaded(name, release) as code:
+    with loaded(name, saved_release(name, in_force)) as code:
         return code.cls.version, declarations_of(code.cls, code.cls.version)

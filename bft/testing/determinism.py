@@ -14,26 +14,28 @@ import sys
 import sysconfig
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from hashlib import sha256
+from itertools import groupby
 from pathlib import Path
 from traceback import format_exception
 from typing import Any, NamedTuple
 
 from bft.contract.loader import load_service
 from bft.contract.results import Ok, decode_result
-from bft.contract.typed_hooks import typed_hooks_of
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
+from bft.releases.check import check_release
 from bft.releases.dependencies import ZONES_ADVICE
-from bft.releases.importer import LoadedService
+from bft.releases.importer import LoadedService, loaded
 from bft.releases.search_path import RELEASE_PATH
 from bft.service import StateMachine
 from bft.state.tree_keys import application_key
 from bft.testing.harness import grant, set_version
 from bft.testing.machine_zones import report_machine_zones, reported_zone
+from bft.testing.releases import name_of, saved_release
 
 _CLIENTS = ("client-0", "client-1", "client-2")
 _Senders = dict[str, list[str]]  # the roles of each client
@@ -50,6 +52,7 @@ class NotDeterministic(AssertionError):
 class _Step(NamedTuple):
     action: bytes | int  # an operation, or an empty batch this many seconds after the last operation
     version: int | None = None  # the version of the service; None for the newest
+    release: str = ""  # the path of the saved release that executes the step; "" for the code that is checked
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,10 @@ def check_determinism(
     clients: Sequence[str] = _CLIENTS,
     roles: Sequence[str] = (),
     pythons: Sequence[str | Path] = (),
-    earlier: Mapping[int, Sequence[bytes]] | None = None,
+    earlier: Mapping[str, Sequence[bytes]]
+    | Mapping[Path, Sequence[bytes]]
+    | Mapping[int, Sequence[bytes]]
+    | None = None,
 ) -> bytes:
     """Check that ``operations`` produce the same results and state under all conditions, and return the Merkle root.
 
@@ -93,9 +99,10 @@ def check_determinism(
     each operation with a call such as ``Ledger.pay.encode(...)``.  The ``clients`` take turns sending the operations,
     and have the given ``roles``.
 
-    To check migrations, pass ``earlier``, which maps each earlier version of the service to the operations that are run
-    first under that version.  Each entry of ``pythons`` adds a condition.  It is the command or path of another
-    interpreter that has bft installed.
+    To check an upgrade and its migrations, pass ``earlier``.  It maps the paths of saved releases, oldest first, to the
+    operations that each executes before the switch.  If a key is a number instead, the new code executes them under
+    that version.  Each entry of ``pythons`` adds a condition.  It is the command or path of another interpreter that
+    has bft installed.
 
     Raises NotDeterministic if two executions differ, or if the service reads a time zone from the machine.  Raises
     ValueError if the check would prove nothing, because the service cannot be found or run, an operation or a timer
@@ -109,7 +116,7 @@ def check_determinism(
     senders = {client: list(roles) for client in clients}
     reference = CONDITIONS[0]
     others = [*CONDITIONS[1:], *map(_under, pythons)]
-    calls = [_Step(each, version) for version, before in sorted((earlier or {}).items()) for each in before]
+    calls = _earlier_steps(name, earlier or {})
     calls += [_Step(each) for each in operations]
     steps = [*calls, *[_Step(1 << wait) for wait in range(_WAITS)]]
     expected = _execute(name, steps, senders, reference)
@@ -119,7 +126,7 @@ def check_determinism(
         raise ValueError(f"nothing of {name} was checked: {why}; if the operations require roles, pass them in `roles`")
     for condition in others:
         found = _execute(name, steps, senders, condition)
-        if found[0][3] != expected[0][3]:
+        if found[-1][3] != expected[-1][3]:
             raise NotDeterministic(
                 f"{name} has different declarations with {condition.name} than with {reference.name}: a default or a "
                 "bound is computed when the module is imported"
@@ -128,6 +135,17 @@ def check_determinism(
             if first != second:
                 raise NotDeterministic(_difference(name, steps[: number + 1], senders, reference, condition))
     return bytes(expected[len(calls) - 1][1])
+
+
+def _earlier_steps(name: str, earlier: Mapping[Any, Sequence[bytes]]) -> list[_Step]:
+    steps = []
+    for key, operations in earlier.items():
+        if isinstance(key, int):
+            steps += [_Step(each, version=key) for each in operations]
+        else:
+            saved_release(name, key)  # report a wrong path before any process starts
+            steps += [_Step(each, release=str(Path(key).absolute())) for each in operations]
+    return sorted(steps, key=lambda step: step.version or 0)
 
 
 def _under(python: str | Path) -> Condition:
@@ -154,7 +172,7 @@ def _name_of(service: object) -> str:
         raise ValueError(f"{service.__qualname__} is defined in the main script: move it to a module and import it")
     if "." in service.__qualname__:
         raise ValueError(f"{service.__qualname__} cannot be imported by name: put it at the top level of a module")
-    return f"{service.__module__}:{service.__qualname__}"
+    return name_of(service)
 
 
 def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Condition, *, items: bool = False) -> Any:
@@ -232,9 +250,12 @@ def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: in
     result = b""
     blocks = None
     records = []
-    for first in range(0, len(steps), length):
-        some = list(enumerate(steps[first : first + length], first))
-        done, result, blocks, records = _in_a_process(name, some, senders, count, blocks)
+    # Each restart and each switch of the release begins a new process.
+    for (_, release), some in groupby(enumerate(steps), lambda each: (each[0] // length, each[1].release)):
+        with ExitStack() as stack:
+            if release:
+                stack.enter_context(loaded(name, saved_release(name, release)))
+            done, result, blocks, records = _in_a_process(name, list(some), senders, count, blocks)
         trail += done
     return [result, records] if items else trail
 
@@ -310,7 +331,7 @@ def main() -> None:
     report_machine_zones()
     # Import the service only once, so that each fork starts with the freshly imported module.
     with closing(LoadedService(name, as_cached=is_cached)) as code:
-        if objections := typed_hooks_of(code.cls).objections():
-            sys.exit(objections[0])
+        if defects := check_release(None, code.cls).defects:
+            sys.exit(defects[0])
         answer.write(pack_strict(_run(name, [_Step(*step) for step in steps], senders, restart_every, items=items)))
     answer.flush()

@@ -33,7 +33,7 @@ class Codec(Generic[T]):
     """
 
     def __init__(self, declared: object, where: str, *, from_callers: bool = False) -> None:
-        self._declared = declared
+        self.declared = declared
         self._plain_type: Final = declared if declared in (int, bool, NoneType) else None
         self.where = where
         self._is_from_callers = from_callers
@@ -74,7 +74,7 @@ class Codec(Generic[T]):
         return self._written(version, with_defaults=True)
 
     def _written(self, version: int, **options: bool) -> Schema:
-        return SchemaWriter(version, from_callers=self._is_from_callers, **options).of(self._declared, self.where)
+        return SchemaWriter(version, from_callers=self._is_from_callers, **options).of(self.declared, self.where)
 
     def encode(self, ctx: ReadContext, value: T) -> bytes:
         """Encode `value` as the version in force does.
@@ -137,7 +137,7 @@ class Codec(Generic[T]):
     def require_type(self, value: object) -> None:
         """Check the Python types within a value whose JSON form is valid.  Raises TypeError if one is wrong."""
         try:
-            require_python_type(value, self._declared)
+            require_python_type(value, self.declared)
         except ValueError as error:
             raise TypeError(f"{self.where} has another type than declared: {error}") from None
 

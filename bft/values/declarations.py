@@ -1,6 +1,6 @@
 """Compares the declarations of two releases of a typed service: operations, tables, indexes, topics and so on.
 
-Replicas running an older and a newer release execute the same requests side by side.  The newer release must therefore
+Clients, rows and scheduled timers outlive the release that they were made for.  The newer release must therefore
 declare the version in force exactly as the older one does, and mark every difference with `since` or `retired`.  Only
 new tables, topics and timers need no mark, because callers cannot reach them directly.
 """
@@ -108,7 +108,7 @@ def _of_declaration(noun: str, name: str, old: dict[str, Any], new: dict[str, An
         description = "a query" if new["query"] else "an operation that may write"
         yield Change(f"{name} is now {description}", another)
     if old.get("role") != new.get("role"):
-        advice = "keep the role; to require an additional one, call `ctx.require` if `ctx.version >= NEXT`"
+        advice = "keep the role; to require an additional one, call `ctx.require` in the method"
         yield Change(f"the role that {name} requires changes from {old['role']} to {new['role']}", advice)
     if old.get("key") != new.get("key"):
         yield Change(f"the key of the table {name} changes from {old['key']} to {new['key']}", another)

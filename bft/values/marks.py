@@ -119,7 +119,7 @@ def with_bounds(kind: kinds.Type, before: Meta, where: str) -> kinds.Type:
     if not _includes(kind, earlier):
         raise TypeError(
             f"{where}: the type is narrower than `before`, which must list all bounds of the earlier versions; bounds "
-            "can only be widened, so enforce a narrower one in the operation when `ctx.version` is high enough"
+            "can only be widened, so enforce a narrower one in the operation"
         )
     return earlier
 

@@ -68,17 +68,3 @@ def test_the_doctor_reports_a_time_zone_loaded_from_the_host(shop: ProcessCluste
     shop.bft("cluster", "upgrade", shop.directory, "--together")
     wait_until(lambda: not shop.status()["findings"])
     assert "Asia/Tokyo" in shop.bft("doctor", shop.directory)
-
-
-def test_an_upgrade_cannot_add_a_time_zone_to_the_active_version(shop: ProcessCluster, code: ShopCode):
-    package = code.directory / "shop"
-    package.mkdir()
-    package.with_suffix(".py").rename(package / "__init__.py")
-    shop.bft("release", SERVICE, "--time-zone", "Asia/Tokyo")
-    upgrade = "cluster", "upgrade", shop.directory
-    shop.bft(*upgrade, "--together")
-    shop.bft("release", SERVICE, "--time-zone", "Asia/Seoul")
-    assert "--since 2" in shop.bft(*upgrade, code=ExitCode.SERVICE)
-    (package / "time_zones/since-1/Asia/Seoul").unlink()
-    shop.bft("release", SERVICE, "--time-zone", "Asia/Seoul", "--since", "2")
-    shop.bft(*upgrade)

@@ -1,9 +1,8 @@
-"""Copies time zone rules into a service's package, and checks that a successor keeps the rules in force."""
+"""Copies time zone rules into a service's package."""
 
 import re
-import zoneinfo
 from collections.abc import Sequence
-from contextlib import suppress
+from importlib import import_module
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
@@ -14,22 +13,30 @@ from bft.releases.release import Release
 from bft.service.time_zones import FOLDER, SINCE
 
 _NAME: Final = re.compile(r"[\w+-]+(/[\w+-]+)*")
-_RULES: Final = re.compile(rf"/{FOLDER}/{SINCE}(\d+)/")
 
 
-def add_time_zones(service: str, release: Release, names: Sequence[str], since: int) -> None:
-    """Copy this machine's rules into the package of the service's module.  Raises ConfigurationError or OSError."""
-    folder = _package_of(service, release) / FOLDER / f"{SINCE}{since}"
-    wanted = {folder / name: _rules_of(name) for name in names}
-    for path, rules in wanted.items():
-        if path.exists() and path.read_bytes() != rules:
-            raise ConfigurationError(
-                f"nothing was changed: {path} contains other rules, which version {since} has to keep; pass --since "
-                "with the service's next version"
-            )
-    for path, rules in wanted.items():
+def add_time_zones(service: str, release: Release, names: Sequence[str], since: int | None) -> str:
+    """Copy rules from the `tzdata` package into the package of the service's module, and return their edition.
+
+    The system's rules are never used, because they are often older.  Without `since`, the copy replaces the zone's
+    latest rules.  Raises ConfigurationError or OSError.
+    """
+    folder = _package_of(service, release) / FOLDER
+    try:
+        edition: str = import_module("tzdata").IANA_VERSION
+    except ModuleNotFoundError:
+        raise ConfigurationError("--time-zone requires the tzdata package; run `pip install tzdata`") from None
+    wanted = {name: _rules_of(name, edition) for name in names}
+    for name, rules in wanted.items():
+        path = folder / f"{SINCE}{since or _latest_since(folder, name)}" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(rules)
+    return edition
+
+
+def _latest_since(folder: Path, name: str) -> int:
+    versions = [each.name.removeprefix(SINCE) for each in folder.glob(f"{SINCE}*") if (each / name).exists()]
+    return max([int(version) for version in versions if version.isdecimal()], default=1)
 
 
 def _package_of(service: str, release: Release) -> Path:
@@ -43,33 +50,8 @@ def _package_of(service: str, release: Release) -> Path:
     )
 
 
-def _rules_of(name: str) -> bytes:
-    """Read a zone from where `zoneinfo` would."""
-    folders = list(zoneinfo.TZPATH)
-    with suppress(ModuleNotFoundError):
-        folders.append(str(files("tzdata") / "zoneinfo"))
-    for folder in folders:
-        path = Path(folder, name)
-        if _NAME.fullmatch(name) and path.is_file() and path.read_bytes().startswith(b"TZif"):
-            return path.read_bytes()
-    raise ConfigurationError(
-        f"this machine has no time zone {name!r}; specify a name such as Europe/Paris, or install tzdata with pip"
-    )
-
-
-def changed_rules(in_force: Release, successor: Release, version: int) -> list[str]:
-    """Return the files of time zones in which two releases differ for the service's versions up to `version`."""
-    before = _rules_until(in_force, version)
-    after = _rules_until(successor, version)
-    if not before:  # the release in force has no use of them that could differ
-        return []
-    return sorted([path for path in before.keys() | after.keys() if before.get(path) != after.get(path)])
-
-
-def _rules_until(release: Release, version: int) -> dict[str, bytes]:
-    rules = {}
-    for path, content in release.paths.items():
-        match = _RULES.search(path)
-        if match and int(match[1]) <= version:
-            rules[path] = content
-    return rules
+def _rules_of(name: str, edition: str) -> bytes:
+    file = files("tzdata") / "zoneinfo" / name
+    if _NAME.fullmatch(name) and file.is_file() and file.read_bytes().startswith(b"TZif"):
+        return file.read_bytes()
+    raise ConfigurationError(f"tzdata {edition} has no time zone {name!r}; specify a name such as Europe/Paris")

@@ -18,6 +18,10 @@ class Approved(NamedTuple):
     successors: tuple[str, ...]
     is_published: bool
 
+    def includes(self, digest: str) -> bool:
+        """Check whether this release is in force or an approved successor."""
+        return digest in (self.in_force, *self.successors)
+
 
 def release_of(status: ReportedStatus) -> ReleaseStatus:
     """Return a replica's report on its release.  The built-in service has none, so it gets the defaults."""

@@ -125,7 +125,7 @@ class Auction(KeyDirectory):
         """Close or settle the lot."""
         lot = self.lots.require(ctx, id)
         lot.status = "settled" if ctx.now >= lot.settles else "closed"
-        self._save(ctx, id, with_fee(id, lot, ctx.version) if ctx.version >= 2 else lot)
+        self._save(ctx, id, with_fee(id, lot, ctx.version))
 
     @query
     def lot(self, ctx: ReadContext, id: UUID) -> Lot | None:

@@ -12,7 +12,7 @@ from bft.governance.policy import Policy
 from bft.governance.releases import ReleaseCommand
 from bft.governance.versions import Versions
 from bft.ops.descriptions.commands import effects_of, identifier
-from bft.ops.releases import command_for
+from bft.ops.releases import command_for, reason_to_refuse
 from bft.ops.status.releases import has_other_terms
 from bft.protocol.quorum import Quorums
 from bft.releases.importer import loaded
@@ -75,6 +75,19 @@ def test_a_misleading_proposal_is_shown_with_its_real_effects_and_a_warning(decl
     effect, warning = shown(proposed(declaring, version))
     assert effect == "the operation seize is new"
     assert warning.startswith("DO NOT APPROVE")
+
+
+@pytest.mark.parametrize(("vouching", "is_refused"), [(1, True), (2, False)])
+def test_a_defect_is_refused_unless_a_weak_quorum_has_that_code_in_force(vouching, is_refused, tmp_path):
+    (tmp_path / "vault.py").write_bytes(FIRST.replace(b"ctx: Context", b"ctx: Context, door: int = None"))
+    with loaded(SERVICE) as code:
+        assert code.release is not None
+        command = command_for(code.release, code.cls, Versions(NEWEST, 1))
+        declared = declarations_of(code.cls, 1)
+    claims = [command.code] * vouching + [OLD.digest] * (4 - vouching)
+    seen = [up(replica, approved_code=claim, release={"is_bound": True}) for replica, claim in enumerate(claims)]
+    assert shown(command)[-1].startswith("DEFECT: the default of Vault.open.door")
+    assert bool(reason_to_refuse(command, SERVICE, declared, seen)) == is_refused
 
 
 def test_without_the_code_the_effects_are_unknown(tmp_path):

@@ -1,17 +1,18 @@
 """A service uses the time zone rules in its release, and tools report a zone that is loaded from the machine."""
 
 import shutil
+import sys
 from datetime import date
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from bft.errors import ExitCode
-from bft.ops.governance.time_zones import changed_rules
 from bft.releases.dependencies import dependency_warnings
 from bft.releases.importer import loaded
-from bft.releases.release import Release, find_release
+from bft.releases.release import Release
 from bft.testing import NotDeterministic, ServiceHarness, check_determinism, determinism
 from tests.golden.files import GOLDEN
 from tests.unit.ops.journaled import bft
@@ -33,16 +34,27 @@ class Offers(Service):
 """
 
 
+def install_tzdata(edition: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = tmp_path / f"tzdata-{edition}"
+    shutil.copytree(EDITIONS / f"since-{edition}", folder / "zoneinfo", dirs_exist_ok=True)
+    spec = spec_from_file_location("tzdata", folder / "__init__.py")
+    assert spec is not None
+    tzdata = module_from_spec(spec)
+    vars(tzdata)["IANA_VERSION"] = f"203{edition}a"
+    monkeypatch.setitem(sys.modules, "tzdata", tzdata)
+
+
 @pytest.fixture(autouse=True)
 def package(tmp_path, monkeypatch) -> Path:
-    """A package with the first edition of the rules, on a machine that has since received the second."""
+    """A package with the first edition of the rules, which the system also has.  tzdata has the second."""
     package: Path = tmp_path / "offers"
     package.mkdir()
     (package / "__init__.py").write_text(SOURCE)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr("zoneinfo.TZPATH", [EDITIONS / "since-1"])
+    install_tzdata(1, tmp_path, monkeypatch)
     bft(*ADD)
-    monkeypatch.setattr("zoneinfo.TZPATH", [EDITIONS / "since-2"])
+    install_tzdata(2, tmp_path, monkeypatch)
     return package
 
 
@@ -54,24 +66,23 @@ def closing_hour(version: int) -> object:
         return harness.service(offers).closing(WINTER).hour
 
 
-def installed() -> Release:
-    release = find_release(SERVICE)
-    assert release is not None
-    return release
+def test_rules_are_replaced_by_those_of_tzdata_and_the_edition_is_printed():
+    assert closing_hour(2) == 1
+    assert "edition 2032a" in bft(*ADD)
+    assert closing_hour(2) == 0
 
 
-def test_new_time_zone_rules_take_effect_only_with_a_new_version():
-    assert (closing_hour(1), closing_hour(2)) == (1, 1)
-    assert "pass --since" in bft(*ADD, code=ExitCode.CONFIGURATION)
+def test_rules_for_a_later_version_apply_from_it_on_and_do_not_hide_the_next_update(tmp_path, monkeypatch):
     bft(*ADD, "--since", "2")
     assert (closing_hour(1), closing_hour(2)) == (1, 0)
+    install_tzdata(1, tmp_path, monkeypatch)
+    bft(*ADD)
+    assert closing_hour(2) == 1
 
 
-def test_a_new_release_may_add_zone_rules_only_to_later_versions():
-    in_force = installed()
-    bft(*ADD, "--since", "2")
-    assert changed_rules(in_force, installed(), 1) == []
-    assert changed_rules(in_force, installed(), 2) == ["offers/time_zones/since-2/Coast/Port"]
+def test_without_tzdata_the_rules_of_the_system_are_not_used(monkeypatch):
+    monkeypatch.setitem(sys.modules, "tzdata", None)
+    assert "pip install tzdata" in bft(*ADD, code=ExitCode.CONFIGURATION)
 
 
 @pytest.mark.parametrize("name", ["Coast", "Nowhere", "../since-1/Coast/Port"])
@@ -102,6 +113,11 @@ def test_the_check_accepts_bundled_time_zones_and_reports_system_ones(package, m
     [
         (b"from zoneinfo import ZoneInfo as Zone; Zone('Asia/Tokyo')", "Asia/Tokyo"),
         (b"import zoneinfo; zoneinfo.ZoneInfo(key=name)", "a computed name"),
+        (b"from zoneinfo import *; ZoneInfo('Asia/Tokyo')", "Asia/Tokyo"),
+        (b"from zoneinfo import ZoneInfo; zone = cache(ZoneInfo)", "a computed name"),
+        (b"ctx.now.astimezone()", "its local zone"),
+        (b"datetime.fromtimestamp(seconds)", "its local zone"),
+        (b"from time import localtime; localtime(seconds)", "its local zone"),
         (b"from dateutil import tz; tz.gettz('Asia/Tokyo')", "Asia/Tokyo"),
     ],
 )
@@ -111,5 +127,7 @@ def test_a_system_time_zone_is_reported_before_any_call(source, named):
 
 
 def test_utc_and_bundled_time_zones_cause_no_warning():
-    source = f"{SOURCE}ZoneInfo('UTC'); ZoneInfo.from_file(file)"
+    source = (
+        f"{SOURCE}ZoneInfo('UTC'); ZoneInfo.from_file(file); now.astimezone(UTC); datetime.fromtimestamp(0, tz=UTC)"
+    )
     assert dependency_warnings(Release.of_files("offers", {b"": source.encode()})) == []

@@ -118,6 +118,10 @@ def test_the_command_rejects_a_misleading_proposal_but_approves_an_accurate_one(
     own.admin.proposals.return_value = 0, [false, true]
     with loaded(SERVICE, OLD) as code:
         own.declarations_for.return_value = declarations_of(code.cls, 1)
+    execution = {"active": f"{NEWEST}.1", "known": f"{NEWEST}.1"}
+    seen = [up(each, approved_code=OLD.digest, release={"is_bound": True}, execution=execution) for each in range(4)]
+    monkeypatch.setattr("bft.ops.status.observation.open_present", lambda *_: None)
+    monkeypatch.setattr("bft.ops.status.observation.observe", lambda _: seen)
     monkeypatch.setattr("bft.cli.proposals.as_member", lambda _, review: asyncio.run(review(own)))
     said = bft("approve", identifier(false), identifier(true), "--yes", "--cluster", tmp_path, code=ExitCode.SERVICE)
     assert f"{identifier(false)} was not approved" in said

@@ -21,6 +21,7 @@ from bft.rules.limits import (
 )
 
 CERTIFICATES_MAX: Final = 16  # per member
+NAMED_RELEASES_MAX: Final = 16  # by a joiner, which does not know yet which release is in force
 DECLARED_MAX: Final = 200  # applies separately to operations, tables and indexes
 DISK_HANGS_MS: Final = 2000  # the default request timeout
 THREADS_MAX: Final = 64
@@ -341,6 +342,7 @@ class ProcessStatus(Struct, frozen=True, kw_only=True):
     not_ready: str = ""  # the reason; empty if the replica is ready
     recovery_state: str = ""
     blank_volume: str = ""  # the id of a volume that may still get a first start
+    offered_releases: Annotated[list[str], Meta(max_length=NAMED_RELEASES_MAX)] = []  # those of a joiner; since 0.4
 
 
 class ReportedStatus(ProcessStatus, frozen=True, kw_only=True):

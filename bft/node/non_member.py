@@ -22,7 +22,7 @@ from bft.codec import AskReady, Begin, Inspection, Limits, decode_body, encode_f
 from bft.codec.signer import KeySigner
 from bft.config import Member, ReplicaConfig
 from bft.config.cards import Card
-from bft.config.status import ProcessStatus
+from bft.config.status import NAMED_RELEASES_MAX, ProcessStatus
 from bft.errors import BftError, InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.releases import Runs
@@ -35,7 +35,6 @@ from bft.node.first_start import FirstStart, begin_volume
 from bft.node.identity import OwnIdentity
 from bft.node.local_releases import LocalReleases
 from bft.node.monitoring.server import MonitoringServer
-from bft.node.roll_call import NAMED_RELEASES_MAX
 from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
@@ -253,6 +252,7 @@ class NonMember:
             uptime_s=round(time.monotonic() - self._began, 3),
             recovery_state=self.why_not_ready(),
             blank_volume=self._first_start.blank_id,
+            offered_releases=self._releases,
             obstacle=Obstacle.NOT_A_MEMBER,
             not_ready=self.why_not_ready(),
         )

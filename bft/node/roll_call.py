@@ -15,6 +15,7 @@ from bft.codec.auth import Authenticator
 from bft.codec.signer import KeySigner
 from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
 from bft.config.first_values import first_values
+from bft.config.status import NAMED_RELEASES_MAX
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.releases import Runs, subject_of
@@ -28,7 +29,6 @@ from bft.proofs.changes import MemberChange
 from bft.protocol.messages import Authenticated, Digest, Request
 
 _ANSWER_S: Final = 10.0
-NAMED_RELEASES_MAX: Final = 16  # by a newcomer, which does not know yet which release is in force
 _ANSWERS_MAX: Final = NAMED_RELEASES_MAX + 1  # a newcomer that has fewer closes the connection after them
 
 

@@ -27,7 +27,7 @@ from bft.ops.status.observation import administrator_of, check_certificate, obse
 from bft.ops.status.releases import approved_releases, release_of
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
-from bft.releases.kept import keep, kept_at
+from bft.releases.kept import KEPT_RELEASES, keep, kept_at
 from bft.releases.release import Release
 from bft.storage.files import sync_directory
 from bft.storage.first_start import Marker
@@ -221,16 +221,21 @@ class Installer:
         for host in self._playbooks.run("install", variables):
             self.failures[host] = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
 
-    def _release_in_force(self) -> list[Release]:
-        """Return it if it is on this machine.  A new host needs it even if a successor is being installed."""
+    def _releases_in_force(self) -> list[Release]:
+        """Return the release in force, which a new host needs even if a successor is being installed.
+
+        If the replicas do not answer, for example after a restore, it may be any release that the directory keeps.
+        """
         approved = approved_releases(self._observations, self._quorums)
-        release = release_with(approved.in_force if approved else self._cluster.config.release, self._cluster)
-        return [] if release is None else [release]
+        kept = [file.stem for file in (self._cluster.directory / KEPT_RELEASES).glob("*.zip")]
+        digests = [approved.in_force] if approved else kept
+        found = [release_with(digest, self._cluster) for digest in digests]
+        return [release for release in found if release is not None]
 
     def _variables(self, host: _Host, environment: str, service: software.Service | None) -> dict[str, object]:
         found = host.survey
         links = plan.links_to(environment, found, host.placed)
-        releases = [] if service is None else self._release_in_force()
+        releases = [] if service is None else self._releases_in_force()
         if service is not None and (service.replaces or not found.has_service):
             releases.append(service.release)
             links[_SERVICE_LINK] = f"{_SOFTWARE}/releases/{service.release.digest}.zip"

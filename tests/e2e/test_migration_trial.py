@@ -87,16 +87,12 @@ def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(
 
 
 @pytest.mark.slow
-def test_widening_a_type_with_a_custom_check_requires_version_3(directory: Path, code: ShopCode) -> None:
+def test_a_type_with_a_custom_check_can_be_widened_starting_from_version_2(directory: Path, code: ShopCode) -> None:
     narrow = CHECKED.format(bounds="Meta(le=1)")
     wide = CHECKED.format(bounds="Meta(le=2), since(2, before=Meta(le=1))")
     install(code, 1, narrow)
     shop = make_shop(directory, Versions(2, 1))
     shop.up()
-    install(code, 2, wide)
-    assert "requires version 3" in shop.bft("cluster", "upgrade", directory, code=ExitCode.SERVICE)
-    install(code, 1, narrow)
-    assert "now use version 3.1" in shop.bft("cluster", "upgrade", directory)
     install(code, 2, wide + UNIQUE)
     assert "must wait" in shop.bft("cluster", "upgrade", directory)
     assert call(shop, "rules") == "2"

@@ -21,7 +21,7 @@ from bft.client.identity import identity_directory, load_identity
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.config.cards import CardReplica
 from bft.config.table import Table, read_toml
-from bft.errors import InvalidArgument, InvalidMessage, NoQuorum, Outdated
+from bft.errors import BftError, InvalidArgument, InvalidMessage, NoQuorum, Outdated, ServiceError
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import Versions
 from bft.net.tcp import explain
@@ -50,6 +50,7 @@ from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.running.lifecycle import check_running
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
+from bft.ops.status.releases import approved_releases
 from bft.ops.status.replica_status import read_process
 from bft.ops.status.versions import versions_in_force
 from bft.proofs.changes import MemberChange
@@ -280,14 +281,10 @@ class OwnReplicas:
         while isinstance(answer := await self._ask_newcomer(change, offer), str):
             check_newcomer("nothing was changed (run the command again, or with --cancel) because the new replica")
             await waiting.say(f"waiting for the new replica at {offer.client}: {answer}")
-        in_force = versions_in_force(observations, Quorums.of(len(observations)))
-        if not answer.includes(in_force):
+        if error := _missing_code(answer, offer, observations):
             if path is not None:  # so that the next command starts the new code
                 await asyncio.to_thread(launcher.stop, [path])
-            raise Outdated(
-                f"nothing was changed: the cluster uses version {in_force}, but the new replica at {offer.peer} only "
-                f"supports {answer}; install the newer version there and run the command again, or pass --cancel"
-            )
+            raise error
         if path is not None and launch is None:
             await self._order_first_start(change, offer, path)
         await enact_card(self._own, card, anyway=self._anyway, check=check_newcomer)
@@ -375,12 +372,13 @@ class OwnReplicas:
         except (NoQuorum, NotAuthorised):
             return None
 
-    async def _ask_newcomer(self, change: MemberChange, offer: CardReplica) -> Versions | str:
-        """Return the versions that the new replica supports, or the reason why it did not answer at its address."""
+    async def _ask_newcomer(self, change: MemberChange, offer: CardReplica) -> "_Installed | str":
+        """Return the code that the new replica has, or the reason why it did not answer at its address."""
         expected = self._with_newcomer(change)
         try:
             status = await inspect(expected, expected.replica_keys.index(offer.public_key), self._identity)
-            return Versions.parse(read_process(status).known_execution)
+            process = read_process(status)
+            return _Installed(Versions.parse(process.known_execution), process.offered_releases)
         except OSError as error:  # a timeout is an OSError
             return explain(error)
         except (BadResponse, InvalidMessage, ValueError) as error:  # the resolver refuses some names
@@ -510,3 +508,27 @@ class _Waiting:
             self._report(plain(text))
             self._next = time.monotonic() + _REPORT_EVERY_S
         await asyncio.sleep(_POLL_S)
+
+
+class _Installed(NamedTuple):
+    versions: Versions
+    releases: Sequence[str]  # empty for the built-in service, and with 0.3
+
+
+def _missing_code(installed: _Installed, offer: CardReplica, observations: Sequence[Observation]) -> BftError | None:
+    """Return the error for a new replica that could not execute the cluster's batches, or None if it can."""
+    quorums = Quorums.of(len(observations))
+    in_force = versions_in_force(observations, quorums)
+    if not installed.versions.includes(in_force):
+        return Outdated(
+            f"nothing was changed: the cluster uses version {in_force}, but the new replica at {offer.peer} only "
+            f"supports {installed.versions}; install the newer version there and run the command again, or pass "
+            "--cancel"
+        )
+    approved = approved_releases(observations, quorums)
+    if approved and installed.releases and approved.in_force not in installed.releases:
+        return ServiceError(
+            f"nothing was changed: the new replica at {offer.peer} does not have the release {approved.in_force}, "
+            "which is in force; add it to BFT_RELEASE_PATH there and run the command again, or pass --cancel"
+        )
+    return None

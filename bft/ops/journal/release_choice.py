@@ -134,10 +134,20 @@ class ReleaseChoice:
         """Replicas can declare an override only after they have used it.  From then on, the state records it."""
         counts = Counter([code for key, code in stated.overrides.items() if key in config.replica_keys])
         weak = Quorums.of(len(config.replicas)).weak
-        for correction in reversed(self._history.corrections):
+        corrections = self._history.corrections
+        switched_at = self._last_switch(stated)
+        if switched_at and stated.rules.switches_code:
+            # A faulty primary can order the statements about the previous release again, and the state records them.
+            corrections = [each for each in corrections if each.since >= switched_at]
+            counts = Counter({each.code: counts[each.code] for each in corrections})
+        for correction in reversed(corrections):
             if correction.since < seq and (seq <= correction.stated_at or counts[correction.code] >= weak):
                 return correction.code
         return next((code for code, count in counts.most_common(1) if count >= weak), "")
+
+    def _last_switch(self, stated: StatedReleases) -> Seq:
+        """Return the last executed batch under another release, or 0 if there was none."""
+        return next((each.last for each in reversed(self.periods) if each.in_force != stated.in_force), 0)
 
     def _is_replaced(self, seq: Seq, stated: StatedReleases) -> bool:
         """Return whether `Code.override` covers the batch.  Earlier releases still execute their own batches."""

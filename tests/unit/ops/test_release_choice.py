@@ -81,6 +81,17 @@ def test_a_restore_switches_the_code_where_the_replicas_did(tmp_path):
     assert restored_total(switched(tmp_path)) == 102
 
 
+@pytest.mark.parametrize(("is_stale", "total"), [(True, 20_200), (False, 10_102)])
+def test_only_an_override_that_began_after_the_switch_replaces_the_successor(tmp_path, is_stale, total):
+    """Stale statements are about the two calls before the switch."""
+    cluster = switched(tmp_path)
+    keep(tmp_path, THIRD)
+    since = 8 if is_stale else cluster.executor.last_executed
+    cluster.say(Override(THIRD.digest, since), "r0", "r1")
+    cluster.add()
+    assert restored_total(cluster) == total
+
+
 def test_an_undeclared_override_replaces_only_the_last_release(tmp_path, monkeypatch):
     keep(tmp_path, THIRD)
     monkeypatch.setenv("BFT_RELEASE_PATH", str(kept_at(tmp_path, THIRD.digest)))

@@ -172,7 +172,7 @@ prices: $(READY) ## Search for the request that uses the most CPU time relative 
 	@$(PY) -m tests.prices.run --budget $(BUDGET) $(ARGS)
 
 fuzz: $(READY) ## Generate typed services with their releases, and check them against a model for BUDGET=300 seconds; ARGS='--seed 7'
-	@$(PY) -m tests.fuzz.run --budget $(BUDGET) $(ARGS)
+	@PYTHONHASHSEED=0 $(PY) -m tests.fuzz.run --budget $(BUDGET) $(ARGS)
 
 mutants: $(READY) ## Weaken the protocol in known ways, and check that the tests catch each one; ARGS='--spread 10' runs a sample
 	@$(PY) -m tests.mutants.run $(ARGS)

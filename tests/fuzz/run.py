@@ -1,6 +1,6 @@
 """Fuzz typed services on real replicated states, without a network: `make fuzz`.
 
-Each seed draws a service with two successors, and a history for it.  The exit code is 1 if any seed breaks an oracle.
+Each seed draws a service with three successors, and a history for it.  The exit code is 1 if any seed breaks an oracle.
 """
 
 import argparse
@@ -14,26 +14,31 @@ from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
+from tests.fuzz.followers import OtherProcess
 from tests.fuzz.model import Violation
 from tests.fuzz.search import Run
 
 
-def _campaign(first: int, budget_s: float, *, keep_going: bool) -> int:
+def _cpu_s(other: OtherProcess) -> float:
+    return time.process_time() + other.cpu_s()
+
+
+def _campaign(first: int, budget_s: float, other: OtherProcess, *, keep_going: bool) -> int:
     console = Console()
     seen = Counter[str]()
     failures: dict[str, str] = {}
-    began_s = time.process_time()
+    began_s = _cpu_s(other)
     with Progress(console=console, transient=True) as progress:
         task = progress.add_task(f"fuzzing from seed {first}", total=budget_s)
         for seed in count(first):
             seen["runs"] += 1
             try:
-                Run(seed, seen).run()
+                Run(seed, seen).run(other)
             except Exception as error:  # noqa: BLE001 - an exception of the product is a finding too
                 kind = error.oracle if isinstance(error, Violation) else type(error).__name__
-                when = f"after {time.process_time() - began_s:.1f} s"
+                when = f"after {_cpu_s(other) - began_s:.1f} s"
                 failures.setdefault(kind, f"{kind}, {when}: make fuzz ARGS='--seed {seed}'\n    {str(error)[:600]!a}")
-            progress.update(task, completed=time.process_time() - began_s)
+            progress.update(task, completed=_cpu_s(other) - began_s)
             if progress.finished or (failures and not keep_going):
                 break
     table = Table("reached", "times", box=None)
@@ -41,7 +46,7 @@ def _campaign(first: int, budget_s: float, *, keep_going: bool) -> int:
         table.add_row(name, f"{times:,}")
     console.print(table)
     sys.stdout.writelines([f"{failure}\n" for failure in failures.values()])
-    spent_s = time.process_time() - began_s
+    spent_s = _cpu_s(other) - began_s
     sys.stdout.write(f"{seen['runs']} runs in {spent_s:.0f} s from seed {first}: {len(failures)} kinds of violation\n")
     return 1 if failures else 0
 
@@ -53,11 +58,12 @@ def main() -> int:
     parser.add_argument("--keep-going", action="store_true", help="continue after a violation, and list each kind")
     parser.add_argument("--seed", type=int, help="run only this seed, and print its service")
     options = parser.parse_args()
-    if options.seed is None:
-        return _campaign(options.start, options.budget, keep_going=options.keep_going)
-    run = Run(options.seed, Counter())
-    sys.stdout.write(run.plan.sources[max(run.plan.sources)])
-    run.run()
+    with OtherProcess() as other:
+        if options.seed is None:
+            return _campaign(options.start, options.budget, other, keep_going=options.keep_going)
+        run = Run(options.seed, Counter())
+        sys.stdout.write(run.plan.sources[max(run.plan.sources)])
+        run.run(other)
     return 0
 
 

@@ -1,17 +1,20 @@
-"""A random typed service, as the source code of three successive releases that follow the manual's rules.
+"""A random typed service, as the source code of four successive releases that follow the manual's rules.
 
 The operations are always the same, so that `model` can predict them. Their types, the tables, the indexes, the
 migrations, and the versions that add or retire them are random.
 """
 
-import sys
+import struct
 import textwrap
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
-from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from bft.releases.importer import loaded
 from bft.releases.release import Release
+from bft.rules.versions import NEWEST, RULES
+from tests.fuzz.samples import CLASSES, SAMPLES
 from tests.fuzz.shapes import (
     BOOLEAN,
     NEVER,
@@ -32,37 +35,21 @@ from tests.fuzz.shapes import (
 )
 
 SERVICE: Final = "generated:Generated"
-# A declared type, and a value of another type that has valid JSON or an order that differs between processes.
-MISFITS: Final = [
-    ("list[list[str]]", "{frozenset('ab'), frozenset('cd')}"),
-    ("bytes", "'deadbeef'"),
-    ("str", "b'abc'"),
-    ("str", "Decimal(1)"),
-    ("int", "True"),
-    ("int", "1.0"),
-    ("bool", "1"),
-    ("date", "ctx.now"),
-    ("datetime", "datetime(2027, 1, 1)"),
-    ("UUID", "str(UUID(int=1))"),
-    ("Annotated[Decimal, places(1)]", "Decimal('0.25')"),
-    ("dict[str, int]", "{1: 1}"),
-    ("tuple[int, int]", "(1, 2, 3)"),
-    ("Literal['a', 1]", "'b'"),
-    ("Annotated[int, Meta(multiple_of=2)]", "1"),
-    ("Annotated[str, Meta(pattern='^a')]", "'b'"),
-    ("Annotated[bytes, Meta(min_length=1)]", "b''"),
-    ("Annotated[dict[str, int], Meta(max_length=0)]", "{'a': 1}"),
-]
+RELEASES: Final = (*VERSIONS, 4)  # the last one keeps the version of its predecessor
+_COMMON_FILE: Final = Path(__file__).with_name("common.py").read_bytes()
 
 _HEAD: Final = """\
+import sys
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
-from decimal import Decimal, getcontext
+from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Literal, Optional, Union
 from uuid import UUID
 
 from bft.service import *
+
+from .common import Common
 
 def aged(digit):
     def convert(key, row, version):
@@ -76,31 +63,21 @@ def backwards(value):
     return dict(reversed(value.items())) if isinstance(value, dict) else value
 """
 _COMMON: Final = """
-fired = Topic[tuple[int, str, bool, str]]()
+edition = {edition}
+zones = TimeZones(__package__)
 
 def event_retention(self, version):
-    return EventRetention(seconds={seconds}, tenant_bytes_max={bytes_max})
-
-def may_subscribe(self, ctx, topic_prefix):
-    return ctx.grants.holds("clerk")
-
-@operation(role="clerk")
-def context(self, ctx: Context) -> tuple[str, str, str, int, int, int, str]:
-    third = str(Decimal(1) / 3)
-    getcontext().prec = 3  # the next call must not notice
-    return ctx.client_name, ctx.user, ctx.tenant, ctx.version, ctx.time_ns, ctx.now_ns, third
-
+    return EventRetention(seconds={seconds} * version, tenant_bytes_max={bytes_max})
+"""
+_IDLE: Final = """
+@timer
+def idle(self, ctx: Context) -> None:
+    pass
+"""
+_SAMPLE: Final = """
 @operation
-def misfit(self, ctx: Context) -> {misfit[0]}:
-    return {misfit[1]}
-
-@query
-def exhaust(self, ctx: ReadContext) -> None:
-    ctx.store.charge(1 << 40)
-
-@operation
-def burn(self, ctx: Context, work: int) -> None:
-    ctx.store.charge(work)
+def sample{number}(self, ctx: Context) -> {sample.declared}:
+    return {sample.expression}
 """
 # A `$` stands for the table's name.
 _OF_TABLE: Final = """
@@ -114,13 +91,13 @@ def put_$(self, ctx: Context, {put}) -> {row}:
     self.$.put(ctx, key, row)
     self.news_$.emit(ctx, ctx.client_name, row)
     if regret:
-        raise ApplicationError("regret", "after the writes")
+        raise ApplicationError("regret", repr(row)[:200] if self.edition else "after the writes")
     return row
 
 @operation({grow_lifetime})
 def grow_$(self, ctx: Context, key: {key}, by: int, tag: str) -> None:
     row = self.$.require(ctx, key)
-    row.count += by
+    row.count += by - self.edition % 2
     row.tags.append(tag)
     self.$.put(ctx, key, row)
 
@@ -142,7 +119,7 @@ def each_$(self, ctx: Context, puts: list[tuple[{key}, {row}, bool]], regret: bo
             if regret:
                 self.$.delete(ctx, key)
                 if ctx.version >= {timer_since}:
-                    self.ring_$.schedule(ctx, 0, -1, key, row)
+                    self.ring_$.schedule(ctx, 0, -1, 0, key, row)
                 raise StopIteration
     except StopIteration:
         pass
@@ -155,10 +132,12 @@ def fill_$(self, ctx: Context, keys: list[{key}], row: {row}) -> None:
         self.$.put(ctx, key, row)
 
 @operation
-def later_$(self, ctx: Context, seconds: list[int], by_date: bool, number: int, key: {key}, row: {row}) -> None:
+def later_$(
+    self, ctx: Context, seconds: list[int], by_date: bool, number: int, ready_ns: int, key: {key}, row: {row}
+) -> None:
     for each in seconds:
         at = ctx.now + timedelta(seconds=each) if by_date else ctx.time_ns + each * 10**9
-        self.ring_$.schedule(ctx, at, number, key, row)
+        self.ring_$.schedule(ctx, at, number, ready_ns, key, row)
 
 @query
 def copies_$(self, ctx: ReadContext, key: {key}, count: int) -> list[{row} | None]:
@@ -183,16 +162,29 @@ def find_$(self, ctx: ReadContext, index: str, parts: list[str], row: {row}) -> 
     found = [view.get(ctx, (*leading, last))] if view.unique else view.items(ctx, *leading, last, limit=3)
     keys = [pair[0] for pair in found if pair]
     return view.count(ctx, *leading, stop=last), view.count(ctx, *leading, start=last), keys
+
+@query
+def between_$(
+    self, ctx: ReadContext, index: str, parts: list[str], low: {row}, high: {row}, reverse: bool
+) -> list[list[{key}]]:
+    view: Index = getattr(self, index)
+    *leading, start = [getattr(low, part) for part in parts]
+    options = dict(start=start, stop=getattr(high, parts[-1]), limit=3, reverse=reverse)
+    outside = "ff" if reverse else ""  # a forged cursor must not widen the range
+    page = view.page(ctx, *leading, cursor=outside, **options)
+    return [[key for key, _ in view.items(ctx, *leading, **options)], [item.key for item in page.items]]
 """
 _TIMER: Final = """
 @timer
-def ring_$(self, ctx: Context, number: int, key: {key}, row: {row}) -> None:
+def ring_$(self, ctx: Context, number: int, ready_ns: int, key: {key}, row: {row}) -> None:
     outcome = ""
     try:
         self.$.put(ctx, key, row)
     except (ApplicationError, TypeError, ValueError) as error:
         outcome = getattr(error, "code", "internal")
-    self.fired.emit(ctx, "", (number, ctx.client_name + ctx.user, ctx.grants.holds("clerk"), outcome))
+    self.fired.emit(ctx, "", (number, ctx.client_name + ctx.user, ctx.grants.holds("clerk"), outcome, self.edition))
+    if ctx.time_ns < ready_ns:
+        raise TimeoutError(number)
 """
 
 
@@ -272,6 +264,8 @@ def _table(name: str, since: int, chance: Random, shapes: Shapes) -> TablePlan:
         indexes.append(IndexPlan(f"by_{name}_{number}", parts, chance.random() < 0.3, lifetime))
     if chance.random() < 0.3:  # some old rows are too long for this one
         indexes.append(IndexPlan(f"by_{name}_text", ["text"], chance.random() < 0.5, Lifetime(2, NEVER)))
+    row.optional["level"] = Integer(-10, Bound(10)), Lifetime.draw(chance)
+    row.defaults["level"] = 7
     retired = chance.choice([NEVER, NEVER, NEVER, 3])
     grow = Lifetime(since, chance.choice([NEVER, 3]))
     migrations = [version for version in (2, 3) if chance.random() < 0.4]
@@ -295,7 +289,7 @@ class _Age(Listed):
 
 
 class Plan:
-    """One service.  `releases` and `classes` are keyed by the newest version that they know."""
+    """One service.  `releases` and `classes` are keyed by the numbers in `RELEASES`."""
 
     def __init__(self, chance: Random) -> None:
         shapes = Shapes(chance)
@@ -304,29 +298,42 @@ class Plan:
         self.event_seconds = chance.choice([5, 600])
         self.event_bytes_max = chance.choice([8000, 30_000, 1 << 30, 1 << 30])
         self.timers_since = chance.choice([1, 1, 1, 3])  # earlier releases declare no timer at all
-        self.misfit = chance.choice(MISFITS)
-        self.sources = {release: self._source(release) for release in VERSIONS}
-        self.releases = {each: Release.of_files("generated", {b"": self.sources[each].encode()}) for each in VERSIONS}
-        self.classes = {release: _imported(self.sources[release]) for release in VERSIONS}
+        self.samples = chance.sample(range(len(SAMPLES)), 6)
+        self.execution = chance.choice([*range(2, NEWEST), NEWEST, NEWEST])  # the version at the founding
+        self.changes_freely = RULES[self.execution].switches_code
+        self.sources = {release: self._source(release) for release in RELEASES}
+        self.releases = {each: _release(self.sources[each]) for each in RELEASES}
+        self.classes = {each: _imported(self.releases[each]) for each in RELEASES}
+        self.by_digest = {self.releases[each].digest: self.classes[each] for each in RELEASES}
 
-    def _source(self, release: int) -> str:
+    def _source(self, number: int) -> str:
+        release = min(number, VERSIONS[-1])
         source = Source(release)
-        common = _COMMON.format(seconds=self.event_seconds, bytes_max=self.event_bytes_max, misfit=self.misfit)
+        edition = number if self.changes_freely else 0
+        common = _COMMON.format(seconds=self.event_seconds, bytes_max=self.event_bytes_max, edition=edition)
+        common += "".join([_SAMPLE.format(number=each, sample=SAMPLES[each]) for each in self.samples])
+        if release >= self.timers_since:
+            common += _IDLE
         tables = [
             table.members(source, self.timers_since)
             for table in self.tables.values()
             if table.lifetime.since <= release
         ]
-        if release == 2:  # the order of the declarations must not matter
+        if number % 2 == 0:  # the order of the declarations must not matter
             tables.reverse()
-        body = textwrap.indent("\n".join([f"version = {release}", common, *tables]), "    ")
-        return "\n\n".join([_HEAD, *source.classes.values(), f"class Generated(Service):\n{body}\n"])
+        body = textwrap.indent("\n".join([f"version = {release}  # release {number}", common, *tables]), "    ")
+        return "\n\n".join([_HEAD, CLASSES, *source.classes.values(), f"class Generated(Common):\n{body}\n"])
 
 
-def _imported(source: str) -> Any:
-    module = sys.modules["generated"] = ModuleType("generated")
-    try:
-        exec(compile(source, "generated.py", "exec"), vars(module))  # noqa: S102
-    finally:
-        del sys.modules["generated"]
-    return module.Generated
+def _release(source: str) -> Release:
+    """The package has a time zone that is one hour ahead of UTC at first, and three hours from version 3 on."""
+    files = {b"__init__.py": source.encode(), b"common.py": _COMMON_FILE}
+    for version in (1, 3):
+        rules = struct.pack(">4s32x2Il2x4s", b"TZif", 1, 4, 3600 * version, b"TST")
+        files[b"time_zones/since-%d/Test/Zone" % version] = rules
+    return Release.of_files("generated", files)
+
+
+def _imported(release: Release) -> Any:
+    with loaded(SERVICE, release) as code:
+        return code.cls

@@ -322,12 +322,13 @@ class Union(Shape):
 
 @dataclass
 class Fields(Shape):
-    """A record or a dataclass.  An optional field may be None, which is its default."""
+    """A record or a dataclass.  An optional field may be None, which is its default unless `defaults` has one."""
 
     name: str
     head: str  # such as "class {}(Record):"
     required: dict[str, Shape]
     optional: dict[str, tuple[Shape, Lifetime]] = field(default_factory=dict)
+    defaults: dict[str, int] = field(default_factory=dict)
 
     @property
     def _tag(self) -> dict[str, Shape]:
@@ -338,7 +339,7 @@ class Fields(Shape):
         for name, (shape, life) in self.optional.items():
             if life.since <= source.release:
                 declared = _annotated(f"Optional[{shape.declare(source)}]", life.marks(source.release))
-                lines.append(f"{name}: {declared} = None")
+                lines.append(f"{name}: {declared} = {self.defaults.get(name)}")
         return lines
 
     def declare(self, source):
@@ -349,7 +350,7 @@ class Fields(Shape):
         value = {name: shape.draw(chance, version) for name, shape in (self._tag | self.required).items()}
         for name, (shape, life) in self.optional.items():
             if life.since <= version and chance.random() < 0.7:
-                value[name] = shape.draw(chance, version) if life.has(version) else None
+                value[name] = shape.draw(chance, version) if life.has(version) else self.defaults.get(name)
         return value
 
     def allows(self, value, version):
@@ -360,7 +361,8 @@ class Fields(Shape):
         if list(value) != [*required, *given]:
             return False
         for name, (shape, life) in given.items():
-            if value[name] is not None and not (life.has(version) and shape.allows(value[name], version)):
+            is_valid = value[name] is None or shape.allows(value[name], version)
+            if value[name] != self.defaults.get(name) and not (life.has(version) and is_valid):
                 return False
         return all(shape.allows(value[name], version) for name, shape in required.items())
 
@@ -368,7 +370,8 @@ class Fields(Shape):
         whole = {name: shape.completed(value[name], version) for name, shape in (self._tag | self.required).items()}
         for name, (shape, life) in self.optional.items():
             if life.since <= version:
-                whole[name] = None if value.get(name) is None else shape.completed(value[name], version)
+                given = value.get(name, self.defaults.get(name))
+                whole[name] = None if given is None else shape.completed(given, version)
         return whole
 
 

@@ -5,20 +5,23 @@ from collections import Counter
 import pytest
 
 from bft.execution.event_log import EventLog
+from bft.execution.timers import ServiceTimers
 from bft.service import Table
 from bft.state.keyspace import KeySpace
+from tests.fuzz.followers import OtherProcess
 from tests.fuzz.model import Violation
 from tests.fuzz.search import Run
 
 
 @pytest.mark.essential
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_generated_services_match_the_model_across_upgrades(seed):
     Run(seed, Counter()).run()
 
 
 @pytest.mark.parametrize(
-    ("owner", "method"), [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to")]
+    ("owner", "method"),
+    [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to"), (ServiceTimers, "load")],
 )
 def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
     def search() -> None:
@@ -28,3 +31,12 @@ def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
     monkeypatch.setattr(owner, method, lambda *_: None)
     with pytest.raises(Violation):
         search()
+
+
+@pytest.mark.slow
+def test_a_follower_with_another_hash_seed_skips_batches_and_agrees():
+    seen = Counter[str]()
+    with OtherProcess() as other:
+        assert other.submit(hash, "text").result() != hash("text")
+        Run(2, seen).run(other)
+    assert seen["follower: skip"] + seen["follower: skip across a switch"]

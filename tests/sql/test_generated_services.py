@@ -26,5 +26,5 @@ def test_the_copy_equals_the_tables_at_each_checkpoint(seed: int, reports: Repor
             comparisons.append(copy.compare(replicas.state))
 
     monkeypatch.setattr(Replicas, "_take_checkpoint", take_and_copy)
-    Run(seed, Counter()).run()
+    Run(seed, Counter()).check_reference()
     assert comparisons

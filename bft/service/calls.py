@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 from inspect import Parameter, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
 from math import inf
 from typing import Any, ClassVar, Final, get_type_hints
@@ -29,7 +30,7 @@ from bft.values.codec import Codec
 from bft.values.marks import require_version
 from bft.values.newer_values import as_json, has_received_newer, holds_newer
 from bft.values.python_values import require_python_type
-from bft.values.scalars import with_scalars
+from bft.values.scalars import SCALARS, Writer, scalar_writer, with_scalars, writer_for
 from bft.values.schema import Mismatch, Schema, summary_of, without_later_fields
 
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
@@ -37,6 +38,12 @@ _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 def _unchecked_call(name: str, arguments: object, _: Schema) -> bytes:
     return dumps_in_order([name, arguments])
+
+
+def _lenient_writer(schema: Schema) -> Writer:
+    """Leave other values unchanged, because a newer version may have made the scalar one member of a union."""
+    write = scalar_writer(schema)
+    return lambda value: write(value) if isinstance(value, SCALARS) else value
 
 
 class Method:
@@ -136,6 +143,11 @@ class Method:
             return b"%s,%s]" % (self.head, valid)
         return self._earliest_call(msgspec.json.decode(valid), encode_call if needs_check else _unchecked_call)
 
+    @cached_property
+    def _sendable(self) -> Codec[Any]:
+        """The arguments including what is retired, which a client may send while an earlier version is in force."""
+        return Codec(self._record, self.arguments.where) if self.arguments.has_retired else self.arguments
+
     def _evidently_valid(self, given: dict[str, Any]) -> bytes | None:
         """Encode arguments that msgspec accepts unchanged, or return None if our own validation has to decide."""
         if has_received_newer() or self.arguments.reorders_fields:
@@ -145,7 +157,7 @@ class Method:
             record = self._as_sent(**given)
             if dumps(typed) != dumps(record):  # msgspec converted a value, or dropped, added or moved a field
                 return None
-            encoded = self.arguments.dumps_typed(record)
+            encoded = self._sendable.dumps_typed(record)
         except Exception:  # noqa: BLE001 - e.g. from a record's `__post_init__`; validation must come first
             return None
         # msgspec does not limit digits, and lets the `$` of a pattern match before a final newline.
@@ -167,7 +179,9 @@ class Method:
         return call
 
     def _as_json(self, given: dict[str, Any]) -> Any:
-        write = self.arguments.write_scalars
+        write = self._sendable.write_scalars
+        if holds_newer(given):
+            write = writer_for(self._sendable.schema(self._sendable.newest), _lenient_writer)
         if write is None:
             return as_json(given)
         plain = as_json(given, with_scalars)

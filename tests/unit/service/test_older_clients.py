@@ -79,3 +79,16 @@ def test_an_undecodable_event_arrives_as_unknown_instead_of_ending_the_subscript
     harness = ServiceHarness(new.Shop())
     harness.service(new.Shop).put(new.Row(1))
     assert [event.value for event in harness.service(old.Shop).news.subscribe()] == [Unknown('{"b":1}')]
+
+
+def test_an_older_client_sends_back_a_new_member_where_its_class_has_a_date():
+    old = release("date")
+    new = release("date | Annotated[int, since(2)]", version=2)
+    assert old.Shop.put.encode(Unknown(7)) == new.Shop.put.encode(7)
+
+
+@pytest.mark.parametrize("kept", ["date", "int"])
+def test_a_newer_client_encodes_the_scalars_in_a_retired_member_as_the_older_one_does(kept):
+    old = release(f"{kept} | list[timedelta]")
+    new = release(f"{kept} | Annotated[list[timedelta], retired(2)]", version=2)
+    assert new.Shop.put.encode([new.timedelta(1)]) == old.Shop.put.encode([old.timedelta(1)])

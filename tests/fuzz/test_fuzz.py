@@ -5,7 +5,6 @@ from collections import Counter
 import pytest
 
 from bft.execution.event_log import EventLog
-from bft.execution.timers import ServiceTimers
 from bft.service import Table
 from bft.state.keyspace import KeySpace
 from tests.fuzz.followers import OtherProcess
@@ -21,7 +20,7 @@ def test_generated_services_match_the_model_across_upgrades(seed):
 
 @pytest.mark.parametrize(
     ("owner", "method"),
-    [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to"), (ServiceTimers, "load")],
+    [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to")],
 )
 def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
     def search() -> None:

@@ -18,10 +18,12 @@ from unittest.mock import patch
 from bft.config import ClusterConfig
 from bft.core.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
+from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.protocol.messages import Batch
 from bft.service import Context, DueTimes, Service, StateMachine
+from bft.sim.machine.releases import SimulatedReleases
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.state.transfer import answer_for
@@ -57,25 +59,12 @@ class SwitchingExecutor(BatchExecutor):
     def __init__(self, config: ClusterConfig, state: ReplicatedState, classes: dict[str, type[StateMachine]]) -> None:
         super().__init__(config.parameters, CertifiedMemberKeys(config), state)
         self._config = config
-        self._classes = classes
+        installed = next(code for code, each in classes.items() if each is type(state.calls.service))
+        state.in_force.use_releases(OwnRelease(installed), SimulatedReleases(classes, installed))
 
     def found(self) -> None:
         self.state.set_policy(self._config.policy)
         self.state.set_initial_versions(self._config.versions, self._config.release)
-        self._switch()
-
-    def adopt(self, seq: int) -> None:
-        super().adopt(seq)
-        self._switch()
-
-    def _finish_batch(self) -> None:
-        super()._finish_batch()
-        self._switch()
-
-    def _switch(self) -> None:
-        wanted = self._classes[self.state.in_force.approved_code]
-        if type(self.state.calls.service) is not wanted:
-            self.state.in_force.use_service(wanted())
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import ignore
 from bft.rounds.receipts import Receipts
 from tests.golden.executions.subscribers import Post
-from tests.integration.test_user_roles import MAPPING, gateway, portal
+from tests.integration.portals import MAPPING, gateway, portal
 from tests.releases import code_digest
 
 POST = f"{Post.__module__}:Post"

@@ -1,55 +1,18 @@
 """A claim of each user's token selects some of the gateway's roles: on real nodes."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from pathlib import Path
 from unittest.mock import AsyncMock
 
-import aiohttp
 import pytest
 
 import bft
 from bft.errors import ConfigurationError
 from bft.gateways.http.roles import RoleMapping
-from bft.gateways.http.run import listening
-from bft.gateways.http.users import Provider
-from bft.gateways.listener import GatewayListener
 from bft.governance.policy import Policy
-from bft.governance.versions import Versions
-from bft.ops.free_addresses import free_base_port
 from bft.ops.interface import interface_of
 from tests.golden.executions.user_roles import POLICY, Office
-from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
-from tests.integration.identity_provider import AUDIENCE, Issuer
+from tests.integration.portals import MAPPING, gateway, portal
 
-MAPPING = RoleMapping.parse("groups", ["cn=finance,dc=north=pay:out", "staff=clerk", "staff=auditor"])
-OFFICE = f"{Office.__module__}:Office"
-GRANTED = Policy(POLICY)
 FINANCE = ["staff", "cn=finance,dc=north"]
-
-
-@asynccontextmanager
-async def portal(
-    directory: Path, version: int, policy: Policy = GRANTED, service: str = OFFICE
-) -> AsyncIterator[bft.Client]:
-    versions = Versions(version, 1)
-    make_cluster(directory, service=service, policy=policy, versions=versions, checkpoint_interval=8, **PATIENT)
-    add_client(directory, "ada")
-    async with running_cluster(directory), bft.connect(directory, identity="ada") as client:
-        yield client
-
-
-@asynccontextmanager
-async def gateway(
-    client: bft.Client, issuer: Issuer, roles: RoleMapping | None = MAPPING
-) -> AsyncIterator[aiohttp.ClientSession]:
-    address = f"127.0.0.1:{free_base_port(1)}"
-    provider = Provider(issuer.url, AUDIENCE, roles=roles)
-    async with (
-        listening(client, GatewayListener(address, None), provider=provider),
-        aiohttp.ClientSession(f"http://{address}") as session,
-    ):
-        yield session
 
 
 async def test_calls_subscriptions_and_event_receipts_require_the_right_group(tmp_path, issuer):

@@ -92,7 +92,7 @@ class CheckedReplicas:
             id=replica,
             correct=True,
             is_unapproved=False,
-            knows_approval=True,
+            lacks_release=False,
             core=core,
             state=state,
             executor=executor,

@@ -25,7 +25,7 @@ def add_time_zones(service: str, release: Release, names: Sequence[str], since: 
     try:
         edition: str = import_module("tzdata").IANA_VERSION
     except ModuleNotFoundError:
-        raise ConfigurationError("--time-zone requires the tzdata package; run `pip install tzdata`") from None
+        raise ConfigurationError("--time-zone requires the tzdata package; install it with pip") from None
     wanted = {name: _rules_of(name, edition) for name in names}
     for name, rules in wanted.items():
         path = folder / f"{SINCE}{since or _latest_since(folder, name)}" / name

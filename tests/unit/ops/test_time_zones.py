@@ -82,7 +82,7 @@ def test_rules_for_a_later_version_apply_from_it_on_and_do_not_hide_the_next_upd
 
 def test_without_tzdata_the_rules_of_the_system_are_not_used(monkeypatch):
     monkeypatch.setitem(sys.modules, "tzdata", None)
-    assert "pip install tzdata" in bft(*ADD, code=ExitCode.CONFIGURATION)
+    assert "requires the tzdata" in bft(*ADD, code=ExitCode.CONFIGURATION)
 
 
 @pytest.mark.parametrize("name", ["Coast", "Nowhere", "../since-1/Coast/Port"])

@@ -202,7 +202,7 @@ sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and 
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
 
 lock: build/dev.in build/docs.in build/web.in ## Update the lock files to the newest allowed dependencies, with hashes; UPGRADE= keeps the pinned versions (needs pip-tools)
-	@$(COMPILE) --output-file=$(LOCK) --extra=bench,etcd,http,postgres,tracing build/dev.in
+	@$(COMPILE) --output-file=$(LOCK) --extra=bench,dev,etcd,http,postgres,tracing build/dev.in
 	@$(COMPILE) --output-file=deploy/requirements.lock --constraint=$(LOCK) --build-deps-for=editable
 	@$(COMPILE) --output-file=deploy/requirements-image.lock --constraint=$(LOCK) --build-deps-for=editable --extra=etcd,http,postgres,witness
 	@$(COMPILE) --output-file=deploy/requirements-docs.lock --constraint=$(LOCK) build/docs.in

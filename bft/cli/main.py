@@ -27,6 +27,7 @@ _COLLECTOR_THRESHOLDS: Final = (100_000, 1, 1)
 # heading -> name -> (module, attribute, summary).  Modules are imported on demand so that `bft --help` is fast.
 _SECTIONS: Final = {
     "Run a cluster": {
+        "dev": ("bft.cli.dev", "dev", "Run your own service while you write it."),
         "cluster": ("bft.cli.cluster", "cluster", "Create, start, monitor and stop a cluster."),
         "replica": ("bft.cli.replica", "replica", "Run one replica in the foreground."),
         "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster and suggest remedies."),

@@ -282,18 +282,25 @@ def assignments(
     return values
 
 
+_assignments_option = partial(click.option, metavar="KEY=VALUE", multiple=True, callback=assignments)
+
+
 def settings_options(command: F) -> F:
     """Add the options for a new cluster's initial settings.  The parameter names match the fields of `Terms`."""
-    option = partial(click.option, metavar="KEY=VALUE", multiple=True, callback=assignments)
-    protocol = option(
+    protocol = _assignments_option(
         "--protocol", help="An initial protocol setting, such as request_timeout_ms=4000. May be repeated."
     )
-    of_service = option(
+    return protocol(service_option(command))
+
+
+def service_option(command: F) -> F:
+    """Add --service-option, which the command receives as `service_options`."""
+    option = _assignments_option(
         "--service-option",
         "service_options",
         help="An option for the service, such as history_seconds=60. May be repeated.",
     )
-    return protocol(of_service(command))
+    return option(command)
 
 
 def key_options(command: F) -> F:

@@ -3,6 +3,7 @@
 import logging
 import ssl
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from shlex import join
@@ -21,6 +22,7 @@ from bft_crypto.names import is_name
 CLIENTS: Final = "clients"  # the directory next to cluster.toml that contains a subdirectory for each client
 CERTIFICATE_FILE: Final = "client.crt"
 KEY_FILE: Final = "client.key"
+DEVELOPMENT_MARKER: Final = "development-only"  # a file next to the cluster.toml of `bft dev`
 _log = logging.getLogger("bft.client")
 
 
@@ -56,6 +58,8 @@ def load_identity(directory: Path) -> ClientIdentity:
 
     The issuer is left for the replicas to check, because it may be a CA from an epoch the client does not know yet.
     """
+    if (directory.parent.parent / DEVELOPMENT_MARKER).exists() and not directory.exists():
+        _issue_for_development(directory)
     certificate_path = directory / CERTIFICATE_FILE
     key_path = directory / KEY_FILE
     try:
@@ -84,6 +88,22 @@ def load_identity(directory: Path) -> ClientIdentity:
     except OSError as error:
         raise EnvironmentFailure.of_file(key_path, error) from error
     return ClientIdentity(key, subject, certificate.der, context, directory)
+
+
+def _issue_for_development(directory: Path) -> None:
+    """Create an identity with the CA of `bft dev`, which accepts every name.  Loading it reports any failure."""
+    from tempfile import TemporaryDirectory  # noqa: PLC0415 (other clients need neither)
+
+    from bft_crypto.ca import CertificateAuthority  # noqa: PLC0415
+
+    with suppress(OSError, InvalidCertificate), TemporaryDirectory(dir=directory.parent) as scratch:
+        authority = CertificateAuthority.load(directory.parent.parent / "ca")
+        key = PrivateKey.generate()
+        made = Path(scratch, directory.name)
+        made.mkdir(mode=0o700)
+        key.save(made / KEY_FILE)
+        (made / CERTIFICATE_FILE).write_bytes(authority.issue_client(directory.name, key.public))
+        made.rename(directory)  # fails if another process was faster
 
 
 def watch_identity(identity: ClientIdentity) -> WatchedFiles[ClientIdentity]:

@@ -125,7 +125,8 @@ class LoadedService:
     The private copy is created in `parent`, which defaults to TMPDIR.  With `in_place`, which version 1 of execution
     requires, `__file__` points to the installed files instead.  Code that has `objections` is also imported in the way
     that version 1 requires.  If you pass `options`, an instance is created as well, to detect objections to the
-    constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.
+    constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.  `editable` imports it only
+    in place, so that its top level runs once and every traceback names the files that the author edits.
 
     Raises ServiceNotFound if the service cannot be loaded.
     """
@@ -139,6 +140,7 @@ class LoadedService:
         in_place: bool = False,
         options: Mapping[str, object] | None = None,
         as_cached: bool = False,
+        editable: bool = False,
     ) -> None:
         self.service: Final = service
         self.release: Final = None if service == KEY_VALUE else release or find_release(service)
@@ -154,8 +156,9 @@ class LoadedService:
             if self.release is None or self._objection:
                 self.cls = service_class(service)
                 return
-            self._import_from_copy(self.release, options)
-            if self._objection or in_place:
+            if not editable:
+                self._import_from_copy(self.release, options)
+            if self._objection or in_place or editable:
                 self._import(self.release, in_place=True)
         except BaseException:
             self.close()

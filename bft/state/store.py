@@ -170,6 +170,13 @@ class Store(KeySpaces):
         for space in spaces:
             space.load(self._tree)
 
+    def delete_service_data(self) -> None:
+        """Delete the service's keys and events, but keep the system records.  Only `bft dev` does this."""
+        for key in [key for key, _ in self._tree.items() if not key.startswith(SYSTEM_PREFIX)]:
+            self._tree.delete(key)
+        self.application.load(self._tree)
+        self.events.load(self._tree)
+
     # --- upkeep
 
     def collect_garbage(self) -> bool:

@@ -87,7 +87,7 @@ ASK_NO_REPLICA: Final = (
     *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
     "cluster addresses",  # it is for replicas that cannot be reached, so it reads only local files
     *("member card", "bench", "sim", "journal show", "journal export", "journal replay"),
-    *("release", "replica override", "journal releases", "receipt make"),
+    *("dev", "release", "replica override", "journal releases", "receipt make"),
 )
 
 

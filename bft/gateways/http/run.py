@@ -1,7 +1,7 @@
 """Runs an HTTP gateway until it receives a signal."""
 
 import secrets
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
@@ -66,12 +66,13 @@ async def listening(
     provider: Provider | None = None,
     origins: Sequence[str] = (),
     timeout: float = DEFAULT_TIMEOUT_S,
+    pages: Mapping[str, Path] | None = None,
 ) -> AsyncIterator[HttpInterface]:
     """Serve HTTP for the duration of the block.
 
     `secret` is used to sign the tickets for receipts.  Without it, tickets are valid only until the block ends.  If
     `provider` is specified, every caller needs a token, and web pages from `origins` may call the gateway.
-    `timeout` caps the timeouts that callers specify.
+    `timeout` caps the timeouts that callers specify.  `pages` are further files to serve, by path.
 
     Raises the same errors as `GatewayListener.listen` and, with a provider, `TokenVerifier.start` and
     `RoleMapping.check`.
@@ -85,7 +86,7 @@ async def listening(
     interface = HttpInterface(
         client, listener, Tickets(secret or secrets.token_bytes()), users, browsers, timeout=timeout
     )
-    runner = web.AppRunner(interface.application(), shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
+    runner = web.AppRunner(interface.application(pages), shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:
         stop_accepting = await listener.listen(lambda: Http1Connection(runner, browsers.unparsed_refusal), LIMITS)

@@ -1,0 +1,241 @@
+"""An author saves her service again and again while one `bft dev` is running."""
+
+import json
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import bft
+from bft.errors import ExitCode
+from bft.ops.free_addresses import free_base_port
+from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
+from tests.unit.proofs.chromium import chromium
+
+pytestmark = pytest.mark.e2e
+
+SOURCE = """\
+import logging, uuid
+from bft.service import ApplicationError, Context, ReadContext, Service, Table, Topic, operation, query, timer
+print("imported")
+
+class Notes(Service):
+    notes = Table[int, str]()
+    added = Topic[str]()
+
+    @operation
+    def add(self, ctx: Context, text: str) -> int:
+        print("printed", text)
+        logging.info("logged %s", text)
+        self.notes.put(ctx, ctx.offset, text)
+        self.added.emit(ctx, "all", text)
+        return ctx.offset
+
+    @operation(role="editor")
+    def remove(self, ctx: Context, number: int) -> None:
+        self.notes.require(ctx, number)
+        self.drop.schedule(ctx, ctx.now, number)
+
+    @timer
+    def drop(self, ctx: Context, number: int) -> None:
+        self.notes.delete(ctx, number)
+
+    @query
+    def texts(self, ctx: ReadContext) -> list[str]:
+        return [text for _, text in self.notes.items(ctx, limit=1000)]
+"""
+RETURN = "return ctx.offset"
+
+
+class Author:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.cluster = ProcessCluster(folder / ".bft-dev")
+        self.port = free_base_port(1)
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.command = [sys.executable, "-P", "-m", "bft.cli.main", "dev", "notes:Notes", "--port", str(self.port)]
+        self.processes: list[subprocess.Popen[bytes]] = []
+        (folder / "notes.py").write_text(SOURCE)
+
+    @property
+    def shown(self) -> str:
+        return (self.folder / "terminal").read_text()
+
+    def start(self, *options: str, until: str = "ready") -> None:
+        self.kill()
+        with (self.folder / "terminal").open("w") as out:
+            process = subprocess.Popen(
+                [*self.command, *options], cwd=self.folder, env=ENVIRONMENT, stdout=out, stderr=out
+            )
+        self.processes.append(process)
+        wait_until(lambda: until in self.shown or process.poll() is not None)
+        assert until in self.shown
+
+    def kill(self) -> None:
+        for process in self.processes:
+            process.kill()
+            process.wait()
+
+    def save(self, source: str, name: str = "notes.py") -> str:
+        """Save a file as an editor does, and return what the terminal shows for it."""
+        before = len(self.shown)
+        (self.folder / "draft").write_text(source)
+        (self.folder / "draft").replace(self.folder / name)
+        wait_until(lambda: "loaded" in self.shown[before:])
+        return self.shown[before:]
+
+    def bft(self, line: str, code: int = 0) -> str:
+        return self.cluster.bft(*line.split(), "--cluster", self.cluster.directory, code=code).strip()
+
+    def texts(self) -> Any:
+        return json.loads(self.bft("query texts"))
+
+    def post(self, path: str, body: bytes, headers: dict[str, str]) -> int:
+        try:
+            with urllib.request.urlopen(urllib.request.Request(self.url + path, body, headers)) as response:  # noqa: S310
+                return int(response.status)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+
+
+@pytest.fixture
+def idle(tmp_path: Path) -> Iterator[Author]:
+    author = Author(tmp_path)
+    yield author
+    author.kill()
+
+
+@pytest.fixture
+def author(idle: Author) -> Author:
+    idle.start()
+    return idle
+
+
+def test_all_commands_work_under_any_name_and_with_every_role(author: Author) -> None:
+    number = author.bft("call add text=milk --as zoe")
+    assert "milk" in author.bft("table notes --as yves")
+    assert "milk" in author.bft("subscribe added/ --offset 1 --count 1 --as xia")
+    author.bft(f"call remove number={number} --as zoe")
+    assert "tolerates no fault" in author.shown
+
+
+def test_each_call_print_log_line_and_traceback_appears_once(author: Author) -> None:
+    author.bft("call add text=milk")
+    author.save(SOURCE.replace(RETURN, f"{RETURN} // (len(text) - 3)"))
+    author.bft("call add text=tea", ExitCode.FAILED)
+    author.texts()
+    once = ("add(text='milk')", "printed milk", "logged milk", "ZeroDivisionError", 'notes.py", line 15', "texts()")
+    assert [author.shown.count(text) for text in (*once, "imported")] == [1] * len(once) + [2], author.shown
+
+
+def test_data_ids_and_connections_survive_any_change(author: Author) -> None:
+    with bft.sync.connect(author.cluster.directory) as client:
+        numbers = [client.call(b'["add",{"text":"%d"}]' % each).value for each in range(150)]  # past a checkpoint
+        client.call(b'["remove",{"number":%s}]' % numbers[1])
+        wait_until(lambda: len(author.texts()) == 149)
+        changed = SOURCE.replace("text: str)", "*, mark: str = '!', text: str)").replace(
+            "offset, text", "offset, text + mark"
+        )
+        changed = changed.replace(RETURN, f"self.added.emit(ctx, 'more', text); {RETURN}").replace("notes", "memos")
+        assert "151 of 151" in author.save(changed)
+        for _ in range(150):
+            client.call(b'["add",{"mark":"?","text":"new"}]')
+    assert author.texts() == [f"{each}!" for each in range(150) if each != 1] + ["new?"] * 150
+
+
+def test_a_call_that_no_longer_succeeds_is_named_and_returns_with_the_old_code(author: Author) -> None:
+    author.bft("call add text=milk")
+    refusing = SOURCE.replace(RETURN, "raise ApplicationError('closed', 'no more')")
+    assert "no longer succeeds: default: add(text='milk') -> closed" in author.save(refusing)
+    author.bft("call add text=refused", ExitCode.FAILED)
+    author.save(SOURCE)
+    assert author.texts() == ["milk"]
+
+
+def test_a_syntax_error_is_shown_and_loses_nothing(author: Author) -> None:
+    author.bft("call add text=milk")
+    assert "SyntaxError" in author.save(SOURCE + "def")
+    author.bft("call add text=tea")
+    author.start(until="SyntaxError")
+    author.save(SOURCE)
+    wait_until(lambda: "ready" in author.shown)
+    assert author.texts() == ["milk", "tea"]
+
+
+def test_a_second_file_is_reloaded_too(author: Author) -> None:
+    (author.folder / "marks.py").write_text("MARK = '!'")
+    author.save("from marks import MARK\n" + SOURCE.replace("offset, text", "offset, text + MARK"))
+    author.bft("call add text=milk")
+    author.save("MARK = '?'", "marks.py")
+    assert author.texts() == ["milk?"]
+
+
+def test_grants_apply_to_new_calls_and_a_reset_forgets_the_old_ones(author: Author) -> None:
+    author.bft(f"call remove number={author.bft('call add text=milk')} --as bob")
+    author.start("--grant", "alice=editor")
+    assert "2 of 2" in author.shown
+    remove = f"call remove number={author.bft('call add text=tea')}"
+    assert "permission_denied" in author.bft(f"{remove} --as bob", ExitCode.FAILED)
+    author.bft(f"{remove} --as alice")
+    author.start("--reset")
+    assert "0 of 0" in author.shown
+
+
+def test_nondeterminism_is_reported_at_the_first_call(author: Author) -> None:
+    author.save(SOURCE.replace(RETURN, "return uuid.uuid4().int % 10"))
+    author.bft("call add text=milk", ExitCode.FAILED)
+    assert ("ctx.offset" in author.shown, author.texts()) == (True, [])
+
+
+def test_a_signal_ends_an_endless_loop_and_names_its_line(author: Author) -> None:
+    author.save(SOURCE.replace(RETURN, "while text: len(text)"))
+    author.bft("call add text=milk --timeout 2", ExitCode.UNAVAILABLE)
+    wait_until(lambda: "logged milk" in author.shown)
+    author.processes[-1].terminate()
+    assert (author.processes[-1].wait(), "notes.py:15, in add" in author.shown) == (0, True)
+
+
+def test_the_directory_of_a_real_cluster_is_refused(idle: Author) -> None:
+    real = make(idle.folder / "real").directory
+    before = sorted(real.rglob("*"))
+    idle.start("--cluster", "real", "--reset", until="belongs to a real cluster")
+    assert (idle.processes[-1].wait(), sorted(real.rglob("*"))) == (ExitCode.CONFIGURATION, before)
+
+
+def test_only_its_own_page_can_use_the_gateway(author: Author) -> None:
+    own = {"Origin": author.url, "Sec-Fetch-Site": "same-origin"}
+    others = [own | {"Sec-Fetch-Site": "same-site"}, own | {"Host": "example.com"}, {"Origin": "http://example.com"}]
+    assert [author.post("/texts", b"{}", headers) for headers in (own, *others)] == [200, 403, 403, 403]
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium")
+def test_the_page_calls_an_operation_and_reads_a_table(author: Author, tmp_path: Path) -> None:
+    with chromium(tmp_path / "profile") as tab:
+
+        def element(selector: str) -> str:
+            found = f"document.querySelector({selector!r})"
+            wait_until(lambda: tab.evaluate(f"{found} !== null"))
+            return found
+
+        def execute(path: str, body: str = "") -> Any:
+            block = f'.opblock:has([data-path="{path}"])'
+            tab.evaluate(f"{element(f'{block} .opblock-summary-control')}.click()")
+            field = element(f"{block} textarea")
+            if body:
+                tab.evaluate(f"{field}.focus(); {field}.select()")
+                tab.call("Input.insertText", text=body)
+            tab.evaluate(f"{element(f'{block} .execute')}.click()")
+            return tab.evaluate(f"{element(f'{block} .live-responses-table')}.innerText")
+
+        tab.call("Page.navigate", url=author.url)
+        execute("/add", '{"text": "milk"}')
+        assert "milk" in execute("/tables/page")
+        loaded = tab.evaluate("performance.getEntriesByType('resource').map((each) => each.name)")
+    assert all(name.startswith(author.url) for name in loaded)

@@ -124,15 +124,16 @@ def init(
     organisation holds another's keys.
     """
     from bft.config import short_id
-    from bft.governance.policy import Policy, Rule
+    from bft.governance.policy import Policy
     from bft.ops.founding.new_cluster import Terms, create_cluster, next_step
+    from bft.ops.founding.owner_policy import owner_rules
     from bft.ops.founding.provisioning import MemberPlan
 
-    rules: list[Rule] = []
+    owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
+    rules = owner_rules(service, warn)
     if store_mib << 20 != STORE_BYTES_MAX:
         rules.append(("store-limit", store_mib << 20))
     policy = Policy(rules)
-    owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
     terms = Terms(name=name, service=service, policy=policy, protocol=protocol, service_options=service_options)
     config = create_cluster(directory, owner, terms, warn)
     n = owner.replicas
@@ -748,7 +749,7 @@ def reconfigure(
 @click.option(
     "--together",
     is_flag=True,
-    help="Restart all replicas at the same time, which makes clients wait.",
+    help="Restart all replicas at the same time, which makes clients wait. Will be removed in 0.5.",
 )
 @click.option(
     "--no-trial",
@@ -782,6 +783,10 @@ def upgrade(
     from bft.ops.status.observation import check_certificate, observe, open_present
     from bft.ops.status.versions import claimed_code, claimed_versions
 
+    if together:
+        warn(
+            "--together will be removed from this command in 0.5: omit it, because replicas switch code together anyway"
+        )
     cluster = open_present(directory, identity)
     of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
     of_release.start_in_force(needs_all=together)

@@ -54,7 +54,8 @@ def table(
     A whole key selects one row, and the command exits with 1 if that row does not exist. Each page of up to 1,000 rows
     is a query of its own, so later pages can reflect later writes.
 
-    The policy must grant you a role with `read_tables`. The role root does not include this right.
+    The policy must grant you a role with `read_tables`. The role root does not include this right. On a new
+    cluster with a single owner, the administrator has it: pass --as admin.
     """
     from bft.sync import connect
 

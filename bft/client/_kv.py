@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 import bft
 from bft import kv
+from bft.client._arguments import require_data
 from bft.client._result import Consistency, Read, Result
 from bft.errors import ApplicationError, Compacted, VerificationFailed
 from bft.kv import (
@@ -118,6 +119,8 @@ class KeyValueClient(ABC):
         >>> await client.put(b"lease", b"worker 7", ttl=30) > revision
         True
         """
+        require_data("key", key)
+        require_data("value", value)
         return read(kv.decode_put, await self.call(kv.encode_put(key, value, ttl, lease), timeout=timeout))
 
     async def get(
@@ -144,6 +147,7 @@ class KeyValueClient(ABC):
             raise ValueError(
                 f"invalid consistency {consistency!r}: expected 'linearizable', or 'stale' if the read is not ordered"
             )
+        require_data("key", key)
         operation = kv.encode_get(key)
         return read(kv.decode_get, await self.query(operation, ordered=ordered, timeout=timeout))
 
@@ -154,6 +158,7 @@ class KeyValueClient(ABC):
         >>> (await client.delete(b"greeting")).deleted, (await client.delete(b"greeting")).deleted
         (True, False)
         """
+        require_data("key", key)
         return read(kv.decode_delete, await self.call(kv.encode_delete(key), timeout=timeout))
 
     async def delete_range(
@@ -291,6 +296,9 @@ class KeyValueClient(ABC):
         >>> taken.swapped, taken.previous.value
         (False, b'ada')
         """
+        require_data("key", key)
+        if new is not None:
+            require_data("new", new)
         return read(kv.decode_cas, await self.call(kv.encode_cas(key, expected, new, ttl), timeout=timeout))
 
     async def txn(

@@ -13,7 +13,7 @@ from bft.client._lock import Lock
 from bft.client._proofs import journal_receipts  # noqa: F401 (it has no public names)
 from bft.client._proofs.receipts import ReceiptClient, WithReceipt
 from bft.client._proofs.stale_reads import ProofCheck, Stored
-from bft.client._tables import TableInfo, TablePage, TableRow
+from bft.client.tables import TableInfo, TablePage, TableRow
 from bft.journal.records import JournalEvent
 from bft.kv import operations  # noqa: F401 (it has no public names)
 from bft.proofs.event_receipt import EventReceipt, VerifiedEvent

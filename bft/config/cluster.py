@@ -65,6 +65,7 @@ KEY_VALUE: Final = "bft.kv:KeyValue"  # the built-in service
 FILE_NAME: Final = "cluster.toml"
 _ROOT_BYTES: Final = 32
 _DIGEST_BYTES: Final = 16  # a founder that could repeat an earlier cluster's id could replay that cluster's approvals
+_ADDRESS: Final = re.compile(r"[a-z]+:/.*|([^/]*:[0-9]+|localhost|[0-9]+(\.[0-9]+){3})(/cluster\.toml)?")
 _KEYS: Final = (
     "cluster",
     "service",
@@ -197,6 +198,11 @@ class ClusterConfig:
         Raises ConfigurationError or EnvironmentFailure.
         """
         if not path.exists():
+            if _ADDRESS.fullmatch(str(path)):
+                raise EnvironmentFailure(
+                    f"{path} looks like an address: specify the cluster's directory or its cluster.toml, which "
+                    "contains the addresses and keys of all replicas"
+                )
             raise EnvironmentFailure(f"{path}: no such file; create it with `bft cluster init` or `bft cluster found`")
         content = read_file(path)
         table = Table(parse_toml(content, path), str(path), _KEYS)

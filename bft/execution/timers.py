@@ -24,6 +24,7 @@ class ServiceTimers:
         self._due = DueTimes()
         self._is_stale = True
         self._pause = _NO_PAUSE
+        self.are_held = False  # only the harness sets this, to let calls overtake the service's timers
 
     def load(self, record: bytes | None) -> None:
         """Load the `TIMER_PAUSE` record of an adopted state."""
@@ -91,6 +92,8 @@ class ServiceTimers:
         time_ns = workspace.position.time_ns
         workspace.events.remove_due(time_ns)
         workspace.store.begin_batch()
+        if self.are_held:
+            return
         work = 0
         for _ in range(service.due_calls_max):
             if work >= DUE_WORK_MAX:

@@ -103,6 +103,19 @@ def test_a_policy_with_a_misspelt_table_is_not_proposed(yard, tmp_path):
     assert "no table 'crate'" in yard.bft("policy", "apply", path, "--cluster", yard.directory, code=3)
 
 
+async def test_the_gateway_and_its_client_warn_about_an_undeclared_topic(tmp_path, caplog):
+    make_cluster(tmp_path, service=SERVICE, **PATIENT)
+    add_client(tmp_path, "ada")
+    async with (
+        running_cluster(tmp_path),
+        gateway(ProcessCluster(tmp_path)) as http,
+        http.get("/subscribe?prefix=crates/") as stream,
+    ):
+        await stream.content.readuntil(b"\n\n")
+        assert (await stream.content.readline()).startswith(b": warning: no declared topic matches 'crates/'")
+    assert "no declared topic matches 'crates/'" in caplog.text
+
+
 async def test_an_operation_named_tables_does_not_hide_the_table_endpoints(yard):
     async with gateway(yard) as http:
         built_in = await http.post("/tables/page", json={"limit": 2, "table": "crates"})

@@ -1,5 +1,6 @@
 """A sealed-bid auction.  docs/coding/auction.md runs it with its web page."""
 
+from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Annotated, Literal
@@ -8,6 +9,7 @@ from uuid import UUID
 from bft.service import (
     ApplicationError,
     Context,
+    Item,
     KeyDirectory,
     Meta,
     Opening,
@@ -46,7 +48,7 @@ class Lot(Record):
     floor: Money
     closes: datetime
     settles: datetime
-    status: Status = "open"
+    status: Status = "open"  # the stored value can lag behind: see `up_to_date`
     winner: str | None = None
     price: Money | None = None
     fee: Annotated[Annotated[Decimal, places(2)], since(2)] = Decimal(0)
@@ -54,6 +56,7 @@ class Lot(Record):
 
 BID = Seal("bid", Bid)
 FEE_RATE = Decimal("0.015")
+INSTANT = timedelta(microseconds=1)
 
 
 def with_fee(_id: UUID, lot: Lot, _version: int) -> Lot:
@@ -61,6 +64,21 @@ def with_fee(_id: UUID, lot: Lot, _version: int) -> Lot:
     if lot.status == "settled" and lot.price is not None:
         lot.fee = round(lot.price * FEE_RATE, 2)
     return lot
+
+
+def up_to_date(ctx: ReadContext, id: UUID, lot: Lot) -> Lot:
+    """Derive the lot's status and fee from the date, because its timers may be late."""
+    if ctx.now >= lot.settles:
+        lot.status = "settled"
+    elif ctx.now >= lot.closes:
+        lot.status = "closed"
+    return with_fee(id, lot, ctx.version)
+
+
+def with_status(ctx: ReadContext, page: Page[UUID, Lot], status: Status) -> Page[UUID, Lot]:
+    """Keep those lots of a page that have this status now."""
+    items = [Item(item.key, up_to_date(ctx, item.key, item.row)) for item in page.items]
+    return Page([item for item in items if item.row.status == status], page.cursor)
 
 
 def caller(ctx: ReadContext) -> str:
@@ -75,8 +93,9 @@ class Auction(KeyDirectory):
     key_role = "notary"
 
     lots = Table[UUID, Lot]()
-    by_status = lots.index(lambda lot: (lot.status, lot.closes))
-    by_winner = lots.index(lambda lot: lot.winner if lot.status == "settled" else None, since=2)
+    by_closes = lots.index(lambda lot: lot.closes)
+    by_settles = lots.index(lambda lot: lot.settles)
+    by_winner = lots.index(lambda lot: None if lot.winner is None else (lot.winner, lot.settles), since=2)
     fees = lots.migration(with_fee, since=2)
     bids = Table[tuple[UUID, str], Sealed]()
     news = Topic[Lot]()
@@ -108,39 +127,49 @@ class Auction(KeyDirectory):
     @operation
     def reveal(self, ctx: Context, id: UUID, bidder: Name, opening: Opening) -> Lot:
         """Reveal a bid.  Only its bidder and the notary have the opening.  Of equal bids, the first revealed wins."""
-        lot = self.lots.require(ctx, id)
+        lot = up_to_date(ctx, id, self.lots.require(ctx, id))
         sealed = self.bids.get(ctx, (id, bidder))
         if sealed is None:
             raise ApplicationError("no_bid", "that bidder has placed no bid")
-        if not lot.closes <= ctx.now < lot.settles:
+        if lot.status != "closed":
             raise ApplicationError("not_now", "bids are revealed between the close and the settlement")
         price = BID.reveal(ctx, sealed, opening, (str(id), bidder)).price
         if price >= lot.floor and (lot.price is None or price > lot.price):
             lot.winner = bidder
             lot.price = price
-        return self._save(ctx, id, lot)
+        self.lots.put(ctx, id, lot)
+        with suppress(ApplicationError):  # `events_full`, which a rival could cause until the time is up
+            self.news.emit(ctx, str(id), lot)
+        return lot
 
     @timer
     def advance(self, ctx: Context, id: UUID) -> None:
-        """Close or settle the lot."""
-        lot = self.lots.require(ctx, id)
-        lot.status = "settled" if ctx.now >= lot.settles else "closed"
-        self._save(ctx, id, with_fee(id, lot, ctx.version))
+        """Store and announce the lot's new status.  No decision waits for this."""
+        self._save(ctx, id, up_to_date(ctx, id, self.lots.require(ctx, id)))
 
     @query
     def lot(self, ctx: ReadContext, id: UUID) -> Lot | None:
         """One lot."""
-        return self.lots.get(ctx, id)
+        lot = self.lots.get(ctx, id)
+        return None if lot is None else up_to_date(ctx, id, lot)
 
     @query
     def find(self, ctx: ReadContext, status: Status = "open", cursor: str | None = None) -> Page[UUID, Lot]:
-        """The lots with this status; the one that closes first comes first."""
-        return self.by_status.page(ctx, status, cursor=cursor)
+        """The lots with this status, in the order of their deadlines.  Even an empty page can have a successor."""
+        future = ctx.now + INSTANT
+        if status == "open":
+            page = self.by_closes.page(ctx, start=future, cursor=cursor)
+        elif status == "closed":
+            page = self.by_settles.page(ctx, start=future, cursor=cursor)
+        else:
+            page = self.by_settles.page(ctx, stop=future, cursor=cursor)
+        return with_status(ctx, page, status)
 
     @query(since=2)
     def won(self, ctx: ReadContext, cursor: str | None = None) -> Page[UUID, Lot]:
         """The lots that the caller has won."""
-        return self.by_winner.page(ctx, caller(ctx), cursor=cursor)
+        page = self.by_winner.page(ctx, caller(ctx), stop=ctx.now + INSTANT, cursor=cursor)
+        return with_status(ctx, page, "settled")
 
     @query
     def sealed_bids(self, ctx: ReadContext, id: UUID, cursor: str | None = None) -> Page[tuple[UUID, str], Sealed]:

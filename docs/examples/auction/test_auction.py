@@ -8,7 +8,7 @@ import pytest
 from auction import BID, Auction, Bid
 
 from bft.sealing import SealingKey, seal, unseal
-from bft.service import ACT_FOR_USERS, ApplicationError, Opening
+from bft.service import ACT_FOR_USERS, ApplicationError, EventRetention, Opening
 from bft.testing import ServiceHarness
 
 VASE = UUID(int=1)
@@ -57,6 +57,41 @@ def test_a_bid_after_an_outage_that_passed_the_deadline_is_refused() -> None:
     harness.now += HOUR
     with pytest.raises(ApplicationError, match="the bidding has ended"):
         place_bid(harness, "alice", "70")
+
+
+def test_a_lot_closes_and_is_settled_on_time_although_no_timer_runs() -> None:
+    harness = with_a_lot()
+    alice = as_user(harness, "alice")
+
+    def statuses() -> list[str]:
+        found = [*alice.find("open").items, *alice.find("closed").items, *alice.find("settled").items]
+        assert [item.row for item in found] == [alice.lot(VASE)]
+        return [item.row.status for item in found]
+
+    opening = place_bid(harness, "alice", "200")
+    assert statuses() == ["open"]
+    harness.wait(HOUR, timers=False)
+    assert statuses() == ["closed"]
+    with pytest.raises(ApplicationError, match="the bidding has ended"):
+        place_bid(harness, "bob", "300")
+    alice.reveal(VASE, alice.whoami(), opening)
+    assert not alice.won().items
+    harness.wait(HOUR, timers=False)
+    assert statuses() == ["settled"]
+    assert [item.row.fee for item in alice.won().items] == [Decimal(3)]
+    with pytest.raises(ApplicationError, match="between the close and the settlement"):
+        alice.reveal(VASE, alice.whoami(), opening)
+
+
+def test_a_bid_can_be_revealed_while_the_events_are_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = with_a_lot()
+    opening = place_bid(harness, "alice", "200")
+    harness.wait(HOUR, timers=False)
+    monkeypatch.setattr(Auction, "event_retention", lambda *_: EventRetention(tenant_bytes_max=1))
+    alice = as_user(harness, "alice")
+    with pytest.raises(ApplicationError, match="events_full"):
+        alice.offer(UUID(int=2), "a jug", "west", Decimal(50), harness.now + HOUR, HOUR)
+    assert alice.reveal(VASE, alice.whoami(), opening).price == Decimal(200)
 
 
 def test_a_copy_of_a_rivals_bid_cannot_be_revealed() -> None:

@@ -38,12 +38,13 @@ def defined(page: str, *parts: str) -> dict[str, Any]:
     return names
 
 
-def test_the_library_of_the_tutorial_marks_a_late_loan_as_overdue():
+def test_the_library_of_the_tutorial_finds_a_loan_overdue_before_its_timer_runs():
     library = defined("own-services", "class Library")["Library"]
     harness = ServiceHarness(library())
     harness.service(library).borrow("emma", timedelta(days=1))
-    harness.wait(timedelta(days=2))
-    assert harness.service(library).my_loans().items[0].row.status == "overdue"
+    assert not harness.service(library).is_overdue("emma")
+    harness.wait(timedelta(days=2), timers=False)
+    assert harness.service(library).is_overdue("emma")
 
 
 def test_the_path_to_a_second_version_has_at_most_8000_words():

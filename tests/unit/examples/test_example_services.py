@@ -6,7 +6,6 @@ from locks import Guarded, Locks
 
 from bft.service import ApplicationError
 from bft.testing import ServiceHarness, check_determinism
-from bft.testing.harness import SECOND
 
 
 def refusal(harness: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
@@ -30,7 +29,7 @@ def test_a_held_lock_cannot_be_acquired_by_another_client() -> None:
 def test_an_expired_lock_is_reacquired_with_a_higher_fencing_token() -> None:
     harness = ServiceHarness(Locks())
     first = harness.call(b"acquire disk 10")
-    harness.time_ns += 11 * SECOND
+    harness.wait(11, timers=False)
     second = harness.call(b"acquire disk 10", client="bob")
     assert int(second) > int(first)
 
@@ -38,7 +37,7 @@ def test_an_expired_lock_is_reacquired_with_a_higher_fencing_token() -> None:
 def test_a_holder_that_lost_its_lock_can_neither_renew_nor_release_it() -> None:
     harness = ServiceHarness(Locks())
     token = harness.call(b"acquire disk 10")
-    harness.time_ns += 11 * SECOND
+    harness.wait(11, timers=False)
     assert refusal(harness, b"renew disk %s 10" % token) == "lost"
     harness.call(b"acquire disk 10", client="bob")
     assert refusal(harness, b"release disk %s" % token) == "lost"
@@ -47,9 +46,9 @@ def test_a_holder_that_lost_its_lock_can_neither_renew_nor_release_it() -> None:
 def test_a_renewed_lock_is_held_longer_under_the_same_token() -> None:
     harness = ServiceHarness(Locks())
     token = harness.call(b"acquire disk 10")
-    harness.time_ns += 9 * SECOND
+    harness.wait(9, timers=False)
     assert harness.call(b"renew disk %s 10" % token) == token
-    harness.time_ns += 9 * SECOND
+    harness.wait(9, timers=False)
     assert harness.call(b"holder disk") == token
 
 
@@ -57,7 +56,7 @@ def test_a_guarded_resource_rejects_a_stale_fencing_token() -> None:
     harness = ServiceHarness(Locks())
     disk = Guarded()
     old = harness.call(b"acquire disk 10")
-    harness.time_ns += 11 * SECOND
+    harness.wait(11, timers=False)
     new = harness.call(b"acquire disk 10", client="bob")
     disk.write("bob was here", int(new))
     with pytest.raises(PermissionError):

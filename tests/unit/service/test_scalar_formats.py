@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 from msgspec.inspect import type_info
 
-from bft.client._tables import as_part
+from bft.client.tables import as_part
 from bft.errors import ApplicationError
 from bft.gateways.http.openapi import _spelled
 from bft.ops.copy.columns import key_column, value_column

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.client import Client
-from bft.client._tables import as_part, encode_query
+from bft.client.tables import as_part, encode_query
 from bft.config.policy import policy_document, read_policy
 from bft.contract.results import NotOk, decode_result
 from bft.contract.users import for_user

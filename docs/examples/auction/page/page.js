@@ -5,6 +5,7 @@ const tell = (text) => (document.getElementById("told").textContent = text);
 addEventListener("unhandledrejection", (event) => tell(event.reason.message));
 let token;
 let me;
+const shown = new Map();
 
 async function request(path, options) {
   const response = await fetch(`${GATEWAY}/${path}`, { ...options, headers: { Authorization: `Bearer ${token}` } });
@@ -39,11 +40,26 @@ function actionsFor(id, lot) {
 }
 
 function show(id, lot) {
+  shown.set(id, lot);
   const row = document.getElementById(id) ?? Object.assign(document.getElementById("lots").insertRow(), { id });
   row.replaceChildren();
   const best = lot.winner === null ? "" : `${lot.price} of ${lot.winner}`;
   for (const text of [lot.title, lot.floor, new Date(lot.closes).toLocaleString(), lot.status, best]) row.insertCell().append(text);
   row.insertCell().append(...actionsFor(id, lot));
+}
+
+/** A timer's event can be late, so ask about each lot whose deadline has passed. */
+async function watchDeadlines() {
+  try {
+    for (const [id, lot] of shown) {
+      const deadline = { open: lot.closes, closed: lot.settles }[lot.status];
+      if (deadline === undefined || Date.now() < Date.parse(deadline)) continue;
+      const current = await call("lot", { id });
+      if (shown.get(id) === lot && current.status !== lot.status) show(id, current);
+    }
+  } finally {
+    setTimeout(watchDeadlines, 5000);
+  }
 }
 
 /** Show the first page of each status, and return the offset from which the events bring them up to date. */
@@ -76,6 +92,7 @@ async function start() {
   if (token === null) return;
   me = await call("whoami");
   tell(`You are ${me}.`);
+  watchDeadlines();
   await follow(await showLots());
 }
 

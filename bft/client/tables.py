@@ -17,7 +17,7 @@ from bft.errors import ApplicationError, tables_need_upgrade
 from bft.rules.refusals import DENIED, RefusalKind, TypedRefusal
 from bft.values.call_encoding import encode_call
 from bft.values.scalars import TYPE_OF_FORMAT, scalar_writer
-from bft.values.table_calls import ARGUMENTS, LIST
+from bft.values.table_calls import ARGUMENTS, GET, LIST
 
 _NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
@@ -64,6 +64,18 @@ def encode_query(query: str, **arguments: object) -> bytes:
     return bounded(encode_call(query, given, ARGUMENTS[query]))
 
 
+def row_query(table: str, key: object) -> bytes:
+    """Encode the query for one row. A key of several parts is a tuple or a list."""
+    parts = key if isinstance(key, tuple | list) else [key]
+    return encode_query(GET, table=table, key=[as_part(part) for part in parts])
+
+
+def selected_range(index: str | None, leading: tuple[object, ...], start: object, stop: object) -> dict[str, object]:
+    """Return the arguments that select the rows of a page."""
+    parts = [as_part(part) for part in leading]
+    return {"index": index, "leading": parts, "start": as_part(start), "stop": as_part(stop)}
+
+
 def as_part(value: object) -> object:
     """Convert a part of a key, or of an index's value, to JSON. Raises TypeError for a datetime without a zone."""
     match value:
@@ -97,6 +109,8 @@ async def _explained(client: _Client, refusal: ApplicationError, timeout: float 
     Before version 3 of execution the service itself receives the query, and may refuse it with any code. Such a service
     refuses to list its tables too.
     """
+    if refusal.message.endswith(TypedRefusal.TABLES_DENIED.error(name="").message):  # this text is frozen
+        refusal.args = (f"{refusal}; on a new cluster with a single owner, try the identity admin",)
     if refusal.code in (DENIED, _NO_TABLES, *PAGE_TOO_LARGE):
         return refusal
     try:

@@ -2,6 +2,7 @@
 
 from bft.contract.state_machine import StateMachine
 from bft.execution.replicated_state import ReplicatedState
+from bft.testing.nondeterminism.watch import DeterminismWatch
 
 
 class CheckedState(ReplicatedState):
@@ -10,3 +11,4 @@ class CheckedState(ReplicatedState):
     def __init__(self, service: StateMachine, *, checks_determinism: bool = True) -> None:
         super().__init__(service)
         self.checks_determinism = checks_determinism
+        DeterminismWatch(self.calls, lambda: self.checks_determinism).install()

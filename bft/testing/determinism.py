@@ -35,6 +35,7 @@ from bft.service import StateMachine
 from bft.state.tree_keys import application_key
 from bft.testing.harness import grant, set_version
 from bft.testing.machine_zones import report_machine_zones, reported_zone
+from bft.testing.nondeterminism.watch import NotDeterministic
 from bft.testing.releases import name_of, saved_release
 
 _CLIENTS = ("client-0", "client-1", "client-2")
@@ -43,10 +44,6 @@ _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
 _WAITS = 30  # empty batches after the last operation; the delay doubles each time, and reaches 17 years
 _SHOWN_BYTES = 80
-
-
-class NotDeterministic(AssertionError):
-    """Raised when two executions differ.  The message identifies the operation and describes the difference."""
 
 
 class _Step(NamedTuple):

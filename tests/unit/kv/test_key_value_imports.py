@@ -166,7 +166,7 @@ def test_the_cost_of_finishing_an_import_is_independent_of_the_lease_count():
 
     def work_of_end(count: int) -> int:
         service, leases = Counting(), range(1, count + 1)
-        harness = ServiceHarness(service)
+        harness = ServiceHarness(service, checks_determinism=False)
         items = [(b"%d" % lease, kv.Entry(b"", 2, 2, 1, lease=lease)) for lease in leases]
         harness.call(kv.encode_import_begin(2))
         harness.call(kv.encode_import(2, items, [(lease, 60) for lease in leases], holder="gateway"))

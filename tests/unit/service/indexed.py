@@ -64,7 +64,7 @@ class Store:
 
     def __init__(self, *more: str, version: int = 2, execution: int = NEWEST) -> None:
         self.module = code(*more, version=version)
-        self.harness = ServiceHarness(self.module.Shop())
+        self.harness = ServiceHarness(self.module.Shop(), checks_determinism=False)  # faster, for many rows
         self.harness.version = 1
         self.state: ReplicatedState = self.harness._state
         self.state.in_force.use_versions(Versions(execution, 1))

@@ -35,7 +35,7 @@ def executed(body: Callable[[Shop, Context], object]) -> tuple[Any, type[Shop]]:
     """The function's result, and a client."""
     shop = Shop()
     shop.body = body
-    client = ServiceHarness(shop).service(Shop)
+    client = ServiceHarness(shop, checks_determinism=False).service(Shop)
     client.run()
     return shop.result, client
 

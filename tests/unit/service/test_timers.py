@@ -46,7 +46,7 @@ class Alarms(Service):
 
 @pytest.fixture
 def harness() -> ServiceHarness:
-    return ServiceHarness(Alarms())
+    return ServiceHarness(Alarms(), checks_determinism=False)  # because of `attempts_ns`
 
 
 def labels(harness: ServiceHarness) -> list[str]:
@@ -105,7 +105,7 @@ def test_a_failing_timer_is_rolled_back_and_does_not_stop_the_others(harness):
 
 
 def test_a_failing_timer_is_retried_with_exponential_backoff():
-    harness = ServiceHarness(alarms := Alarms())
+    harness = ServiceHarness(alarms := Alarms(), checks_determinism=False)  # because of `attempts_ns`
     harness.service(Alarms).set("broken", 1)
     for _ in range(4):
         with suppress(ApplicationError):

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 class _StandIn(SimpleNamespace):
     def __getattr__(self, name: str) -> object:
         known = ", ".join(sorted(vars(self)))
-        raise AttributeError(f"the service has no operation or topic {name!r} for clients: expected one of {known}")
+        raise AttributeError(
+            "clients see only topics and methods with @operation or @query, and the service has no operation or topic "
+            f"{name!r} for clients: expected one of {known}"
+        )
 
 
 class _TopicStandIn:

@@ -25,6 +25,7 @@ from bft.contract.state_machine import ReadContext
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
+from bft.service.usage import earlier_member
 from bft.values.call_encoding import encode_call
 from bft.values.codec import Codec
 from bft.values.marks import require_version
@@ -52,9 +53,18 @@ class Method:
     has_callers: ClassVar[bool] = True  # false if only the service itself passes the arguments
 
     def __init__(self, function: Callable[..., Any], *, since: int = 1, retired: int | None = None) -> None:
+        given: object = function
+        if isinstance(given, Method):
+            raise TypeError(f"{given.function.__qualname__} can have only one of @operation, @query and @timer")
+        if not callable(given):
+            raise TypeError(
+                f"@operation, @query and @timer expect a plain method, got {given!r}: name each option, as in "
+                '@operation(role="clerk"), and pass the time of a timer to `schedule`'
+            )
         if retired is not None:
             require_version(retired, f"`retired` of {function.__name__}")
-        self.function: Final = function
+        self.function: Final[Callable[..., Any]] = function
+        self._replaces: Final = type(earlier_member(function))  # for the release check
         self.since: Final = since
         self.retired: Final = retired
         self.__doc__ = function.__doc__

@@ -49,7 +49,7 @@ class Seal(Generic[T]):
     """
 
     def __init__(self, name: str, declared: type[T]) -> None:
-        if not NAME.fullmatch(name):
+        if not isinstance(name, str) or not NAME.fullmatch(name):
             raise TypeError(f"invalid Seal name {name!r}: expected at most 64 characters from A-Z a-z 0-9 _")
         self.name: Final = name
         self._values: Final[Codec[T]] = Codec(declared, name)

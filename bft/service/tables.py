@@ -19,6 +19,7 @@ from bft.rules.limits import STORE_KEY_BYTES_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.migration_progress import progress_of
 from bft.service.pages import Page, after_cursor, page_of
+from bft.service.usage import used_as
 from bft.values.codec import Codec
 from bft.values.keys import KeyPart, key_part, sortable
 from bft.values.marks import require_version
@@ -82,6 +83,7 @@ class Table(Generic[K, V]):
     _is_tuple: bool
     rows: Codec[V]
 
+    @used_as("balances = Table[str, int]()")
     def __init__(self, *, retired: int | None = None) -> None:
         if retired is not None:
             require_version(retired, "`retired` of a table")
@@ -110,6 +112,7 @@ class Table(Generic[K, V]):
         self._single = None if self._is_tuple else self._parts[0].encode
         self.rows = Codec(declared[1], f"a row of {where}")
 
+    @used_as("by_owner = books.index(lambda book: book.owner, unique=False)")
     def index(
         self, value_of: Callable[[V], T | None], *, unique: bool = False, since: int = 1, retired: int | None = None
     ) -> "Index[T, K, V]":
@@ -123,6 +126,7 @@ class Table(Generic[K, V]):
         self._parts_made += 1
         return Index(self, value_of, unique=unique, since=since, retired=retired)
 
+    @used_as("in_cents = books.migration(convert, since=2)")
     def migration(self, convert: Callable[[K, V, int], V], *, since: int) -> Migration[K, V]:
         """Declare a conversion for the rows that were written before version `since`.
 
@@ -420,6 +424,7 @@ class Index(Generic[T, K, V]):
     name: str
     _prefix: bytes
 
+    @used_as("by_owner = books.index(lambda book: book.owner)")
     def __init__(
         self, table: Table[K, V], value_of: Callable[[V], T | None], *, unique: bool, since: int, retired: int | None
     ) -> None:

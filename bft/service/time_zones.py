@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import tzinfo
+from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
 from bft.contract.state_machine import ReadContext
@@ -24,7 +25,7 @@ class TimeZones:
         from importlib.resources import files  # noqa: PLC0415 (slow to import, and most programs need no zones)
         from zoneinfo import ZoneInfo  # noqa: PLC0415
 
-        if not package or not (files(package) / FOLDER).is_dir():
+        if not package or not isinstance(package, str | ModuleType) or not (files(package) / FOLDER).is_dir():
             raise ValueError(
                 f"expected a package with a folder {FOLDER}, got {package!r}; put the service in a package, and add "
                 "its zones with `bft release MODULE:CLASS --time-zone NAME`"

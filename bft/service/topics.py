@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, Typ
 from bft.contract.call_stack import uncounted
 from bft.contract.events import Offset, ServiceEvent
 from bft.contract.state_machine import Context
+from bft.service.usage import used_as
 from bft.values.codec import Codec
 from bft.values.keys import escaped, unescaped
 from bft.values.marks import require_version
@@ -43,6 +44,7 @@ class Topic(Generic[T]):
     _prefix: bytes
     values: Codec[T]
 
+    @used_as("entries = Topic[Entry]()")
     def __init__(self, *, retired: int | None = None) -> None:
         if retired is not None:
             require_version(retired, "`retired` of a topic")

@@ -2,6 +2,7 @@
 
 from bft.contract.state_machine import StateMachine
 from bft.execution.replicated_state import ReplicatedState
+from bft.testing.mistakes.watcher import MistakeWatcher
 from bft.testing.nondeterminism.watch import DeterminismWatch
 
 
@@ -12,3 +13,4 @@ class CheckedState(ReplicatedState):
         super().__init__(service)
         self.checks_determinism = checks_determinism
         DeterminismWatch(self.calls, lambda: self.checks_determinism).install()
+        MistakeWatcher(self._workspace).install()  # last, so that no other check watches its work

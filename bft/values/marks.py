@@ -112,6 +112,8 @@ def _is_member(kind: kinds.Type, choice: Any) -> bool:
 
 def with_bounds(kind: kinds.Type, before: Meta, where: str) -> kinds.Type:
     """Return the type with the bounds of an earlier version.  Raises TypeError if the current bounds are narrower."""
+    if not all(hasattr(before, name) for name in _CONSTRAINTS):
+        raise TypeError(f"{where}: `before` must be the earlier bounds, as in before=Meta(le=30), got {before!r}")
     names = [name for name in _CONSTRAINTS if name in kind.__struct_fields__]
     if not names or any(getattr(before, name) is not None for name in _CONSTRAINTS if name not in names):
         raise TypeError(f"{where}: the bounds in `before` do not apply to this type; in a union, mark the member")

@@ -39,6 +39,7 @@ def test_a_dense_run_passes_for_every_cluster_size(n):
 @pytest.mark.parametrize(
     ("seed", "n"),
     [
+        pytest.param(1453, 4, id="a request enters the pool of an idle replica at a tick"),
         pytest.param(1474, 5, id="a deposed primary fetches batches beyond its own proposals"),
         pytest.param(2085, 7, id="a request exceeds the pool of its tenant"),
         pytest.param(2932, 4, id="a backup executes another batch than it voted for"),

@@ -70,6 +70,8 @@ class RetransmissionRules(Rules):
         core = known.host.core
         if not known.is_tick or core is None:
             return
+        if core.sizes["pending"]:  # a deferred request enters the pool at a tick, without an event of its own
+            self._is_idle = False
         if self._is_idle and known.now_ns < self._status_ns + known.parameters.idle_status_interval_ns:
             self.fail("is idle, but broadcasts its STATUS at the short interval")
         claims = [status.last_executed for status in known.statuses.values()]

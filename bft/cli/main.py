@@ -15,7 +15,6 @@ import click
 from bft import __version__
 from bft.cli.hints import Hints
 from bft.cli.invocation import Invocation, code_of, current_invocation
-from bft.cli.synonyms import synonyms_among
 from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
 from bft.ops.escaping import plain
 
@@ -124,6 +123,8 @@ class LazyGroup(click.Group):
     def _similar(self, ctx: click.Context, name: str) -> list[str]:
         """Suggest subcommands called `name`, in case the user omitted the group, or else similar commands."""
         from difflib import get_close_matches
+
+        from bft.cli.synonyms import synonyms_among
 
         groups = {group: self.get_command(ctx, group) for group in _COMMANDS}
         subcommands = {at: group.commands for at, group in groups.items() if isinstance(group, click.Group)}
@@ -259,6 +260,8 @@ def _usage(error: click.ClickException) -> str:
     context = getattr(error, "ctx", None)
     if context is not None and isinstance(context.command, click.Group):
         if isinstance(error, click.NoSuchCommand):
+            from bft.cli.synonyms import synonyms_among
+
             names = synonyms_among(context.command.commands, error.command_name)
             if meant := " or ".join(f"'{context.command_path} {name}'" for name in names):
                 message = f"No such command {error.command_name!r}: did you mean {meant}?"

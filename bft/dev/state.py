@@ -17,6 +17,7 @@ from bft.contract.canonical import call_in
 from bft.contract.results import is_ok
 from bft.contract.state_machine import ReadContext, StateMachine
 from bft.contract.users import for_user
+from bft.dev.cpu_limit import EndlessCall, limit_cpu_time
 from bft.dev.history import History, Step
 from bft.dev.terminal import call_line, silenced, traceback_of
 from bft.errors import ApplicationError
@@ -38,6 +39,7 @@ class DevState(CheckedState):
         super().__init__(service)
         self._history: Final = history
         self._report: Final = report
+        self._highest_offset = 0  # during a rebuild: subscribers accept no event that lies beyond the position
         self._answer: Final = self.reads.answer
         self.reads.answer = self._answer_and_show  # type: ignore[method-assign]
 
@@ -87,18 +89,18 @@ class DevState(CheckedState):
         self.in_force.use_versions(self.in_force.known_versions)
         present = self._here()
         self._clear()
+        self._highest_offset = max([step.offset + 1 for step in self._history.steps], default=0)
         bugs: list[BaseException] = []
         self.calls.on_bug = bugs.append
+        self.calls.on_activity = limit_cpu_time
         self.checks_determinism = False
         with silenced():
-            failures = self._repeat_history()
+            outcomes = self._repeat_history(bugs)
         self.checks_determinism = True
         self.calls.on_bug = lambda bug: self._report(traceback_of(bug))
-        last = self._here()
-        self._move_to(
-            replace(present, offset=max(present.offset, last.offset), now_ns=max(present.now_ns, last.now_ns))
-        )
-        self._report_failures(failures, bugs)
+        self._move_to(replace(present, now_ns=max(present.now_ns, self.position.now_ns)))
+        self.position.offset = max(present.offset, self._highest_offset)
+        self._report_outcomes(outcomes, bugs)
 
     def _clear(self) -> None:
         self._store.delete_service_data()
@@ -107,25 +109,32 @@ class DevState(CheckedState):
 
     def _move_to(self, step: Step) -> None:
         position = self.position
+        self._highest_offset = max(self._highest_offset, position.offset)
         position.offset = step.offset
         position.seq = step.seq
         position.time_ns = step.time_ns
         position.now_ns = step.now_ns
         self.set_policy(_policy_of(step.policy))
 
-    def _repeat_history(self) -> list[str]:
-        """Return a line for each call that fails."""
+    def _repeat_history(self, bugs: list[BaseException]) -> list[str]:
+        """Return the result of `_repeat` for each call.  Give up after one that does not end."""
         description = self.calls.typed.description(self.in_force.versions.service)
         interface = msgspec.json.decode(description, type=Interface | None)
-        failures = []
+        outcomes = []
         for _, steps in groupby(self._history.steps, lambda step: (step.seq, step.time_ns)):
             batch = list(steps)
             first = batch[0]
             self._move_to(first)
             super().pass_time(seq=first.seq, time_ns=first.time_ns, now_ns=first.now_ns)
-            failures += [self._repeat(step, step.operation, interface) for step in batch if step.operation is not None]
+            for step in batch:
+                if _is_endless(bugs):
+                    break
+                if step.operation is not None:
+                    outcomes.append(self._repeat(step, step.operation, interface))
             self.finish_batch()
-        return [line for line in failures if line]
+            if _is_endless(bugs):
+                break
+        return outcomes
 
     def _repeat(self, step: Step, operation: bytes, interface: Interface | None) -> str:
         """Run a call at its old offset, because later calls may use that as an id.  Return a line if it fails."""
@@ -140,27 +149,34 @@ class DevState(CheckedState):
         )
         return "" if is_ok(result) else call_line(step.client_name, operation, result)
 
-    def _report_failures(self, failures: list[str], bugs: list[BaseException]) -> None:
+    def _report_outcomes(self, outcomes: list[str], bugs: list[BaseException]) -> None:
+        failures = [line for line in outcomes if line]
         if bugs:
-            self._report(traceback_of(bugs[0]))
+            self._report(traceback_of(bugs[-1]))
         for line in failures[:_SHOWN_FAILURES_MAX]:
             self._report(f"no longer succeeds: {line}")
         calls = sum([step.operation is not None for step in self._history.steps])
-        summary = (
-            f"loaded {type(self.calls.service).__name__}: {calls - len(failures)} of {calls} earlier calls succeed"
-        )
+        summary = f"loaded {type(self.calls.service).__name__}: {outcomes.count('')} of {calls} earlier calls succeed"
         if failures:
             summary += "; the others are tried again at each save, until you start with --reset"
         self._report(summary)
 
 
+def _is_endless(bugs: list[BaseException]) -> bool:
+    return bool(bugs) and isinstance(bugs[-1], EndlessCall)
+
+
 def _for_new_code(operation: bytes, interface: Interface | None) -> bytes:
-    """Encode a call again, because its arguments may have been added, removed or reordered."""
+    """Encode a call again, because its arguments may have been added, removed, renamed or reordered."""
     call = call_in(operation)
     if call is None or interface is None:
         return operation
     with suppress(ApplicationError):  # the service refuses it for the same reason
-        declared = interface.signature(call.name).arguments["properties"]
-        arguments = {name: value for name, value in call.arguments.items() if name in declared}
+        declared = interface.signature(call.name).arguments
+        arguments = {name: value for name, value in call.arguments.items() if name in declared["properties"]}
+        removed = [name for name in call.arguments if name not in arguments]
+        missing = [name for name in declared["required"] if name not in arguments]
+        if len(removed) == len(missing) == 1:
+            arguments[missing[0]] = call.arguments[removed[0]]
         return for_user(interface.encode(call.name, arguments), call.user or None, call.roles)
     return operation

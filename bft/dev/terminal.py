@@ -4,6 +4,7 @@ import io
 import logging
 import os
 import signal
+import site
 import sys
 import sysconfig
 import traceback
@@ -24,6 +25,11 @@ from bft.ops.escaping import plain
 
 _OURS: Final = (f"{Path(__file__).parents[1]}/", "<frozen ", str(Path(logging.__file__).parents[1] / "importlib"))
 _SHOWN_MAX: Final = 200  # characters of a call, and of a result
+
+
+def is_authors(filename: str) -> bool:
+    """Return whether a source file belongs neither to bft, nor to Python or an installed library."""
+    return not filename.startswith((*_OURS, sysconfig.get_path("stdlib"), *site.getsitepackages()))
 
 
 def call_line(client_name: str, operation: bytes, result: bytes) -> str:
@@ -69,7 +75,7 @@ def exit_at_signals() -> None:
 
     def stop(_number: int, frame: FrameType | None) -> None:
         for own in traceback.extract_stack(frame)[1:]:
-            if not own.filename.startswith((*_OURS, *sysconfig.get_paths().values())):
+            if is_authors(own.filename):
                 os.write(2, f"stopped at {own.filename}:{own.lineno}, in {own.name}\n".encode())
         os._exit(0)
 

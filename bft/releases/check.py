@@ -8,6 +8,7 @@ from typing import NamedTuple
 from bft.contract.state_machine import StateMachine
 from bft.contract.typed_hooks import typed_hooks_of
 from bft.releases.dependencies import dependency_warnings
+from bft.releases.process_values import process_value_warnings
 from bft.releases.release import Release
 
 
@@ -27,4 +28,6 @@ def check_release(release: Release | None, service: type[StateMachine] | None) -
     if service is None:
         return Findings([], warnings)
     hooks = typed_hooks_of(service)
-    return Findings([*hooks.objections(), *hooks.defects()], [*warnings, *hooks.warnings()])
+    return Findings(
+        [*hooks.objections(), *hooks.defects()], [*warnings, *hooks.warnings(), *process_value_warnings(service)]
+    )

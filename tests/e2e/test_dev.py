@@ -193,6 +193,28 @@ def test_nondeterminism_is_reported_at_the_first_call(author: Author) -> None:
     assert ("ctx.offset" in author.shown, author.texts()) == (True, [])
 
 
+@pytest.mark.slow
+def test_an_endless_loop_is_interrupted_so_that_its_correction_is_loaded(author: Author) -> None:
+    author.bft("call add text=milk")
+    assert "EndlessCall" in author.save(SOURCE.replace(RETURN, "while text: len(text)"))
+    author.bft("call add text=tea --timeout 120", ExitCode.FAILED)
+    author.save(SOURCE)
+    assert author.texts() == ["milk"]
+
+
+def test_subscribers_continue_after_an_earlier_call_has_come_to_emit_more_events(author: Author) -> None:
+    author.bft(f"call remove number={author.bft('call add text=milk')}")
+    author.save(SOURCE.replace(RETURN, f"[self.added.emit(ctx, 'more', text) for _ in range(9)]; {RETURN}"))
+    assert int(author.bft("call add text=tea")) > 10
+    assert "tea" in author.bft("subscribe added/all/ --offset 1 --count 2")
+
+
+def test_a_renamed_argument_keeps_its_values(author: Author) -> None:
+    author.bft("call add text=milk")
+    author.save(SOURCE.replace(" text", " word").replace("[text", "[word").replace("def words", "def texts"))
+    assert author.texts() == ["milk"]
+
+
 def test_a_signal_ends_an_endless_loop_and_names_its_line(author: Author) -> None:
     author.save(SOURCE.replace(RETURN, "while text: len(text)"))
     author.bft("call add text=milk --timeout 2", ExitCode.UNAVAILABLE)

@@ -4,6 +4,7 @@ The methods are replaced only while a reviewed call runs, so they contain no che
 other threads and for bft's own code, the replacements just pass the call on.
 """
 
+import dis
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -26,6 +27,7 @@ from bft.testing.mistakes.review import Review, Use
 
 _REVIEW: Final[ContextVar[Review | None]] = ContextVar("review", default=None)
 _RUNNING: Final[list[Review]] = []  # in all threads
+_TRUTH_TESTS: Final = ("POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT", "COPY")
 _LOCK: Final = Lock()
 
 
@@ -91,6 +93,20 @@ def _always_true(owner: Any) -> bool:
     return True
 
 
+def _user(ctx: ReadContext) -> str:
+    """Doubt an empty `ctx.user`, unless the author's code is testing for just that."""
+    user: str = _ORIGINALS[ReadContext, "user"].__get__(ctx)
+    review = _REVIEW.get()
+    caller = sys._getframe(1)
+    if user or review is None or not is_authors(caller) or "client_name" in caller.f_code.co_names:
+        return user
+    following = next(each for each in dis.get_instructions(caller.f_code) if each.offset > caller.f_lasti)
+    if not following.opname.startswith(_TRUTH_TESTS) and following.argval != "":
+        advice = "ctx.user is empty unless a gateway calls for one of its users: the caller's name is ctx.client_name"
+        review.doubts[advice] = Line.of(caller)
+    return user
+
+
 def _encoded(index: Index[Any, Any, Any], ctx: ReadContext, value: object) -> bytes:
     encoded: bytes = _ORIGINALS[Index, "_encoded"](index, ctx, value)
     review = _REVIEW.get()
@@ -99,7 +115,7 @@ def _encoded(index: Index[Any, Any, Any], ctx: ReadContext, value: object) -> by
     return encoded
 
 
-_REPLACEMENTS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+_REPLACEMENTS: Final[dict[tuple[type, str], object]] = {
     **{
         (cls, name): _watched_method(method)
         for cls in (Table, Index, Topic, Timer, Seal, TimeZones, Grants, ReadContext)
@@ -107,6 +123,7 @@ _REPLACEMENTS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
         if isfunction(method) and not name.startswith("_")
     },
     (ApplicationError, "__init__"): _watched_method(ApplicationError.__init__),
+    (ReadContext, "user"): property(_user),
     (Table, "__bool__"): _always_true,
     (Index, "__bool__"): _always_true,
     (Index, "_encoded"): _encoded,

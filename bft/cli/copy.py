@@ -34,6 +34,17 @@ _LOG_S: Final = 3.0
 @click.option("--once", is_flag=True, help="Exit as soon as the copy contains all earlier writes.")
 @click.option("--rebuild", is_flag=True, help="Replace all rows first, even if they came from another cluster.")
 @click.option(
+    "--verify", is_flag=True, help="Only compare the copy with its certified state. Exit with 8 if it differs."
+)
+@click.option(
+    "--verify-every",
+    metavar="SECONDS",
+    type=Real(0.1),
+    default=60.0,
+    show_default=True,
+    help="How often to compare and repair all rows, as far as a tenth of the time allows.",
+)
+@click.option(
     "--wait",
     metavar="SECONDS",
     type=Real(0.1),
@@ -52,6 +63,8 @@ def copy(
     schema: str,
     once: bool,
     rebuild: bool,
+    verify: bool,
+    verify_every: float,
     wait: float,
     cache: Path | None,
     metrics: Path | None,
@@ -68,7 +81,10 @@ def copy(
 
     from bft.net.log_output import protect_output
     from bft.ops.copy.copier import Copier, CopyOptions
+    from bft.ops.copy.verification import verify_copy
 
+    if verify and (rebuild or metrics is not None):
+        raise click.UsageError("--verify writes nothing, so it cannot be combined with --rebuild or --metrics")
     if metrics is not None:
         check_output_path(metrics)
     display = _Display(metrics)
@@ -76,21 +92,27 @@ def copy(
         cluster=target.cluster,
         identity=target.identity,
         timeout_s=target.timeout,
-        open_database=database_opener(address, schema, has_readers=True),
+        open_database=database_opener(address, schema, has_readers=not verify, must_exist=verify),
         cache=cache,
         wait_s=wait,
+        verify_every_s=verify_every,
         once=once,
         rebuild=rebuild,
         on_status=display.on_status,
         progress=display.on_progress,
         report=warn,
     )
-    if not once:
+    if not (once or verify):
         protect_output()  # blocking on a slow reader of the output would let the copy fall behind
         for number in (signal.SIGTERM, signal.SIGINT):  # a load may take long, and the database rolls it back
             signal.signal(number, lambda *_: os._exit(ExitCode.OK))
     try:
-        asyncio.run(Copier(options).run())
+        if verify:
+            head = asyncio.run(verify_copy(options))
+            clear_progress()
+            click.echo(f"all rows equal the state after batch {head.seq}")
+        else:
+            asyncio.run(Copier(options).run())
     finally:
         clear_progress()
 

@@ -11,6 +11,7 @@ from click.core import ParameterSource
 
 from bft.cli.gateways import needing_extra
 from bft.cli.options import F, check_output_path
+from bft.errors import EnvironmentFailure
 
 if TYPE_CHECKING:
     from bft.ops.sql.database import Database
@@ -27,7 +28,9 @@ def schema_option(default: str) -> Callable[[F], F]:
     )
 
 
-def database_opener(address: str | Path, schema: str, *, has_readers: bool = False) -> Callable[[], "Database"]:
+def database_opener(
+    address: str | Path, schema: str, *, has_readers: bool = False, must_exist: bool = False
+) -> Callable[[], "Database"]:
     """Validate --to and --schema, and return a function that opens the database.  See `SqliteFile` for the rest."""
     from bft.ops.sql.sqlite import SqliteFile
 
@@ -43,4 +46,6 @@ def database_opener(address: str | Path, schema: str, *, has_readers: bool = Fal
     if click.get_current_context().get_parameter_source("schema") is not ParameterSource.DEFAULT:
         raise click.UsageError("--schema applies only to PostgreSQL: omit it, or pass a postgresql:// URL to --to")
     check_output_path(Path(address))
+    if must_exist and not Path(address).exists():
+        raise EnvironmentFailure(f"{address}: no such file; specify the database with --to")
     return partial(SqliteFile, Path(address), has_readers=has_readers)

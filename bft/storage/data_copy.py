@@ -94,7 +94,7 @@ def copy_state(data: Path, blocks: Blocks) -> tuple[bytes, Snapshot] | None:
                 if found[0] != head:
                     head = found[0]
                     failures = 0
-                snapshot = _copy(top_name_in(head, state), rows, remnants)
+                snapshot = copy_tree(top_name_in(head, state), rows, remnants)
                 if snapshot is not None:
                     return head, snapshot
             failures += 1
@@ -103,7 +103,8 @@ def copy_state(data: Path, blocks: Blocks) -> tuple[bytes, Snapshot] | None:
     raise DataDirectoryError(f"{state}: the saved state is damaged")
 
 
-def _copy(top: bytes, rows: RowReader, remnants: Remnants) -> Snapshot | None:
+def copy_tree(top: bytes, rows: RowReader, remnants: Remnants) -> Snapshot | None:
+    """Copy the tree below the block `top` from files that are in use.  Return None if a block is gone or wrong."""
     sync = StateSync(top[GENERATION_BYTES:], remnants)
     while not sync.complete:
         names = list(sync.missing(_NAMES_MAX, _BYTES_MAX))

@@ -44,7 +44,7 @@ ELSEWHERE: Final = [
         "web",
         "witness",
     )
-]
+] + ["tests/sql/test_analysts.py"]
 
 
 def slow_files() -> list[str]:
@@ -140,6 +140,7 @@ def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
         Step("hosts", "the manual on four hosts with systemd", 60 * _MINUTE, [_make("hosts")], tally),
         Step("witness", "a real witness", 30 * _MINUTE, [_make("witness")], tally),
         Step("clients", "generated clients in four languages", 15 * _MINUTE, [_make("clients")], tally),
+        Step("analysts", "the SQL copy in DuckDB and pandas", 15 * _MINUTE, [_make("analysts")], tally),
         Step("prices", "the search for underpriced requests", 30 * _MINUTE, [_make("prices")], _worst_ratio),
         Step("fuzz", "generated typed services, for 15 minutes", 60 * _MINUTE, [_make("fuzz", "BUDGET=900")], _runs),
         Step("crash", "kills at random moments", 30 * _MINUTE, [_make("crash")], tally),

@@ -10,12 +10,15 @@ from typing import Any
 from uuid import UUID
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.ops.copy.scrub import Scrub
 from bft.ops.copy.tables import id_of, typed_tables
 from bft.ops.copy.writer import CopyWriter, Head
-from bft.service import Table
+from bft.ops.progress import ignore
+from bft.service import Context, Service, Table, operation
 from bft.service.typed import tables_of
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
+from bft.testing import ServiceHarness
 from bft.values.schema import alternatives, without_later_fields
 from tests.sql.databases import Reports
 
@@ -23,21 +26,28 @@ from tests.sql.databases import Reports
 class DirectCopy:
     def __init__(self, reports: Reports) -> None:
         self.reports = reports
+        self.reported: list[str] = []
         self._copied: Snapshot | None = None
 
-    def update(self, state: ReplicatedState, seq: int) -> None:
-        """Copy the checkpoint that was just taken."""
+    def update(self, state: ReplicatedState, seq: int, *, scrubs: bool = True) -> None:
+        """Copy the checkpoint that was just taken, and by default compare and repair all rows afterwards."""
         held = state.checkpoints.snapshot_at(seq)
         assert held is not None
         snapshot = Snapshot.from_export(Blocks(), held.export())
         head = Head.of(snapshot, cluster="test", service="test:Test", seq=seq)
         tables = typed_tables(snapshot, json.loads(state.in_force.encoded_declarations(head.version)))
         with closing(self.reports.open()) as database:
-            CopyWriter(database).write(head, tables, snapshot, self._copied)
+            writer = CopyWriter(database, report=self.reported.append)
+            writer.write(head, tables, snapshot, self._copied)
+            if scrubs:
+                assert writer.copied is not None
+                writer.copied.loaded.clear()
+                Scrub(60, self.reported.append, ignore).run_if_due(writer)
         self._copied = snapshot
 
     def compare(self, state: ReplicatedState) -> int:
         """Assert that each row is either copied exactly or listed with good reason.  Return how many were copied."""
+        assert not [line for line in self.reported if line.startswith("repaired")]
         listed = self.reports.rows("SELECT table_name, key FROM bft_set_aside")
         compared = 0
         for table in tables_of(type(state.calls.service)):
@@ -55,6 +65,10 @@ class DirectCopy:
         return compared
 
     def _compare_row(self, table: Table[Any, Any], version: int, found: dict[str, Any], key: Any, row: Any) -> None:
+        overflow = found.pop("bft_overflow", None) or {}
+        for name, digits in (json.loads(overflow) if isinstance(overflow, str) else overflow).items():
+            assert found[name] is None
+            found[name] = digits
         parts = key if isinstance(key, tuple) else (key,)
         for at, part in enumerate(parts, 1):
             assert found.pop("key" if len(parts) == 1 else f"key_{at}") == self._scalar(part)
@@ -78,6 +92,9 @@ class DirectCopy:
         """Return a value as the manual says that it is stored."""
         if isinstance(value, Enum):
             value = value.value
+        number = value // timedelta(microseconds=1) if isinstance(value, timedelta) else value
+        if isinstance(number, int) and not -(2**63) <= number < 2**63:
+            return str(number)
         return self._escaped(value) if self.reports.is_postgres else _in_sqlite(value)
 
     def _escaped(self, value: Any) -> Any:
@@ -108,8 +125,6 @@ def _in_sqlite(value: Any) -> Any:
     match value:
         case timedelta():
             return _in_sqlite(value // timedelta(microseconds=1))
-        case int() if not -(2**63) <= value < 2**63:
-            return str(value)
         case Decimal():
             return _DecimalText(value)
         case datetime():
@@ -118,3 +133,40 @@ def _in_sqlite(value: Any) -> Any:
         case date() | UUID():
             return str(value)
     return value
+
+
+class Copied:
+    """A service under version 1, and its copy."""
+
+    def __init__(self, service: type[Service], reports: Reports) -> None:
+        self.harness = ServiceHarness(service())
+        self.harness.version = 1
+        self.calls: Any = self.harness.service(service)
+        self._copy = DirectCopy(reports)
+        self.reported = self._copy.reported
+        self._seq = 0
+
+    def update(self, *, scrubs: bool = True) -> None:
+        self._seq += 1
+        self.harness._state.checkpoints.take(self._seq)
+        self._copy.update(self.harness._state, self._seq, scrubs=scrubs)
+
+    def equal_rows(self) -> int:
+        self.update()
+        return self._copy.compare(self.harness._state)
+
+    def upgrade(self, version: int) -> None:
+        self.harness.version = version
+        self.harness.wait(10)
+
+
+def one_table(key_type: Any, row_type: Any, name: str = "rows") -> type[Service]:
+    table = Table[key_type, row_type]()
+
+    def put(_: Service, ctx: Context, key: key_type, row: row_type) -> None:
+        table.put(ctx, key, row)
+
+    def store(_: Service, ctx: Context, key: bytes, value: bytes) -> None:
+        ctx.store.put(key, value)
+
+    return type("OneTable", (Service,), {name: table, "put": operation(put), "store": operation(store), "version": 2})

@@ -18,8 +18,9 @@ from bft.ops.sql.database import Database
 from bft.ops.sql.postgres import PostgresSchema
 from bft.ops.sql.sqlite import SqliteFile
 from tests.e2e.harness import wait_until
-from tests.programs import skip_unless_required
+from tests.programs import need, skip_unless_required
 
+_PGBOUNCER = "/usr/sbin/pgbouncer"
 _OWNER = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root
 
 
@@ -50,6 +51,24 @@ class Postgres:
 
     def url(self, database: str) -> str:
         return f"postgresql://admin@/{database}?host={self._directory}"
+
+    @contextmanager
+    def pooled(self, direct: "Reports") -> Iterator[str]:
+        """Yield the database's URL behind PgBouncer, whose clients share one session."""
+        need(_PGBOUNCER)
+        settings = self._directory / "pool.ini"
+        settings.write_text(
+            f"[databases]\n* = host={self._directory} user=admin\n[pgbouncer]\nunix_socket_dir = {self._directory}\n"
+            "listen_port = 6432\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+        )
+        settings.chmod(0o644)
+        url = f"{direct.address}&port=6432"
+        with subprocess.Popen([_PGBOUNCER, "--quiet", settings], user=_OWNER) as pooler:
+            try:
+                wait_until(lambda: psycopg.pq.PGconn.ping(url.encode()) == psycopg.pq.Ping.OK)
+                yield url
+            finally:
+                pooler.kill()
 
     def new_database(self, options: str = "") -> "Reports":
         name = f"reports_{next(self._numbers)}"

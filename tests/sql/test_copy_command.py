@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -32,10 +32,10 @@ def copy_once(cluster: ProcessCluster, address: str | Path, *options: str | Path
 
 
 @contextmanager
-def copying(cluster: ProcessCluster, reports: Reports, log: Path) -> Iterator[subprocess.Popen[bytes]]:
+def copying(cluster: ProcessCluster, reports: Reports, log: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a copier, which cannot import the service, and kill it at the end."""
     command = [str(Path(sys.executable).with_name("bft")), "copy", "--cluster", str(cluster.directory), "--wait", "0.5"]
-    command += ["--to", reports.address, "--metrics", str(log.with_suffix(".prom")), "--timeout", "5"]
+    command += ["--to", reports.address, "--metrics", str(log.with_suffix(".prom")), "--timeout", "5", *options]
     with log.open("w") as file, subprocess.Popen(command, stdout=file, stderr=file, env=ENVIRONMENT) as process:
         try:
             wait_until(lambda: "has the state" in log.read_text())
@@ -65,6 +65,46 @@ def test_a_second_copier_is_refused_and_the_first_stops_cleanly(
         assert "another copier" in copy_once(store, reports.address, "--cache", tmp_path / "other", code=4)
         first.terminate()
         assert first.wait() == 0
+
+
+def test_a_copier_that_starts_during_a_report_waits_for_it_and_blocks_no_reader(store: ProcessCluster, tmp_path: Path):
+    reports = Reports(str(tmp_path / "copy.db"))
+    copy_once(store, reports.address)
+    command = [sys.executable, "-m", "bft", "copy", "--cluster", str(store.directory), "--to", reports.address]
+    report = reports.connect()
+    report.execute("BEGIN")
+    before = report.execute("SELECT seq FROM bft_copy").fetchall()
+    with subprocess.Popen([*command, "--once"], stderr=subprocess.PIPE, env=ENVIRONMENT) as copier, closing(report):
+        assert copier.stderr is not None
+        assert b"waiting for it to end" in copier.stderr.readline()
+        assert reports.rows("SELECT seq FROM bft_copy") == before
+        report.execute("COMMIT")
+        assert copier.wait() == 0
+
+
+def test_verify_only_reports_a_difference_and_the_next_run_repairs_it(
+    store: ProcessCluster, reports: Reports, tmp_path: Path
+):
+    store.bft("kv", "put", "contract", "signed", "--cluster", store.directory)
+    copy_once(store, reports.address)
+    copy_once(store, reports.address, "--verify", "--cache", tmp_path / "none")
+    reports.rows("UPDATE keys SET value = 'void' WHERE key = 'contract'")
+    store.bft("kv", "put", "later", "1", "--cluster", store.directory)
+    assert "1 changed rows in keys" in copy_once(store, reports.address, "--verify", code=8)
+    assert "repaired 1 changed" in copy_once(store, reports.address)
+    copy_once(store, reports.address, "--verify")
+
+
+def test_a_running_copier_repairs_the_copy_of_an_idle_cluster(store: ProcessCluster, reports: Reports, tmp_path: Path):
+    store.bft("kv", "put", "contract", "signed", "--cluster", store.directory)
+    log = tmp_path / "log"
+    with copying(store, reports, log, "--verify-every", "0.5"):
+        for damage, told in (("DELETE FROM keys", "missing rows in keys"), ("DROP TABLE keys", "loading keys again")):
+            reports.rows(damage)
+            wait_until(lambda told=told: told in log.read_text())  # type: ignore[misc]
+        with closing(reports.open()) as database, database.transaction():  # waits for the load
+            pass
+        copy_once(store, reports.address, "--verify")
 
 
 def test_a_deleted_file_is_written_again(store: ProcessCluster, tmp_path: Path):
@@ -208,7 +248,8 @@ def test_a_copy_stays_correct_through_faults_upgrades_and_a_restore(postgres: Po
         port = str(free_base_port(7))
         old.bft("restore", tmp_path / "backup", "--cluster", old.directory, "--out", shop.directory, "-p", port)
         shop.up()
-        assert "because the cluster was restored" in copy_once(shop, reports.address)
+        assert "--rebuild" in copy_once(shop, reports.address, code=3)
+        copy_once(shop, reports.address, "--rebuild")
         assert reports.rows("SELECT key FROM sold") == [("by timer",)]
         assert is_migrated()
     finally:

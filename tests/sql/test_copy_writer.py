@@ -16,50 +16,14 @@ from bft.ops.copy.writer import CopyWriter
 from bft.service import Context, Record, Service, Table, operation, places, since
 from bft.state.blocks import Blocks
 from bft.state.working_tree import WorkingTree
-from bft.testing import ServiceHarness
 from bft.values.declarations import declarations_of
-from tests.sql.comparison import DirectCopy
+from tests.sql.comparison import Copied, one_table
 from tests.sql.databases import Postgres, Reports
 
 Money = Annotated[Decimal, places(18)]
 LONG_TEXT = Random(1).randbytes(2000).hex()
+OWN_COLUMN = "ALTER TABLE warrants ADD COLUMN mine text", "ALTER TABLE warrants DROP COLUMN mine"
 ODD_TEXTS = ["", "a\0b", "a␀b", "a␀0b", "\\u0000", "\\\0", "\\.\n\t\r\\N", "%s?'\"/", "😀\uffff", "007", LONG_TEXT]
-
-
-class Copied:
-    """A service under version 1, and its copy."""
-
-    def __init__(self, service: type[Service], reports: Reports) -> None:
-        self.harness = ServiceHarness(service())
-        self.harness.version = 1
-        self.calls: Any = self.harness.service(service)
-        self._copy = DirectCopy(reports)
-        self._seq = 0
-
-    def update(self) -> None:
-        self._seq += 1
-        self.harness._state.checkpoints.take(self._seq)
-        self._copy.update(self.harness._state, self._seq)
-
-    def equal_rows(self) -> int:
-        self.update()
-        return self._copy.compare(self.harness._state)
-
-    def upgrade(self, version: int) -> None:
-        self.harness.version = version
-        self.harness.wait(10)
-
-
-def one_table(key_type: Any, row_type: Any, name: str = "rows") -> type[Service]:
-    table = Table[key_type, row_type]()
-
-    def put(_: Service, ctx: Context, key: key_type, row: row_type) -> None:
-        table.put(ctx, key, row)
-
-    def store(_: Service, ctx: Context, key: bytes, value: bytes) -> None:
-        ctx.store.put(key, value)
-
-    return type("OneTable", (Service,), {name: table, "put": operation(put), "store": operation(store), "version": 2})
 
 
 # --- values
@@ -119,7 +83,7 @@ def test_reserved_long_and_similar_names_get_their_own_columns(table: str, repor
     copied.calls.put("k", row(*range(8)))
     copied.update()
     (found,) = reports.records(f"${table}")
-    assert list(found.values()) == ["k", *range(8), b"k"]
+    assert list(found.values()) == ["k", *range(8), None, b"k"]
     assert found.keys() >= {"key", "$key", "$xmin", "order", "lotId"}
 
 
@@ -212,12 +176,16 @@ def test_views_and_indexes_survive_new_columns_and_types(registry: Copied, repor
 
 
 @pytest.mark.parametrize(
-    ("create", "drop"),
+    ("reports", "create", "drop"),
     [
-        ("CREATE VIEW mine AS SELECT note FROM warrants", "DROP VIEW mine"),
-        ("ALTER TABLE warrants ADD COLUMN mine text", "ALTER TABLE warrants DROP COLUMN mine"),
+        pytest.param(
+            "postgres", "CREATE VIEW mine AS SELECT note FROM warrants", "DROP VIEW mine", marks=pytest.mark.e2e
+        ),
+        pytest.param("postgres", *OWN_COLUMN, marks=pytest.mark.e2e),
+        ("sqlite", *OWN_COLUMN),
     ],
-    ids=["view", "column"],
+    ids=["postgres-view", "postgres-column", "sqlite-column"],
+    indirect=["reports"],
 )
 def test_a_conflicting_database_object_blocks_the_update_until_it_is_dropped(
     create, drop, registry: Copied, reports: Reports
@@ -267,12 +235,12 @@ def test_two_rows_can_swap_a_value_in_a_unique_index(registry: Copied, reports: 
 def test_an_update_rewrites_only_the_changed_rows(registry: Copied, reports: Reports):
     reports.rows("UPDATE warrants SET tons = 0")
     registry.calls.issue(2, 7)
-    registry.update()
+    registry.update(scrubs=False)
     assert reports.rows("SELECT tons FROM warrants ORDER BY key") == [(0,), (7,)]
 
 
 def test_a_reader_keeps_its_snapshot_while_all_rows_are_replaced(registry: Copied, reports: Reports):
-    with closing(reports.connect()) as reader:
+    with closing(reports.open()), closing(reports.connect()) as reader:  # the copier is running
         reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ" if reports.is_postgres else "BEGIN")
         assert reader.execute("SELECT version FROM bft_copy").fetchall() == [(1,)]
         registry.calls.issue(1, 11)
@@ -306,16 +274,6 @@ def test_the_error_names_the_user_defined_object_that_blocks_a_write(addition: s
     copied.calls.put(1, Random(1).randbytes(20_000).hex())
     with pytest.raises(ConfigurationError, match="mine"):
         copied.update()
-
-
-@pytest.mark.e2e
-def test_the_recommended_index_accepts_any_key(postgres: Postgres):
-    reports = postgres.new_database()
-    copied = Copied(one_table(str, int), reports)
-    copied.update()
-    reports.rows("CREATE INDEX ON rows USING hash (key)")
-    copied.calls.put(LONG_TEXT, 1)
-    assert copied.equal_rows() == 1
 
 
 @pytest.mark.e2e

@@ -1,7 +1,7 @@
 """The copier's own files: the blocks of the state that the database contains, and of the next one."""
 
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -10,10 +10,13 @@ from bft.state.blocks import Blocks
 from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.storage.block_file import TOOL_COMMIT_BYTES, BlockFile
+from bft.storage.data_copy import copy_tree
 from bft.storage.directory import LOCK, DirectoryLock
 from bft.storage.disk_space import DiskSpace
+from bft.storage.row_reader import RowReader
 
 _PREFIX: Final = "copy-of-"
+_TOP: Final = "top"  # a file with the name of the copied state's top block, for `read_copied`
 
 
 def lock_cache(directory: Path) -> DirectoryLock:
@@ -26,7 +29,7 @@ def lock_cache(directory: Path) -> DirectoryLock:
         raise EnvironmentFailure(f"{directory}: {error.strerror}; {advice}") from error
     if names - {LOCK, "lost+found"}:
         raise EnvironmentFailure(f"{directory} is neither empty nor the cache of a copy; {advice}")
-    return DirectoryLock.acquire(directory, rule="each copy needs a cache of its own")
+    return DirectoryLock.acquire(directory, rule="another copier is running, and each copy needs a cache of its own")
 
 
 def clear_cache(directory: Path, *, keep: Path | None = None) -> None:
@@ -34,6 +37,16 @@ def clear_cache(directory: Path, *, keep: Path | None = None) -> None:
     for each in directory.glob(f"{_PREFIX}*"):
         if each != keep:
             shutil.rmtree(each)
+
+
+def read_copied(directory: Path, cluster: str, remnants: Remnants) -> Snapshot | None:
+    """Copy the committed state out of a cache that may be in use, or return None.  Raises BftError or OSError."""
+    path = directory / f"{_PREFIX}{cluster}"
+    with suppress(FileNotFoundError):
+        if top := (path / _TOP).read_bytes():
+            with closing(RowReader(path)) as rows:
+                return copy_tree(top, rows, remnants)
+    return None
 
 
 class StateCache:
@@ -67,6 +80,7 @@ class StateCache:
     def on_committed(self, state: Snapshot) -> None:
         """Note that the database now contains `state`, so earlier states and other clusters are not needed any more."""
         self.copied = state
+        (self._path / _TOP).write_bytes(state.name)
         self.remnants.outdated_until = state.generation
         self.save()
         clear_cache(self._path.parent, keep=self._path)

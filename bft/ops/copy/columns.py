@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec.json
 
-from bft.ops.sql.database import ColumnType, with_digest
+from bft.ops.sql.database import AnyType, ColumnType, DecimalType, with_digest
 from bft.values import scalars
 from bft.values.keys import key_part
 from bft.values.schema import Schema, alternatives, with_defaults
@@ -22,7 +22,7 @@ _KEY_TYPES: Final = {"integer": int, "string": str, **scalars.TYPE_OF_FORMAT}
 class Column(NamedTuple):
     """A column's type, and a function that computes its value or raises ValueError."""
 
-    type: ColumnType
+    type: AnyType
     convert: Callable[[Any], Any]
 
 
@@ -44,8 +44,7 @@ def value_column(schema: Schema) -> Column:
     if len(members) != 1 or members[0]["type"] in ("array", "object"):
         return Column(ColumnType.JSON, partial(_json, schema))
     (member,) = members
-    kind = member.get("format") or member["type"]
-    column = _COLUMNS[kind]
+    column = _column_of(member)
     if scalars.is_scalar(member):
         return Column(column.type, lambda text: column.convert(scalars.canonical_text(_checked(str, text), member)))
     return column
@@ -61,9 +60,14 @@ def key_column(declared: str, *, is_last: bool) -> Column:
     part = key_part(python_type, declared, is_last=is_last)
     if part.scalar is None:
         return Column(_COLUMNS[declared].type, part.decode)
-    column = _COLUMNS[part.scalar["format"]]
+    column = _column_of(part.scalar)
     text_of = scalars.scalar_writer(part.scalar)
     return Column(column.type, lambda stored: column.convert(text_of(part.decode(stored))))
+
+
+def _column_of(schema: Schema) -> Column:
+    kind = schema.get("format") or schema["type"]
+    return Column(DecimalType(schema["x-places"]), str) if kind == "decimal" else _COLUMNS[kind]
 
 
 def timestamp(moment: datetime) -> str:
@@ -87,10 +91,9 @@ def _microseconds(duration: str) -> int:
 
 _COLUMNS: Final = {  # by JSON Schema's format, or its type; a scalar's function expects the canonical text
     "boolean": Column(ColumnType.BOOLEAN, partial(_checked, bool)),
-    "integer": Column(ColumnType.INTEGER, partial(_checked, int)),
+    "integer": Column(ColumnType.BIGINT, partial(_checked, int)),
     "string": Column(ColumnType.TEXT, partial(_checked, str)),
     "byte": Column(ColumnType.BYTES, lambda text: b64decode(_checked(str, text), validate=True)),
-    "decimal": Column(ColumnType.DECIMAL, str),
     "date-time": Column(ColumnType.TIMESTAMP, lambda text: timestamp(datetime.fromisoformat(text))),
     "date": Column(ColumnType.DATE, str),
     "duration": Column(ColumnType.DURATION, _microseconds),

@@ -6,6 +6,7 @@ what the stored bytes mean nor pass an old state off as current.  It can only de
 """
 
 import asyncio
+import socket
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing
@@ -34,14 +35,14 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
-from bft.execution.position import position_in
 from bft.ops.copy.cache import StateCache, clear_cache, lock_cache
 from bft.ops.copy.lag import Lag
+from bft.ops.copy.scrub import Scrub
 from bft.ops.copy.tables import Migrating, SourceTable, bytes_table, key_value_table, typed_tables
 from bft.ops.copy.writer import CopyWriter, Head
 from bft.ops.directory import local_epochs
 from bft.ops.progress import Report
-from bft.ops.sql.database import Database, DatabaseUnavailable
+from bft.ops.sql.database import Database, DatabaseUnavailable, QueryInTheWay
 from bft.state.blocks import StateDamage
 from bft.state.snapshot import Snapshot
 from bft.storage.backup import open_certificate
@@ -59,6 +60,7 @@ class CopyStatus(NamedTuple):
     head: Head
     set_aside: int  # rows
     lag_s: float  # the copy contains every write that is older
+    repaired: int = 0  # rows, since the start
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,6 +73,7 @@ class CopyOptions:
     open_database: Callable[[], Database]
     cache: Path | None  # by default a directory beside cluster.toml
     wait_s: float  # for a checkpoint, before one is requested
+    verify_every_s: float  # between the starts of two comparisons of all rows
     once: bool  # stop as soon as the copy has all earlier writes
     rebuild: bool  # replace all rows, even those of another cluster
     on_status: Callable[[CopyStatus], None]  # called every few seconds, also during an outage
@@ -94,6 +97,7 @@ class Copier:
         self._options = options
         self._poll_s = min(_POLL_S, options.wait_s)
         self._lag = Lag(options.wait_s)
+        self._scrub = Scrub(options.verify_every_s, options.report, options.progress)
         self._writer: CopyWriter | None = None  # from the latest session
         self._name = ""  # identifies the database
         self._must_rebuild = options.rebuild
@@ -120,6 +124,8 @@ class Copier:
             except NoRight as error:
                 advice = 'a copy requires a role with read = ["*"]: grant one with `bft policy apply`'
                 raise NoRight(f"{error}; {advice}") from error
+            except QueryInTheWay as error:
+                self._report_once(f"{error}; waiting for it to end")
             except _OUTAGES as error:
                 if self._options.once or self._writer is None:
                     raise
@@ -131,23 +137,24 @@ class Copier:
         """Open everything.  The cluster's files are read again too, because a restore may have replaced them."""
         options = self._options
         cluster = local_epochs(options.cluster).current.cluster
-        identity = load_identity(identity_directory(options.cluster, options.identity))
-        if identity.subject.role is not Role.ADMIN:
-            raise ConfigurationError(
-                f"a copy requires an admin certificate, but {options.identity} is not an administrator; create one "
-                "with `bft ca issue DIR NAME --admin`"
-            )
+        identity = administrator_for(options)
         database = resources.enter_context(closing(options.open_database()))
-        if not database.lock():
+        directory = cache_of(options, database)
+        resources.callback(lock_cache(directory).release)
+        if not database.lock(f"{socket.gethostname()}:{directory.resolve()}"):
             raise DatabaseUnavailable(f"another copier is writing to {database.name}: only one can run at a time")
-        writer = CopyWriter(database, options.progress)
+        writer = CopyWriter(database, options.progress, options.report)
+        if writer.head is not None and writer.head.cluster != cluster and not self._must_rebuild:
+            raise ConfigurationError(
+                f"{database.name} is a copy of the cluster {short_id(writer.head.cluster)}, not of "
+                f"{short_id(cluster)}; specify another database, or pass --rebuild to replace its content, for example "
+                "after a restore"
+            )
         if self._writer is not None and self._writer.head != writer.head:
             self._lag = Lag(options.wait_s)
         self._writer = writer
         self._name = database.name
         self._fetched = 0
-        directory = options.cache or _default_cache(options.cluster, database)
-        resources.callback(lock_cache(directory).release)
         if self._must_clear_cache:
             clear_cache(directory)
             self._must_clear_cache = False
@@ -164,6 +171,7 @@ class Copier:
         while True:
             current_at = self._lag.current_at
             await self._poll(session)
+            self._scrub.run_if_due(session.writer)
             if self._lag.current_at > current_at:
                 self._reported = ""
             self._tell_status()
@@ -174,7 +182,7 @@ class Copier:
     def _copied_seq(self, session: _Session) -> int:
         """Return the last batch of this cluster that the copy contains, or 0."""
         head = session.writer.head
-        if head is None or head.cluster != session.client.cluster.cluster or self._must_rebuild:
+        if head is None or self._must_rebuild:
             return 0
         return head.seq
 
@@ -211,30 +219,19 @@ class Copier:
         if head.seq == self._copied_seq(session) and head != session.writer.head:
             raise _rolled_back(f"the cluster and {self._name} have different states after batch {head.seq}")
         try:
-            tables = await _tables_of(session.client, state, head)
+            tables = await tables_of(session.client, state, head)
         except Migrating as reason:
             self._report_once(f"the copy is waiting, because {reason}")
             return
         previous = session.writer.head
         if previous is not None and cache.copied is None and not self._must_rebuild:
-            self._report_once(f"rebuilding the copy, because {self._reason_to_rebuild(previous, head, state)}")
+            self._report_once(
+                f"rebuilding the copy, because the cache does not have its state, that of batch {previous.seq}"
+            )
         session.writer.write(head, tables, state, cache.copied)
         self._must_rebuild = False
         self._lag.on_copied(head.seq)
         cache.on_committed(state)
-
-    def _reason_to_rebuild(self, previous: Head, head: Head, state: Snapshot) -> str:
-        """Return why all rows must be replaced.  Raises ConfigurationError if the cluster looks like the wrong one."""
-        if previous.cluster == head.cluster:
-            return f"the cache does not have its state, which is that of batch {previous.seq}"
-        position, _ = position_in(state)
-        is_restored_since = position.lost_offsets.stop > previous.next_offset
-        if is_restored_since and previous.service == head.service:
-            return f"the cluster was restored from a backup, and is now {short_id(head.cluster)}"
-        raise ConfigurationError(
-            f"{self._name} is a copy of the cluster {short_id(previous.cluster)}, not of {short_id(head.cluster)}; "
-            "specify another database, or pass --rebuild to replace its content"
-        )
 
     # --- informing the user
 
@@ -253,10 +250,10 @@ class Copier:
         lag_s = time.monotonic() - self._lag.current_at
         if lag_s == inf:  # this process has not seen the copy current yet
             lag_s = max(0.0, time.time() - writer.head.time_ns / 1e9)
-        self._options.on_status(CopyStatus(self._name, writer.head, writer.set_aside, lag_s))
+        self._options.on_status(CopyStatus(self._name, writer.head, writer.set_aside, lag_s, self._scrub.repaired))
 
 
-async def _tables_of(client: Client, state: Snapshot, head: Head) -> list[SourceTable]:
+async def tables_of(client: Client, state: Snapshot, head: Head) -> list[SourceTable]:
     """Return the tables of a state that has been fetched.  Raises Migrating.
 
     Versions only increase.  So if the state's version is still in force after the declarations were read, they belong
@@ -278,6 +275,21 @@ def _rolled_back(sign: str) -> VerificationFailed:
     return VerificationFailed(f"{sign}, so the replicas were rolled back; {advice}")
 
 
-def _default_cache(cluster: Path, database: Database) -> Path:
+def administrator_for(options: CopyOptions) -> ClientIdentity:
+    """Load the copier's identity.  Raises BftError."""
+    identity = load_identity(identity_directory(options.cluster, options.identity))
+    if identity.subject.role is not Role.ADMIN:
+        raise ConfigurationError(
+            f"a copy requires an admin certificate, but {options.identity} is not an administrator; create one "
+            "with `bft ca issue DIR NAME --admin`"
+        )
+    return identity
+
+
+def cache_of(options: CopyOptions, database: Database) -> Path:
+    """Return the directory of the cache for this database."""
+    if options.cache is not None:
+        return options.cache
+    cluster = options.cluster
     directory = cluster if cluster.is_dir() else cluster.parent
     return directory / "copies" / sha256(database.identity.encode()).hexdigest()[:16]

@@ -14,6 +14,7 @@ def registry_of(status: CopyStatus) -> CollectorRegistry:
         "lag_seconds": ("The copy contains every write that is older than this", status.lag_s),
         "current_timestamp_seconds": ("The copy contains every write before this time", time.time() - status.lag_s),
         "set_aside_rows": ("Rows that are listed instead of copied", status.set_aside),
+        "repaired_rows": ("Rows that another program had changed, since the copier started", status.repaired),
     }
     registry = CollectorRegistry()
     for name, (text, value) in gauges.items():

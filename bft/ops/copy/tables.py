@@ -1,7 +1,7 @@
 """Describes which keys of a state belong to each SQL table, and converts them to rows."""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
@@ -11,7 +11,7 @@ import msgspec.json
 from bft.errors import ApplicationError, BftError
 from bft.kv import records
 from bft.ops.copy.columns import key_column, sql_names, value_column
-from bft.ops.sql.database import ColumnType, Row, SqlTable
+from bft.ops.sql.database import AnyType, ColumnType, Row, SqlTable
 from bft.service.migration_progress import progress_of
 from bft.service.tables import split_stamp
 from bft.state.keyspace import KeySpace
@@ -22,10 +22,17 @@ from bft.values.declarations import Declarations
 from bft.values.schema import Schema, alternatives
 
 ID: Final = "bft_id"
-_OWN_TABLES: Final = ("bft_copy", "bft_tables", "bft_set_aside")
+OVERFLOW: Final = "bft_overflow"  # the digits of a row's integers that are NULL because they exceed 64 bits
+SET_ASIDE: Final = SqlTable(
+    "bft_set_aside",
+    {"table_name": ColumnType.TEXT, "key": ColumnType.TEXT, "reason": ColumnType.TEXT, ID: ColumnType.BYTES},
+    (ID,),
+)
+_BIGINT_END: Final = 1 << 63
+_OWN_TABLES: Final = ("bft_copy", "bft_lease", "bft_tables", "bft_set_aside")
 _SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")  # reserved by PostgreSQL
 _COLUMNS_MAX: Final = 300  # a row of PostgreSQL must fit into 8 KiB, and each value may need 24 bytes there
-_ID_BYTES_MAX: Final = 200
+ID_BYTES_MAX: Final = 200
 
 
 class SetAside(Exception):
@@ -44,14 +51,29 @@ class SourceTable(NamedTuple):
     row_of: Callable[[bytes, bytes], Row]  # from the rest of a key and its value, without `ID`; raises SetAside
     layout: str = ""  # changes whenever `row_of` may convert the same bytes differently
 
+    @property
+    def end(self) -> bytes:
+        """The first key in the tree after the table's."""
+        return self.prefix[:-1] + bytes([self.prefix[-1] + 1])
+
 
 def id_of(key: bytes) -> bytes:
     """Return the primary key for a stored key, which may itself be too long for an index."""
-    return key if len(key) <= _ID_BYTES_MAX else key[:_ID_BYTES_MAX] + sha256(key).digest()
+    return key if len(key) <= ID_BYTES_MAX else key[:ID_BYTES_MAX] + sha256(key).digest()
 
 
-def _sql_table(name: str, columns: dict[str, ColumnType]) -> SqlTable:
-    return SqlTable(name, columns | {ID: ColumnType.BYTES}, (ID,))
+def rows_of(table: SourceTable, state: Snapshot, tree_keys: Iterable[bytes], set_aside: list[Row]) -> Iterator[Row]:
+    """Yield the rows for these keys, one at a time because each may have megabytes, or add them to `set_aside`."""
+    for tree_key in tree_keys:
+        key = tree_key.removeprefix(table.prefix)
+        try:
+            yield *table.row_of(key, state.get(tree_key) or b""), id_of(key)
+        except SetAside as reason:
+            set_aside.append((table.sql.name, key.decode(errors="replace"), str(reason), id_of(tree_key)))
+
+
+def _sql_table(name: str, columns: Mapping[str, AnyType], key: Sequence[str] = ("key",)) -> SqlTable:
+    return SqlTable(name, {**columns, ID: ColumnType.BYTES}, (ID,), tuple(key))
 
 
 # --- services without tables
@@ -99,7 +121,7 @@ def typed_tables(state: Snapshot, declarations: Declarations) -> list[SourceTabl
         rows = _TypedRows(declared, generation)
         layout = sha256(msgspec.json.encode([declared["key"], declared["row"], generation])).hexdigest()
         prefix = application_key(f"{name}/".encode())
-        tables.append(SourceTable(_sql_table(sql_name, rows.columns), prefix, rows.row_of, layout))
+        tables.append(SourceTable(_sql_table(sql_name, rows.columns, rows.key_names), prefix, rows.row_of, layout))
     return tables
 
 
@@ -110,15 +132,19 @@ class _TypedRows:
         self._generation = generation
         count = len(declared["key"])
         self._key_parts = [key_column(each, is_last=at == count) for at, each in enumerate(declared["key"], 1)]
-        key_names = ["key"] if count == 1 else [f"key_{at}" for at in range(1, count + 1)]
+        self.key_names = key_names = ["key"] if count == 1 else [f"key_{at}" for at in range(1, count + 1)]
         row = declared["row"]
         self._is_record = "properties" in row and count + len(row["properties"]) <= _COLUMNS_MAX
         fields = row["properties"] if self._is_record else {"value": row}
         self._fields = {name: value_column(schema) for name, schema in fields.items()}
         self._defaults = {name: schema["default"] for name, schema in fields.items() if _has_default(schema)}
         self.columns = {name: part.type for name, part in zip(key_names, self._key_parts, strict=True)}
-        for name, sql_name in sql_names(fields, (*key_names, ID, *_SYSTEM_COLUMNS)).items():
+        for name, sql_name in sql_names(fields, (*key_names, ID, OVERFLOW, *_SYSTEM_COLUMNS)).items():
             self.columns[sql_name] = self._fields[name].type
+        integers = (ColumnType.BIGINT, ColumnType.DURATION)
+        self._integers = [(at, name) for at, name in enumerate(self.columns) if self.columns[name] in integers]
+        if self._integers:
+            self.columns[OVERFLOW] = ColumnType.JSON
 
     def row_of(self, key: bytes, data: bytes) -> Row:
         try:
@@ -137,7 +163,18 @@ class _TypedRows:
         for name, column in self._fields.items():
             value = values[name]
             row.append(None if value is None else column.convert(value))
+        if self._integers:
+            row.append(self._take_overflow(row))
         return row
+
+    def _take_overflow(self, row: list[Any]) -> str | None:
+        """Replace the integers beyond 64 bits with None, and return their digits as a JSON object."""
+        digits = {}
+        for at, name in self._integers:
+            if row[at] is not None and not -_BIGINT_END <= row[at] < _BIGINT_END:
+                digits[name] = str(row[at])
+                row[at] = None
+        return msgspec.json.encode(digits).decode() if digits else None
 
 
 def _has_default(field: Schema) -> bool:

@@ -1,17 +1,18 @@
 """Moves a database from one certified state to the next, in a single transaction."""
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
 from bft.contract.units import moment_at
 from bft.errors import ConfigurationError
 from bft.execution.position import position_in
-from bft.kv.types import prefix_end
 from bft.ops.copy.columns import timestamp
-from bft.ops.copy.tables import ID, SetAside, SourceTable, id_of
-from bft.ops.progress import ignore
+from bft.ops.copy.comparison import differences_in, id_ranges, range_from
+from bft.ops.copy.tables import OVERFLOW, SET_ASIDE, SourceTable, id_of, rows_of
+from bft.ops.progress import Report, ignore
 from bft.ops.sql.database import ColumnType, Database, DatabaseUnavailable, Format, Row, SqlTable
 from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecord
@@ -31,11 +32,6 @@ _HEAD: Final = SqlTable(
     ("cluster",),
 )
 _TABLES: Final = SqlTable("bft_tables", dict.fromkeys(("name", "columns", "layout"), ColumnType.TEXT), ("name",))
-_SET_ASIDE: Final = SqlTable(
-    "bft_set_aside",
-    {"table_name": ColumnType.TEXT, "key": ColumnType.TEXT, "reason": ColumnType.TEXT, ID: ColumnType.BYTES},
-    (ID,),
-)
 FORMAT: Final = Format("bftc", 1, "a copy", _HEAD.name)
 _CHUNK_ROWS: Final = 2000
 
@@ -65,14 +61,32 @@ class Head(NamedTuple):
         )
 
 
+class Copied(NamedTuple):
+    """The latest write of a `CopyWriter`."""
+
+    head: Head
+    tables: Sequence[SourceTable]
+    state: Snapshot
+    loaded: set[str]  # the tables whose rows it has all replaced
+
+
+def stored_head(database: Database) -> Head | None:
+    """Return the head of a copy, or None before the first load.  Call this within a transaction."""
+    rows = database.select(_HEAD, *Head._fields) if database.is_initialised(FORMAT) else []
+    return Head(*rows[0]) if rows else None
+
+
 class CopyWriter:
     """Writes the copy in one database.  The constructor and all methods may raise BftError."""
 
-    def __init__(self, database: Database, progress: Callable[[str], None] = ignore) -> None:
+    def __init__(self, database: Database, progress: Report = ignore, report: Report = ignore) -> None:
+        self.copied: Copied | None = None
+        self._report = report
+        self._overflowing: set[str] = set()  # the tables that have been reported
         self._database = database
         self._progress = progress
         with database.transaction():
-            self.head = self._stored_head()  #: None before the first load
+            self.head = stored_head(self._database)  #: None before the first load
             self.set_aside = self._count_set_aside() if self.head else 0
 
     def check(self) -> None:
@@ -89,7 +103,7 @@ class CopyWriter:
         with database.transaction():
             self._require_own_head()
             if not database.is_initialised(FORMAT):
-                database.initialise(FORMAT, (_HEAD, _TABLES, _SET_ASIDE))
+                database.initialise(FORMAT, (_HEAD, _TABLES, SET_ASIDE))
             self._require_no_foreign_keys(tables)
             kept = self._prepare_tables(tables, keep_rows=old is not None)
             for table in tables:
@@ -97,21 +111,38 @@ class CopyWriter:
                     self._update(table, new, old)
                 else:
                     self._load(table, new)
+                database.index_key(table.sql)
             database.replace_rows(_HEAD, [(timestamp(moment_at(head.time_ns)), *head)])
             set_aside = self._count_set_aside()
         self.head = head
         self.set_aside = set_aside
+        self.copied = Copied(head, tables, new, {table.sql.name for table in tables} - kept)
 
-    def _stored_head(self) -> Head | None:
-        rows = self._database.select(_HEAD, *Head._fields) if self._database.is_initialised(FORMAT) else []
-        return Head(*rows[0]) if rows else None
+    def repair(self, copied: Copied, table: SourceTable, start: bytes) -> tuple[bytes | None, Counter[str]]:
+        """Make the table's next range of keys equal the latest write.  Return its end, and the rows that differed."""
+        database = self._database
+        state = copied.state
+        with database.transaction():
+            self._require_own_head()
+            if database.has_columns_of(table.sql):
+                keys = range_from(table, state, start)
+                counts = differences_in(database, table, state, keys)
+                if counts:
+                    self._require_no_foreign_keys([table])
+                    for sql, first, end in id_ranges(table, keys):
+                        database.delete_between(sql, first, end)
+                    self._insert(table, state, keys.keys)
+                    self.set_aside = self._count_set_aside()
+                return keys.end, counts
+        self.write(copied.head, copied.tables, state, state)
+        return None, Counter()
 
     def _require_own_head(self) -> None:
-        if self._stored_head() != self.head:
+        if stored_head(self._database) != self.head:
             raise DatabaseUnavailable(f"{self._database.name} was changed by another program")
 
     def _count_set_aside(self) -> int:
-        count: int = self._database.execute(f"SELECT count(*) FROM {self._database.qualified(_SET_ASIDE.name)}")[0][0]
+        count: int = self._database.execute(f"SELECT count(*) FROM {self._database.qualified(SET_ASIDE.name)}")[0][0]
         return count
 
     def _require_no_foreign_keys(self, tables: Sequence[SourceTable]) -> None:
@@ -133,17 +164,19 @@ class CopyWriter:
         database = self._database
         layouts = dict(database.select(_TABLES, "name", "layout"))
         own_columns = {name: json.loads(columns) for name, columns in database.select(_TABLES, "name", "columns")}
-        kept = {
-            table.sql.name
-            for table in tables
-            if keep_rows and layouts.get(table.sql.name) == table.layout and self._has_columns_of(table.sql)
-        }
+        altered = {table.sql.name for table in tables if not database.has_columns_of(table.sql)}
+        unchanged = {table.sql.name for table in tables if keep_rows and layouts.get(table.sql.name) == table.layout}
+        kept = unchanged - altered
         if len(kept) == len(tables) == len(layouts):
             return kept
+        dropped = layouts.keys() - {table.sql.name for table in tables}
+        database.lock_tables(altered | dropped)  # before any row is deleted, so that a failed attempt costs nothing
+        for name in sorted(unchanged & altered):
+            self._report(f"loading {name} again, because the table is missing or has other columns")
         additions = database.additions()
-        for name in layouts.keys() - kept:
-            database.execute(f"DELETE FROM {database.qualified(_SET_ASIDE.name)} WHERE table_name = ?", name)
-        for name in layouts.keys() - {table.sql.name for table in tables}:
+        for name in (dropped | {table.sql.name for table in tables}) - kept:
+            database.execute(f"DELETE FROM {database.qualified(SET_ASIDE.name)} WHERE table_name = ?", name)
+        for name in dropped:
             database.execute(f"DROP TABLE IF EXISTS {database.qualified(name)}")
         for table in tables:
             if table.sql.name not in kept:
@@ -156,10 +189,6 @@ class CopyWriter:
         )
         return kept
 
-    def _has_columns_of(self, table: SqlTable) -> bool:
-        expected = {name: self._database.types[kind].name for name, kind in table.columns.items()}
-        return self._database.columns(table.name) == expected
-
     def _make_empty(self, table: SqlTable, own_columns: list[str]) -> None:
         """Provide the table without rows.  An existing one is altered, so that its views and indexes remain."""
         database = self._database
@@ -167,10 +196,14 @@ class CopyWriter:
         if not existing:
             database.create(table)
             return
+        if database.has_columns_of(table):
+            database.clear(table)
+            return
         if not own_columns:
             raise self._obstacle(
                 f"table or view {table.name}", "the service now has a table with that name", "rename it"
             )
+        database.drop_key_index(table)
         database.clear(table)
         for name in existing:
             if name not in own_columns:
@@ -184,13 +217,13 @@ class CopyWriter:
         for name, kind in table.columns.items():
             if name not in existing:
                 database.add_column(table.name, name, kind)
-            elif existing[name] != database.types[kind].name:
+            elif existing[name] != database.native(kind).name:
                 database.change_type(table.name, name, kind)
 
     # --- rows
 
     def _load(self, table: SourceTable, state: Snapshot) -> None:
-        end = prefix_end(table.prefix)
+        end = table.end
         total = state.usage(table.prefix, end).keys
         done = 0
         keys = (leaf.keys[at] for leaf, places in state.runs(table.prefix, end) for at in places)
@@ -201,31 +234,37 @@ class CopyWriter:
 
     def _update(self, table: SourceTable, new: Snapshot, old: Snapshot) -> None:
         """Replace the rows that differ.  All deletions come first, so two rows can swap a value in a unique index."""
-        end = prefix_end(table.prefix)
+        end = table.end
         for chunk in _chunks(old.keys_differing_in(new, table.prefix, end), old):
             self._database.delete(table.sql, [id_of(key.removeprefix(table.prefix)) for key in chunk])
             if self.set_aside:
-                self._database.delete(_SET_ASIDE, [id_of(key) for key in chunk])
+                self._database.delete(SET_ASIDE, [id_of(key) for key in chunk])
         done = 0
         for chunk in _chunks(new.keys_differing_in(old, table.prefix, end), new):
+            # Another program may have inserted a row with the id of a new one.
+            self._database.delete(table.sql, [id_of(key.removeprefix(table.prefix)) for key in chunk])
             self._insert(table, new, chunk)
             done += len(chunk)
             self._progress(f"updating {table.sql.name}: {done:,} rows")
 
     def _insert(self, table: SourceTable, state: Snapshot, tree_keys: list[bytes]) -> None:
-        set_aside = []
-
-        def rows() -> Iterator[Row]:  # one at a time, because each may have megabytes
-            for tree_key in tree_keys:
-                key = tree_key.removeprefix(table.prefix)
-                try:
-                    yield *table.row_of(key, state.get(tree_key) or b""), id_of(key)
-                except SetAside as reason:
-                    set_aside.append((table.sql.name, key.decode(errors="replace"), str(reason), id_of(tree_key)))
-
-        self._database.insert(table.sql, rows())
+        set_aside: list[Row] = []
+        rows = rows_of(table, state, tree_keys, set_aside)
+        self._database.insert(
+            table.sql, self._noting_overflow(table.sql, rows) if OVERFLOW in table.sql.columns else rows
+        )
         if set_aside:
-            self._database.insert(_SET_ASIDE, set_aside)
+            self._database.insert(SET_ASIDE, set_aside)
+
+    def _noting_overflow(self, table: SqlTable, rows: Iterable[Row]) -> Iterator[Row]:
+        at = list(table.columns).index(OVERFLOW)
+        for row in rows:
+            if row[at] is not None and table.name not in self._overflowing:
+                self._overflowing.add(table.name)
+                self._report(
+                    f"{table.name} has integers beyond 64 bits: they are NULL, and {OVERFLOW} has their digits"
+                )
+            yield row
 
 
 def _chunks(keys: Iterable[bytes], state: Snapshot) -> Iterator[list[bytes]]:

@@ -12,6 +12,7 @@ from bft.errors import ConfigurationError, EnvironmentFailure
 Row: TypeAlias = Sequence[Any]
 # For a statement that the database refuses.  The cause is unknown, so the advice must not lead to losing any data.
 ADVICE_ON_REFUSAL: Final = "if this names a view or an index of yours, drop that and try again"
+KEY_INDEX: Final = "bft_key$"  # the beginning of the names of our own indexes
 
 
 class ColumnType(Enum):
@@ -19,16 +20,23 @@ class ColumnType(Enum):
 
     BOOLEAN = auto()  # bool
     BIGINT = auto()  # int, of at most 64 bits
-    INTEGER = auto()  # int, of any size
-    DECIMAL = auto()  # "70.50"
     TEXT = auto()  # str
     BYTES = auto()  # bytes
     READABLE_BYTES = auto()  # bytes that are usually UTF-8
     TIMESTAMP = auto()  # "2026-03-01 12:30:00.000000", in UTC
     DATE = auto()  # "2026-03-01"
-    DURATION = auto()  # int, in microseconds
+    DURATION = auto()  # int, in microseconds, of at most 64 bits
     UUID = auto()  # str, with hyphens
     JSON = auto()  # str, without unnecessary escapes
+
+
+class DecimalType(NamedTuple):
+    """The type of a column of decimals, whose values are given as "70.50"."""
+
+    places: int
+
+
+AnyType: TypeAlias = ColumnType | DecimalType
 
 
 class NativeType(NamedTuple):
@@ -42,8 +50,9 @@ class SqlTable(NamedTuple):
     """The definition of a table."""
 
     name: str
-    columns: Mapping[str, ColumnType]
+    columns: Mapping[str, AnyType]
     primary_key: tuple[str, ...] = ()
+    key: tuple[str, ...] = ()  # the columns by which users look rows up; see `Database.index_key`
 
 
 class Format(NamedTuple):
@@ -59,10 +68,14 @@ class DatabaseUnavailable(EnvironmentFailure):
     """Raised when the database is down, busy or full, so that a later attempt may succeed."""
 
 
+class QueryInTheWay(DatabaseUnavailable):
+    """Raised when the database is healthy, but cannot be opened until another program's query has ended."""
+
+
 class Database(ABC):
     """An SQLite file, or one schema of a PostgreSQL database.
 
-    All methods except `lock` and `close` must be called within a `transaction`.
+    All methods except `lock` and `close` must be called within a `transaction` or a `snapshot`.
     """
 
     types: ClassVar[Mapping[ColumnType, NativeType]]
@@ -79,8 +92,19 @@ class Database(ABC):
         """
 
     @abstractmethod
-    def lock(self) -> bool:
-        """Take a lock that lasts until `close`.  Return False if another process holds it."""
+    def snapshot(self) -> AbstractContextManager[None]:
+        """Run a block that only reads, and sees one state without holding up a writer.  Raises like `transaction`."""
+
+    @abstractmethod
+    def lock(self, holder: str) -> bool:
+        """Keep other writers out until `close`.  Return False if another one is active.
+
+        No two running processes may use the same `holder`.  One that repeats it after a crash does not have to wait.
+        """
+
+    @abstractmethod
+    def lock_tables(self, names: Iterable[str]) -> None:
+        """Prepare to alter or drop tables, without making new queries wait behind a long one."""
 
     @abstractmethod
     def close(self) -> None: ...
@@ -101,11 +125,25 @@ class Database(ABC):
         """Delete rows by their primary key, which must be a single column."""
 
     @abstractmethod
+    def compare(self, table: SqlTable, rows: Iterable[Row]) -> tuple[int, list[bytes]]:
+        """Return the number of `rows`, and the primary keys of those that the table does not contain exactly.
+
+        The primary key must be the last column.
+        """
+
+    @abstractmethod
+    def index_key(self, table: SqlTable) -> None:
+        """Create an index for `table.key` that refuses no row, unless it exists."""
+
+    @abstractmethod
+    def _decimal(self, places: int) -> NativeType: ...
+
+    @abstractmethod
     def columns(self, table: str) -> dict[str, str]:
         """Return the native type of each column, or nothing if the table does not exist."""
 
     @abstractmethod
-    def change_type(self, table: str, column: str, new: ColumnType) -> None:
+    def change_type(self, table: str, column: str, new: AnyType) -> None:
         """Change the type of a column in an empty table."""
 
     @abstractmethod
@@ -136,16 +174,44 @@ class Database(ABC):
             )
         return True
 
+    def native(self, kind: AnyType) -> NativeType:
+        return self._decimal(kind.places) if isinstance(kind, DecimalType) else self.types[kind]
+
+    def has_columns_of(self, table: SqlTable) -> bool:
+        return self.columns(table.name) == {name: self.native(kind).name for name, kind in table.columns.items()}
+
+    def drop_key_index(self, table: SqlTable) -> None:
+        self.execute(f"DROP INDEX IF EXISTS {self.qualified(key_index_of(table))}")
+
+    def keys_between(self, table: SqlTable, start: bytes, end: bytes | None) -> list[object]:
+        """Return the primary keys with start <= key < end.  An empty `start` includes those that are not bytes."""
+        return [key for (key,) in self._between(f"SELECT {quoted(*table.primary_key)}", table, start, end)]
+
+    def delete_between(self, table: SqlTable, start: bytes, end: bytes | None) -> None:
+        """Delete the rows that `keys_between` finds."""
+        self._between("DELETE", table, start, end)
+
+    def _between(self, action: str, table: SqlTable, start: bytes, end: bytes | None) -> list[Any]:
+        key = quoted(*table.primary_key)
+        statement = f"{action} FROM {self.qualified(table.name)}"
+        if start and end is not None:
+            return self.execute(f"{statement} WHERE {key} >= ? AND {key} < ?", start, end)
+        if start:
+            return self.execute(f"{statement} WHERE {key} >= ?", start)
+        if end is not None:
+            return self.execute(f"{statement} WHERE {key} < ? OR {key} IS NULL", end)
+        return self.execute(statement)
+
     def create(self, table: SqlTable) -> None:
-        parts = [f"{quoted(name)} {self.types[kind].name}" for name, kind in table.columns.items()]
+        parts = [f"{quoted(name)} {self.native(kind).name}" for name, kind in table.columns.items()]
         if table.primary_key:
             # PostgreSQL's default, TABLE_pkey, could be the name of a later table.
             constraint = quoted(with_digest(f"pkey_{table.name}"))
             parts.append(f"CONSTRAINT {constraint} PRIMARY KEY ({quoted(*table.primary_key)})")
         self.execute(f"CREATE TABLE {self.qualified(table.name)} ({', '.join(parts)})")
 
-    def add_column(self, table: str, column: str, kind: ColumnType) -> None:
-        self.execute(f"ALTER TABLE {self.qualified(table)} ADD COLUMN {quoted(column)} {self.types[kind].name}")
+    def add_column(self, table: str, column: str, kind: AnyType) -> None:
+        self.execute(f"ALTER TABLE {self.qualified(table)} ADD COLUMN {quoted(column)} {self.native(kind).name}")
 
     def drop_column(self, table: str, column: str) -> None:
         self.execute(f"ALTER TABLE {self.qualified(table)} DROP COLUMN {quoted(column)}")
@@ -163,7 +229,7 @@ class Database(ABC):
         self.insert(table, rows)
 
     def _native_rows(self, table: SqlTable, rows: Iterable[Row]) -> Iterator[Row]:
-        natives = [self.types[kind] for kind in table.columns.values()]
+        natives = [self.native(kind) for kind in table.columns.values()]
         conversions = [(at, native.convert) for at, native in enumerate(natives) if native.convert is not None]
         for row in rows:
             values = list(row)
@@ -176,6 +242,11 @@ class Database(ABC):
 def quoted(*names: str) -> str:
     """Return names as SQL identifiers, separated by commas."""
     return ", ".join(['"' + name.replace('"', '""') + '"' for name in names])
+
+
+def key_index_of(table: SqlTable) -> str:
+    """Return the name of the index that `Database.index_key` creates."""
+    return with_digest(KEY_INDEX + table.name)
 
 
 def with_digest(name: str) -> str:

@@ -1,18 +1,26 @@
-"""One schema of a PostgreSQL database as a `Database`.  This module requires the extra `postgres`."""
+"""One schema of a PostgreSQL database as a `Database`.  This module requires the extra `postgres`.
+
+No setting and no lock outlasts a transaction, because a pooler may then lend the session to another program.
+"""
 
 import logging
 import re
+import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from hashlib import sha256
+from itertools import takewhile
 from typing import Any, ClassVar, Final
 
+import msgspec.json
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.sql.database import (
     ADVICE_ON_REFUSAL,
+    KEY_INDEX,
+    AnyType,
     ColumnType,
     Database,
     DatabaseUnavailable,
@@ -20,10 +28,12 @@ from bft.ops.sql.database import (
     NativeType,
     Row,
     SqlTable,
+    key_index_of,
     quoted,
 )
+from bft.rules.limits import DECIMAL_DIGITS_MAX
 
-# Both ends notice a dead peer within half a minute.  The server then releases the lock.
+# Both ends notice a dead peer within half a minute.  The server then releases its locks.
 _CONNECTION_DEFAULTS: Final = {
     "fallback_application_name": "bft",
     "connect_timeout": 10,
@@ -32,18 +42,26 @@ _CONNECTION_DEFAULTS: Final = {
     "keepalives_count": 3,
     "tcp_user_timeout": 30_000,
 }
-_SESSION_SETTINGS: Final = {
+_SETTINGS: Final = {
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "5",
     "tcp_keepalives_count": "3",
     "tcp_user_timeout": "30s",
-    "lock_timeout": "5s",  # new queries would wait behind an ALTER TABLE that waits for a long report
+    "lock_timeout": "5s",
     "statement_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
-    "default_transaction_isolation": "read committed",  # a transaction must see the writer that it has waited for
     "search_path": "pg_catalog",
     "timezone": "UTC",
 }
+_SET_LOCAL: Final = "; ".join([f"SET LOCAL {setting} = '{value}'" for setting, value in _SETTINGS.items()])
+_LEASE: Final = SqlTable("bft_lease", {"holder": ColumnType.TEXT, "expires": ColumnType.TIMESTAMP}, ("holder",))
+_LEASE_S: Final = 10  # after the holder's last transaction
+_PAUSE_S: Final = 1.0  # between two attempts to get a lock
+_TABLE_LOCK_ATTEMPTS: Final = 5
+_TABLE_LOCK_TIMEOUT: Final = "50ms"  # new queries wait behind each attempt
+_COMPARED_BYTES: Final = 4 << 20  # in one statement
+_INDEXED_COLUMNS_MAX: Final = 32
+_UNBOUNDED: Final = (ColumnType.TEXT, ColumnType.BYTES, ColumnType.READABLE_BYTES)
 # The SQLSTATEs of a lost connection, a standby, a deadlock, exhausted resources, a lock, a shutdown and an I/O error.
 _TEMPORARY: Final = ("08", "25006", "40", "53", "55P03", "57", "58")
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
@@ -84,8 +102,6 @@ class PostgresSchema(Database):
     types: ClassVar[Mapping[ColumnType, NativeType]] = {
         ColumnType.BOOLEAN: NativeType("boolean"),
         ColumnType.BIGINT: NativeType("bigint"),
-        ColumnType.INTEGER: NativeType("numeric"),
-        ColumnType.DECIMAL: NativeType("numeric"),
         ColumnType.TEXT: NativeType("text", _text),
         ColumnType.BYTES: NativeType("bytea"),
         ColumnType.READABLE_BYTES: NativeType("bytea"),
@@ -100,6 +116,7 @@ class PostgresSchema(Database):
 
     def __init__(self, url: str, schema: str) -> None:
         self._schema = schema
+        self._holder = ""  # set by `lock`
         self._connection = _connect(url)
         info = self._connection.info
         self.name = f"the schema {schema} of the database {info.dbname}"
@@ -112,8 +129,6 @@ class PostgresSchema(Database):
                     f"the database {info.dbname} has the encoding {encoding}, which cannot represent every text; "
                     "create one with `createdb --encoding UTF8 --template template0`"
                 )
-            for setting, value in _SESSION_SETTINGS.items():
-                self.execute("SELECT pg_catalog.set_config(?, ?, false)", setting, value)
             opened.pop_all()
 
     @contextmanager
@@ -136,28 +151,84 @@ class PostgresSchema(Database):
     def transaction(self) -> Iterator[None]:
         with self._translating_errors():
             try:
-                with self._connection.transaction():
-                    self.execute("SELECT pg_advisory_xact_lock(?)", self._lock_key("transaction"))
+                with self._begun("READ COMMITTED"):  # it must see the writer that it has waited for
+                    self.execute("SELECT pg_advisory_xact_lock(?)", self._lock_key())
+                    if self._holder and self._other_lease():
+                        raise DatabaseUnavailable(f"another copier has taken over {self.name}")
                     yield
+                    if self._holder:
+                        self._renew_lease()
             except _UnfitRow as error:
                 text = f"{self.name}: the table {error.table} refused a row: {error.reason}"
-                suspects = [index for index, table in self._indexes().items() if table == error.table]
+                with self.snapshot():
+                    suspects = [index for index, table in self._indexes().items() if table == error.table]
                 if suspects:
                     text += f"; drop the index {' or '.join(sorted(suspects))}, and try again"
                 raise ConfigurationError(text) from error
 
-    def lock(self) -> bool:
-        with self._translating_errors():
-            try:  # this waits for `lock_timeout`, because the server may not have noticed yet that a client was killed
-                self.execute("SELECT pg_advisory_lock(?)", self._lock_key("session"))
-            except psycopg.errors.LockNotAvailable:
-                return False
-        return True
+    @contextmanager
+    def snapshot(self) -> Iterator[None]:
+        with self._translating_errors(), self._begun("REPEATABLE READ, READ ONLY"):
+            yield
 
-    def _lock_key(self, scope: str) -> int:
-        return int.from_bytes(sha256(f"bft {scope} {self._schema}".encode()).digest()[:8], signed=True)
+    @contextmanager
+    def _begun(self, level: str) -> Iterator[None]:
+        with self._connection.transaction():
+            self.execute(f"SET TRANSACTION ISOLATION LEVEL {level}; {_SET_LOCAL}")
+            yield
+
+    def _lock_key(self) -> int:
+        return int.from_bytes(sha256(f"bft transaction {self._schema}".encode()).digest()[:8], signed=True)
+
+    def lock(self, holder: str) -> bool:
+        """Hold a lease, which each transaction renews.  Wait to see whether another writer renews its own."""
+        self._holder = holder
+        first = None
+        for _ in range(_LEASE_S + 2):
+            with self.snapshot():
+                lease = self._other_lease()
+            if not lease:
+                return True
+            first = first or lease
+            if lease != first:
+                break
+            time.sleep(_PAUSE_S)
+        self._holder = ""
+        return False
+
+    def _other_lease(self) -> list[Any]:
+        if not self.columns(_LEASE.name):
+            return []
+        statement = f"SELECT expires::text FROM {self.qualified(_LEASE.name)} WHERE holder != ? AND expires > now()"
+        return self.execute(statement, self._holder)
+
+    def _renew_lease(self) -> None:
+        if not self.columns(_LEASE.name):
+            if self._is_empty():
+                return
+            self.create(_LEASE)
+        self.clear(_LEASE)
+        expires = f"clock_timestamp() + interval '{_LEASE_S} s'"
+        self.execute(f"INSERT INTO {self.qualified(_LEASE.name)} VALUES (?, {expires})", self._holder)
+
+    def lock_tables(self, names: Iterable[str]) -> None:
+        tables = ", ".join([self.qualified(name) for name in sorted(names) if self.columns(name)])
+        if not tables:
+            return
+        for _ in range(_TABLE_LOCK_ATTEMPTS):
+            with suppress(psycopg.errors.LockNotAvailable), self._connection.transaction():  # a savepoint
+                self.execute(f"SET LOCAL lock_timeout = '{_TABLE_LOCK_TIMEOUT}'; LOCK TABLE {tables}; {_SET_LOCAL}")
+                return
+            time.sleep(_PAUSE_S)
+        raise DatabaseUnavailable(
+            f"{self.name}: the columns of {tables} cannot change until another session ends its transaction (the view "
+            "pg_locks shows which one)"
+        )
 
     def close(self) -> None:
+        if self._holder:
+            with suppress(psycopg.Error), self._begun("READ COMMITTED"):  # otherwise the lease expires
+                self.execute(f"DELETE FROM {self.qualified(_LEASE.name)} WHERE holder = ?", self._holder)
         self._connection.close()
 
     def execute(self, statement: str, *parameters: object) -> list[Any]:
@@ -179,6 +250,44 @@ class PostgresSchema(Database):
     def delete(self, table: SqlTable, keys: list[bytes]) -> None:
         self.execute(f"DELETE FROM {self.qualified(table.name)} WHERE {quoted(*table.primary_key)} = ANY(?)", keys)
 
+    def compare(self, table: SqlTable, rows: Iterable[Row]) -> tuple[int, list[bytes]]:
+        """The server compares, because it normalises JSON, intervals and times."""
+        names = [self.native(kind).name for kind in table.columns.values()]
+        values = [
+            f"decode(given.value ->> {at}, 'base64')" if name == "bytea" else f"(given.value ->> {at})::{name}"
+            for at, name in enumerate(names)
+        ]
+        stored = [f"stored.{quoted(column)}" for column in table.columns]
+        # A subquery looks up each row by its key, whereas the planner could scan the whole table for a join.
+        statement = (
+            f"SELECT {values[-1]} FROM jsonb_array_elements(?::jsonb) AS given WHERE ("
+            f"SELECT ROW({', '.join(stored)}) IS NOT DISTINCT FROM ROW({', '.join(values)}) "
+            f"FROM {self.qualified(table.name)} AS stored WHERE {stored[-1]} = {values[-1]} LIMIT 1) IS NOT TRUE"
+        )
+        count = 0
+        unequal = []
+        for group in _in_groups(map(msgspec.json.encode, self._native_rows(table, rows))):
+            count += len(group)
+            unequal += [key for (key,) in self.execute(statement, f"[{b','.join(group).decode()}]")]
+        return count, unequal
+
+    def index_key(self, table: SqlTable) -> None:
+        """A B-tree refuses long values, so it covers only the leading columns that cannot have any."""
+        name = key_index_of(table)
+        if self.columns(name):
+            return
+        bounded = list(takewhile(lambda column: table.columns[column] not in _UNBOUNDED, table.key))
+        if bounded:
+            method = f"btree ({quoted(*bounded[:_INDEXED_COLUMNS_MAX])})"
+        elif len(table.key) == 1:
+            method = f"hash ({quoted(*table.key)})"
+        else:  # a hash index gets slow if many rows have the same value
+            method = f"spgist ({quoted(table.key[0])})"
+        self.execute(f"CREATE INDEX {quoted(name)} ON {self.qualified(table.name)} USING {method}")
+
+    def _decimal(self, places: int) -> NativeType:
+        return NativeType(f"numeric({DECIMAL_DIGITS_MAX},{places})")
+
     def columns(self, table: str) -> dict[str, str]:
         found = self.execute(
             "SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute "
@@ -187,22 +296,22 @@ class PostgresSchema(Database):
         )
         return dict(found)
 
-    def change_type(self, table: str, column: str, new: ColumnType) -> None:
-        native = self.types[new].name
+    def change_type(self, table: str, column: str, new: AnyType) -> None:
+        native = self.native(new).name
         self.execute(f"ALTER TABLE {self.qualified(table)} ALTER {quoted(column)} TYPE {native} USING NULL")
 
     def additions(self) -> set[str]:
         return {f"index {name}" for name in self._indexes()}  # PostgreSQL itself refuses to break a view
 
     def _indexes(self) -> dict[str, str]:
-        """Return the table of each index other than a primary key."""
+        """Return the table of each index that a user has added."""
         found = self.execute(
             "SELECT own.relname, indexed.relname FROM pg_index "
             "JOIN pg_class own ON own.oid = indexrelid JOIN pg_class indexed ON indexed.oid = indrelid "
             "WHERE own.relnamespace = to_regnamespace(?) AND NOT indisprimary",
             quoted(self._schema),
         )
-        return dict(found)
+        return {index: table for index, table in found if not index.startswith(KEY_INDEX)}
 
     def foreign_keys_to(self, table: str) -> list[str]:
         found = self.execute(
@@ -226,6 +335,20 @@ class PostgresSchema(Database):
         for table in tables:
             self.create(table)
         self.execute(f"COMMENT ON TABLE {self.qualified(label.main_table)} IS '{_comment(label)}'")
+
+
+def _in_groups(rows: Iterable[bytes]) -> Iterator[list[bytes]]:
+    group = []
+    size = 0
+    for row in rows:
+        group.append(row)
+        size += len(row)
+        if size >= _COMPARED_BYTES:
+            yield group
+            group = []
+            size = 0
+    if group:
+        yield group
 
 
 def _connect(url: str) -> psycopg.Connection[Any]:

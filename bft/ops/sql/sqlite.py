@@ -2,34 +2,38 @@
 
 import fcntl
 import os
+import re
 import sqlite3
+import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.ops.sql.database import (
     ADVICE_ON_REFUSAL,
+    KEY_INDEX,
+    AnyType,
     ColumnType,
     Database,
     DatabaseUnavailable,
     Format,
     NativeType,
+    QueryInTheWay,
     Row,
     SqlTable,
+    key_index_of,
     quoted,
 )
 
 _BUSY_S: Final = 30.0
+_SWITCH_S: Final = 2.0
+_SWITCH_PAUSE_S: Final = 0.05
 _WAL_BYTES_KEPT: Final = 16 << 20  # otherwise the file would stay as large as the first load
 _TEMPORARY: Final = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR)
 _NO_ACCESS: Final = (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM)
 _NO_DATABASE: Final = (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT)
-
-
-def _integer(number: int) -> int | str:
-    return number if -(1 << 63) <= number < 1 << 63 else str(number)
 
 
 def _readable(data: bytes) -> str | bytes:
@@ -43,22 +47,19 @@ def _readable(data: bytes) -> str | bytes:
 class SqliteFile(Database):
     """An SQLite file, which is created if necessary so that only its owner can read it.
 
-    With `has_readers`, a new file uses a write-ahead log, so that queries and a long transaction never block each
-    other.  The constructor raises BftError or OSError.
+    With `has_readers`, the file uses a write-ahead log while it is open, so that queries and a long transaction never
+    block each other.  The constructor raises BftError or OSError.
     """
 
-    # A column of the type INTEGER or NUMERIC would turn a long number into a float, even if it is inserted as text.
     types: ClassVar[Mapping[ColumnType, NativeType]] = {
         ColumnType.BOOLEAN: NativeType("BOOLEAN"),
         ColumnType.BIGINT: NativeType("INTEGER"),
-        ColumnType.INTEGER: NativeType("", _integer),
-        ColumnType.DECIMAL: NativeType("TEXT"),
         ColumnType.TEXT: NativeType("TEXT"),
         ColumnType.BYTES: NativeType("BLOB"),
         ColumnType.READABLE_BYTES: NativeType("", _readable),
         ColumnType.TIMESTAMP: NativeType("TEXT"),
         ColumnType.DATE: NativeType("TEXT"),
-        ColumnType.DURATION: NativeType("", _integer),
+        ColumnType.DURATION: NativeType("INTEGER"),
         ColumnType.UUID: NativeType("TEXT"),
         ColumnType.JSON: NativeType("TEXT"),
     }
@@ -76,9 +77,37 @@ class SqliteFile(Database):
             opened.callback(self._connection.close)
             self.execute("PRAGMA secure_delete = ON")  # a deleted row must not remain in a free page
             self.execute(f"PRAGMA journal_size_limit = {_WAL_BYTES_KEPT}")
-            if has_readers and self._is_empty():
-                self.execute("PRAGMA journal_mode = WAL")
+            ((application,),) = self.execute("PRAGMA application_id")
+            if has_readers and (self._is_empty() or application.to_bytes(4, signed=True).startswith(b"bft")):
+                self._switch_journal("WAL", wait_s=_SWITCH_S)
+                opened.callback(self._leave_wal)
             self._opened = opened.pop_all()
+
+    def _switch_journal(self, mode: str, *, wait_s: float) -> None:
+        """Switch once no query is running.  SQLite's own waiting would keep new queries out in the meantime."""
+        until = time.monotonic() + wait_s
+        self.execute("PRAGMA busy_timeout = 0")
+        while True:
+            try:
+                self.execute(f"PRAGMA journal_mode = {mode}")
+                break
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                    raise
+                if time.monotonic() >= until:
+                    raise QueryInTheWay(f"another program has a transaction open on {self.name}") from error
+            time.sleep(_SWITCH_PAUSE_S)
+        self.execute(f"PRAGMA busy_timeout = {round(_BUSY_S * 1000)}")
+
+    def _leave_wal(self) -> None:
+        """A reader without write access cannot create the log's files.  If another connection is open, they stay."""
+        if self._is_in_place():
+            with suppress(sqlite3.DatabaseError, QueryInTheWay):
+                self._switch_journal("DELETE", wait_s=0)
+
+    def _is_in_place(self) -> bool:
+        path = Path(self.identity)
+        return path.exists() and os.path.samestat(path.stat(), self._file)
 
     @contextmanager
     def _translating_errors(self) -> Iterator[None]:
@@ -96,8 +125,7 @@ class SqliteFile(Database):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        path = Path(self.identity)
-        if not (path.exists() and os.path.samestat(path.stat(), self._file)):
+        if not self._is_in_place():
             raise DatabaseUnavailable(f"{self.name} was deleted or replaced")
         with self._translating_errors():
             self.execute("BEGIN IMMEDIATE")
@@ -105,7 +133,17 @@ class SqliteFile(Database):
                 yield
             self.execute("PRAGMA wal_checkpoint(PASSIVE)")
 
-    def lock(self) -> bool:
+    @contextmanager
+    def snapshot(self) -> Iterator[None]:
+        with self._translating_errors():
+            self.execute("BEGIN")
+            with self._connection:
+                yield
+
+    def lock_tables(self, names: Iterable[str]) -> None:
+        """A writer never blocks the readers of a write-ahead log."""
+
+    def lock(self, holder: str) -> bool:
         descriptor = os.open(f"{self.identity}-lock", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._opened.callback(os.close, descriptor)
         try:
@@ -132,16 +170,45 @@ class SqliteFile(Database):
         statement = f"DELETE FROM {quoted(table.name)} WHERE {quoted(*table.primary_key)} = ?"
         self._connection.executemany(statement, [(key,) for key in keys])
 
+    def compare(self, table: SqlTable, rows: Iterable[Row]) -> tuple[int, list[bytes]]:
+        *others, key = map(quoted, table.columns)
+        is_equal = " AND ".join([f"{column} IS ?" for column in others])
+        statement = f"SELECT {is_equal} FROM {quoted(table.name)} WHERE {key} = ?"
+        count = 0
+        unequal = []
+        for row in self._native_rows(table, rows):
+            count += 1
+            if self._connection.execute(statement, row).fetchall() != [(1,)]:
+                unequal.append(row[-1])
+        return count, unequal
+
+    def index_key(self, table: SqlTable) -> None:
+        name = quoted(key_index_of(table))
+        self.execute(f"CREATE INDEX IF NOT EXISTS {name} ON {quoted(table.name)} ({quoted(*table.key)})")
+
+    def _decimal(self, places: int) -> NativeType:
+        return NativeType("TEXT")  # any numeric type would round it to a float
+
     def columns(self, table: str) -> dict[str, str]:
         return dict(self.execute("SELECT name, type FROM pragma_table_info(?)", table))
 
-    def change_type(self, table: str, column: str, new: ColumnType) -> None:
-        self.drop_column(table, column)
-        self.add_column(table, column, new)
+    def change_type(self, table: str, column: str, new: AnyType) -> None:
+        """Create the table again with its indexes and triggers, because SQLite cannot alter a type.  Views remain."""
+        found = self.execute(
+            "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql NOT NULL ORDER BY type != 'table'",
+            table,
+        )
+        definition, *dependants = [statement for (statement,) in found]
+        old = rf'(?<=[(,])\s*"?{re.escape(column)}(?![\w$])"?\s*{re.escape(self.columns(table)[column])}'
+        self.execute(f"DROP TABLE {quoted(table)}")
+        self.execute(re.sub(old, f"{quoted(column)} {self.native(new).name}", definition, count=1))
+        for statement in dependants:
+            self.execute(statement)
 
     def additions(self) -> set[str]:
         found = self.execute("SELECT type, name FROM sqlite_master WHERE type != 'table' AND sql IS NOT NULL")
-        return {f"{kind} {name}" for kind, name in found if kind != "view" or self._compiles(name)}
+        users = [(kind, name) for kind, name in found if not name.startswith(KEY_INDEX)]
+        return {f"{kind} {name}" for kind, name in users if kind != "view" or self._compiles(name)}
 
     def _compiles(self, view: str) -> bool:
         try:

@@ -4,11 +4,12 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from hypothesis import settings
 
+from bft.client.lies import LIES
 from bft.releases.search_path import Isolation
 from tests.programs import need
 
@@ -38,6 +39,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def pytest_collection_finish() -> None:
     gc.freeze()
     os.environ.pop("PYTEST_ADDOPTS", None)  # a pytest started by a test must not inherit these
+
+
+@pytest.fixture
+def lies() -> Callable[[], set[str]]:
+    """A function that returns the lies reported during this test, such as "state: replica 0"."""
+    LIES.clear()
+    return lambda: {f"{lie.kind}: {lie.source.partition(' of epoch')[0]}" for lie in LIES.times()}
 
 
 @pytest.fixture(scope="module", autouse=True)

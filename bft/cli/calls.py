@@ -12,6 +12,7 @@ import click
 from bft.cli.hints import current_hints
 from bft.cli.invocation import current_invocation
 from bft.cli.options import PATH, Real, check_output_path, cluster_option
+from bft.cli.output import warn
 from bft.errors import BftError
 from bft.ops.escaping import field, plain
 
@@ -75,6 +76,27 @@ def timeout_option(default_s: float = _TIMEOUT_S) -> Callable[[F], F]:
     return click.option(
         "--timeout", type=Real(0.01), default=default_s, show_default=True, help="Seconds to wait for the cluster."
     )
+
+
+def metrics_option(text: str, *, expose_value: bool = True) -> Callable[[F], F]:
+    """Return the --metrics option.  While the command runs, every lie that it detects is written to the file."""
+    return click.option(
+        "--metrics", metavar="FILE", type=PATH, callback=_export_lies, expose_value=expose_value, help=text
+    )
+
+
+def lie_metrics_option(command: F) -> F:
+    """Add --metrics to a command that has no metrics of its own."""
+    return metrics_option("Record replicas that lie in this file, for Prometheus.", expose_value=False)(command)
+
+
+def _export_lies(context: click.Context, _parameter: click.Parameter, path: Path | None) -> Path | None:
+    if path is not None and not context.resilient_parsing:
+        from bft.ops.metrics_file import exporting_lies
+
+        check_output_path(path)
+        context.find_root().with_resource(exporting_lies(path, warn))
+    return path
 
 
 def _note_cluster(_ctx: click.Context, _parameter: click.Parameter, path: Path) -> Path:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from bft.cli.calls import Target, admin_options
+from bft.cli.calls import Target, admin_options, metrics_option
 from bft.cli.databases import DATABASE_HELP, database_opener, schema_option
-from bft.cli.options import PATH, Real, check_output_path
+from bft.cli.options import PATH, Real
 from bft.cli.output import clear_progress, examples, warn
 from bft.errors import ExitCode
 
@@ -55,7 +55,7 @@ _LOG_S: Final = 3.0
 @click.option(
     "--cache", metavar="DIR", type=PATH, help="Where to keep the fetched state. Default: copies/ beside cluster.toml."
 )
-@click.option("--metrics", metavar="FILE", type=PATH, help="Write the lag and other metrics for Prometheus.")
+@metrics_option("Write the lag and other metrics for Prometheus.")
 def copy(
     *,
     target: Target,
@@ -85,8 +85,6 @@ def copy(
 
     if verify and (rebuild or metrics is not None):
         raise click.UsageError("--verify writes nothing, so it cannot be combined with --rebuild or --metrics")
-    if metrics is not None:
-        check_output_path(metrics)
     display = _Display(metrics)
     options = CopyOptions(
         cluster=target.cluster,
@@ -140,7 +138,7 @@ class _Display:
     def on_status(self, status: "CopyStatus") -> None:
         from bft.ops.copy.metrics import registry_of
         from bft.ops.descriptions.commands import moment
-        from bft.ops.journal.metrics import write_metrics
+        from bft.ops.metrics_file import write_metrics
 
         self._shown_at = None
         if self._metrics is not None:

@@ -60,7 +60,7 @@ def listener_options(default: str) -> Callable[[F], F]:
         click.option(
             "--listen-admin",
             type=_HostAndPort(),
-            help="Also serve /livez and /readyz at this host:port, without TLS, for probes such as the kubelet's.",
+            help="Also serve /livez, /readyz and /metrics at this host:port, without TLS, for probes and Prometheus.",
         ),
         click.option(
             "--certificate",

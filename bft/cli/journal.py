@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from bft.cli.calls import as_administrator, timeout_option
+from bft.cli.calls import as_administrator, metrics_option, timeout_option
 from bft.cli.gateways import needing_extra
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.journal_reading import export, releases, replay, show
-from bft.cli.options import PATH, check_output_path, cluster_option
+from bft.cli.options import PATH, cluster_option
 from bft.cli.output import Group, clear_progress, examples, on_trust, print_json, showing_progress, warn
 from bft.errors import BftError, ExitCode, VerificationFailed
 
@@ -68,7 +68,7 @@ for _command in (show, export, releases, replay):
     multiple=True,
     help="Ask this witness to cosign each checkpoint.",
 )
-@click.option("--metrics", metavar="FILE", type=PATH, help="Write metrics for Prometheus after each successful sync.")
+@metrics_option("Write metrics for Prometheus after each successful sync, and when a lie is detected.")
 @timeout_option()
 def sync(
     *,
@@ -107,8 +107,6 @@ def sync(
             "--fresh and --without require --cluster and cannot be used with --from, which only reads files"
         )
     cosigners = [_witness(key, url) for key, url in witnesses]
-    if metrics is not None:
-        check_output_path(metrics)
     at_least = 0
     if cluster is None or is_offline:
         origin = Origin.offline(archive, cluster, replica, warn)
@@ -170,7 +168,8 @@ def _witness_key(text: str) -> "NoteKey":
 
 
 def _write_metrics(path: Path | None, synced: "Synced") -> None:
-    from bft.ops.journal.metrics import registry_of, write_metrics
+    from bft.ops.journal.metrics import registry_of
+    from bft.ops.metrics_file import write_metrics
 
     if path is not None:
         write_metrics(path, registry_of(synced))

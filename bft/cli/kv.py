@@ -20,6 +20,7 @@ from bft.cli.calls import (
     as_line,
     client_options,
     entry_document,
+    lie_metrics_option,
     operation_options,
     operation_result,
     partly_executed,
@@ -583,6 +584,7 @@ def list_(*, as_json: bool, target: Target, receipt: Path | None) -> None:
     help="Seconds after which the lock is lost if it has not been renewed.",
 )
 @client_options
+@lie_metrics_option
 def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, target: Target) -> int:
     """Run COMMAND while holding the lock NAME. Waiting clients acquire the lock in order of arrival.
 
@@ -787,6 +789,7 @@ def _shown(part: Any) -> str:
 @click.option("--count", type=click.IntRange(1), help="Stop after this many revisions.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per revision.")
+@lie_metrics_option
 def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, target: Target) -> None:
     """Print every change to the keys that begin with PREFIX, as soon as at least one correct replica vouches for it.
 

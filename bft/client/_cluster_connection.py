@@ -23,6 +23,7 @@ from bft.client._settings import ClientSettings
 from bft.client._status import ReplicaStatus
 from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
+from bft.client.lies import CLUSTER, LIES, LieKind
 from bft.codec import Limits, MessageType, WatchAnswer, decode_body
 from bft.codec.replies import open_early_reply, open_refusal, open_replies
 from bft.codec.signer import KeySigner
@@ -77,11 +78,19 @@ class ClusterConnection:
             connections=self,
             nonce=_registration_nonce,
             on_refused=self._on_refused,
+            on_contradicted=partial(self._accuse, LieKind.REPLY),
         )
         quorums = Quorums.of(cluster.parameters.n)
-        self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
+        self.watches: Final = ClientWatches(
+            quorums, self, watches_max=settings.watches_max, on_contradicted=partial(self._accuse, LieKind.EVENT)
+        )
         self.fast_reads: Final = FastReader(
-            quorums, self, self.dispatcher.seen, self.dispatcher.on_rolled_back, reads_max=settings.calls_max
+            quorums,
+            self,
+            self.dispatcher.seen,
+            self.dispatcher.on_rolled_back,
+            reads_max=settings.calls_max,
+            on_contradicted=partial(self._accuse, LieKind.REPLY),
         )
         self.leases: Final = HeldLeases()
         self._stale_reads: StaleReader | None = None
@@ -395,13 +404,13 @@ class ClusterConnection:
         running = self._running
         if epochs.current.epoch <= self._cluster.epoch or running is None or running.done() or running.cancelling():
             return
-        self._epochs = epochs
-        self._cluster = epochs.current
-        cluster = self._cluster
-        self._limits = Limits.of(cluster.parameters)
+        cluster = epochs.current
         quorums = Quorums.of(cluster.parameters.n)
+        self.watches.enter_epoch(quorums)  # first, because it may still accuse a replica by its old number
+        self._epochs = epochs
+        self._cluster = cluster
+        self._limits = Limits.of(cluster.parameters)
         self.dispatcher.enter_epoch(epochs, KeySigner(self._renewal.identity.key, cluster.domain))
-        self.watches.enter_epoch(quorums)
         self.fast_reads.enter_epoch(quorums)
         if self._stale_reads is not None:
             self._stale_reads.enter_epoch(epochs)
@@ -433,10 +442,14 @@ class ClusterConnection:
         finally:
             self._after_event()
 
+    def _accuse(self, kind: LieKind, replica: int) -> None:
+        LIES.accuse(kind, self._cluster, replica)
+
     def _after_event(self) -> None:
         if self._poll_timer is not None:
             failure = self.dispatcher.failure
             if isinstance(failure, RolledBack):
+                LIES.report(LieKind.ROLLBACK, CLUSTER)
                 _log.error("%s", failure)
                 self._poll_timer.cancel()  # a new certificate cannot revive this client
                 self._poll_timer = self._renewed = None

@@ -2,14 +2,15 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from bft.client._feeds import Item, position_of
-from bft.client.protocol.disagreement import cannot_agree
+from bft.client.protocol.disagreement import OnContradicted, cannot_agree
 from bft.protocol.messages import ReplicaId
 from bft.protocol.quorum import Quorums
 
 T = TypeVar("T", bound=Item)
+REMEMBERED_MAX: Final = 64  # delivered changes, with which late answers are compared
 
 
 class EventMerger(Generic[T]):
@@ -21,7 +22,11 @@ class EventMerger(Generic[T]):
     report. The merger holds at most one answer per replica.
     """
 
-    def __init__(self, quorums: Quorums, since: int) -> None:
+    def __init__(self, quorums: Quorums, since: int, on_contradicted: OnContradicted = lambda _: None) -> None:
+        self._on_contradicted = on_contradicted
+        self._delivered: dict[int, int] = {}  # the hashes of the latest changes, by position
+        self._remembered_from = since  # `_delivered` is complete from this position on
+        self._malformed: set[ReplicaId] = set()  # the senders of such answers, until they are reported
         self._quorums = quorums
         self.position = since  # all changes before this position have been delivered
         self._next = [since] * quorums.n  # by replica: the answers cover everything before this position
@@ -60,6 +65,10 @@ class EventMerger(Generic[T]):
         if self.is_being_compacted:
             self.forget_answers()
 
+    def on_malformed(self, replica: ReplicaId) -> None:
+        """Record a malformed answer. It is reported with the next change, which shows that the feed exists."""
+        self._malformed.add(replica)
+
     def forget_answers(self) -> None:
         """Discard all answers, so that every replica is asked again.
 
@@ -85,6 +94,8 @@ class EventMerger(Generic[T]):
         if following < since:
             raise ValueError("the answer ends before the requested position")
 
+        for change in changes:
+            self._compare(replica, change)
         self._claims[replica].extend([change for change in changes if position_of(change) >= self.position])
         self._next[replica] = following
         return self._advance()
@@ -108,11 +119,27 @@ class EventMerger(Generic[T]):
             agreed = next((head for head in nexts if nexts.count(head) >= weak), None)
             if agreed is not None:
                 proven.append(agreed)
+                self._remember(agreed)
+                while self._malformed:
+                    self._on_contradicted(self._malformed.pop())
                 position += 1
             if position == self.position:
                 return proven
             self.position = position
             self._compacted.clear()
-            for claims in self._claims:  # a replica that reported a different change before `position` was lying
+            for replica, claims in enumerate(self._claims):
                 while claims and position_of(claims[0]) < position:
-                    claims.popleft()
+                    self._compare(replica, claims.popleft())
+
+    def _remember(self, change: T) -> None:
+        self._delivered[position_of(change)] = hash(change)
+        if len(self._delivered) > REMEMBERED_MAX:
+            oldest = next(iter(self._delivered))
+            del self._delivered[oldest]
+            self._remembered_from = oldest + 1
+
+    def _compare(self, replica: ReplicaId, change: T) -> None:
+        """Report the replica if f+1 replicas have confirmed another change at this position, or that there is none."""
+        position = position_of(change)
+        if self._remembered_from <= position < self.position and self._delivered.get(position) != hash(change):
+            self._on_contradicted(replica)

@@ -15,10 +15,13 @@ from msgspec import Struct
 from bft.client._call_queue import CallQueue
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._errors import ReplicasDisagree
+from bft.client.protocol.disagreement import CrossCheck, OnContradicted
 from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
+from bft.contract.canonical import DESCRIBE
+from bft.contract.results import abridge
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.quorum import Quorums
 
@@ -102,9 +105,12 @@ class FastReader:
         on_rolled_back: Callable[[Seq, Seq], None],
         *,
         reads_max: int = FLIGHTS_MAX * QUERY_OPERATIONS,
+        on_contradicted: OnContradicted = lambda _: None,
     ) -> None:
         """`on_rolled_back` is called with the latest batch the client has seen and the batch that a quorum reports."""
         self._seen = seen
+        self._on_contradicted = on_contradicted
+        self._cross_check = CrossCheck(quorums)
         self._on_rolled_back = on_rolled_back
         self._quorums = quorums
         self._connections = connections
@@ -139,7 +145,10 @@ class FastReader:
         return read.waiter
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
-        """Process an answer received on `replica`'s connection, if an attempt is waiting for it."""
+        """Process an answer received on `replica`'s connection. A late one is only compared with the others."""
+        abridged = list(map(abridge, answer.results))
+        for contradicted in self._cross_check.add(answer.nonce, replica, answer.seq, abridged):
+            self._on_contradicted(contradicted)
         attempt = self._attempts.get(answer.nonce)
         if attempt is None or replica not in attempt.frames or len(answer.results) > len(attempt.places):
             return
@@ -181,6 +190,7 @@ class FastReader:
         """Switch to the replicas of a new epoch. Outstanding reads fall back to being ordered."""
         self.give_up_all()
         self._quorums = quorums
+        self._cross_check = CrossCheck(quorums)
 
     def give_up_all(self) -> None:
         """Make every outstanding read fall back to being ordered. If the client is closed, the ordered call fails."""
@@ -244,6 +254,8 @@ class FastReader:
         nonce = next(self._nonces)
         places = tuple(flight.collector.undecided)
         operations = tuple([flight.reads[place].operation for place in places])
+        if DESCRIBE not in operations:  # correct replicas may have different docstrings
+            self._cross_check.expect(nonce)
         both = {in_full: encode_frame(Query(nonce, operations, in_full)) for in_full in (False, True)}
         frames = {
             replica: both[sends_in_full(replica, designated=designated, failed_attempts=len(flight.nonces))]

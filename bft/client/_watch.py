@@ -17,6 +17,7 @@ from bft.client._errors import ReplicasDisagree
 from bft.client._event_merger import EventMerger, T
 from bft.client._feeds import Feed, position_of
 from bft.client._ports import ReplicaConnections
+from bft.client.protocol.disagreement import OnContradicted
 from bft.codec import Watch, WatchAnswer, WatchProgress, encode_frame
 from bft.contract.results import NotOk, Ok, decode_result
 from bft.errors import ApplicationError, BftError, Overloaded
@@ -62,7 +63,7 @@ class WatchStream(Generic[T]):
         self._feed = feed
         quorums = hub.quorums
         self._quorums = quorums
-        self._merger: EventMerger[T] = EventMerger(quorums, since)
+        self._merger: EventMerger[T] = EventMerger(quorums, since, hub.on_contradicted)
         self._sources = [_Source() for _ in range(quorums.n)]
         self._errors: dict[ReplicaId, NotOk] = {}
         self._failure: BftError | None = None
@@ -104,7 +105,7 @@ class WatchStream(Generic[T]):
         for source in self._sources:
             self._reset(source)
         self._quorums = quorums
-        self._merger = EventMerger(quorums, self._merger.position)
+        self._merger = EventMerger(quorums, self._merger.position, self._hub.on_contradicted)
         self._sources = [_Source() for _ in range(quorums.n)]
         self._errors.clear()
         self._news.set()
@@ -128,7 +129,9 @@ class WatchStream(Generic[T]):
         position = self.position
         try:
             self._take(replica, source.since, result)
-        except ValueError:
+        except ValueError as error:
+            if not isinstance(error, NoEvents):
+                self._merger.on_malformed(replica)
             self._pause(replica, PAUSE_S)
         else:
             if len(self._changes) > before:
@@ -256,7 +259,15 @@ def _end_pause(source: _Source) -> None:
 class ClientWatches:
     """All watches and subscriptions of one client."""
 
-    def __init__(self, quorums: Quorums, connections: WatchConnections, *, watches_max: int) -> None:
+    def __init__(
+        self,
+        quorums: Quorums,
+        connections: WatchConnections,
+        *,
+        watches_max: int,
+        on_contradicted: OnContradicted = lambda _: None,
+    ) -> None:
+        self.on_contradicted: Final = on_contradicted
         self.quorums = quorums
         self.connections = connections
         self.nonces = count(1)

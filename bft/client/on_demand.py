@@ -4,7 +4,7 @@ Only a call of the application causes such an import, never a message from a rep
 its start, because a newer release may be installed while it runs.
 """
 
-from bft.client import _typed, stand_ins  # noqa: F401 (they have no public names)
+from bft.client import _typed, checkpoints, stand_ins  # noqa: F401 (they have no public names)
 from bft.client._journal import reader  # noqa: F401 (it has no public names)
 from bft.client._journal.executed import ExecutedBatch, ExecutedOperation
 from bft.client._jsonable import jsonable

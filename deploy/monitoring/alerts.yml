@@ -186,6 +186,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps less of the journal than journal_size allows ({{ $labels.cause }}). Run `bft doctor` for details."
 
+      # --- lies that your own archives, copies, gateways and watches have detected.  The replicas' jobs are excluded,
+      # because a faulty replica could export this metric to accuse another.  The ranges outlast a gateway's restart.
+      - alert: BftReplicaLied
+        expr: >
+          group by (job, instance, reporter, source, kind) (time() - max_over_time(
+            bft_lie_timestamp_seconds{job!~"bft|bft/.+", kind!~"witness|two_histories|rollback"}[1d]
+          ) < 86400)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.reporter }} at {{ $labels.instance }} rejected false data ({{ $labels.kind }}) from {{ $labels.source }} within the last day. Run `bft doctor`."
+          runbook: docs/operating/troubleshooting.md#a-replica-lied
+      - alert: BftHistoryForked
+        expr: >
+          group by (job, instance, reporter, source, kind) (max_over_time(
+            bft_lie_timestamp_seconds{job!~"bft|bft/.+", kind=~"witness|two_histories|rollback"}[1h]
+          ))
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.reporter }} at {{ $labels.instance }} learned from {{ $labels.source }} that the history has forked ({{ $labels.kind }}). Tell all members."
+          runbook: docs/operating/troubleshooting.md#the-history-has-forked
+
       # --- archives
       - alert: BftArchiveFallsBehind
         expr: >

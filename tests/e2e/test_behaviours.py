@@ -50,7 +50,7 @@ async def _writes_go_on(cluster: ProcessCluster) -> None:
     ("behaviour", "convicted"), [*QUICK, *(pytest.param(*case, marks=pytest.mark.slow) for case in LONG)]
 )
 def test_one_faulty_process_neither_blocks_clients_nor_frames_a_correct_replica(
-    cluster: ProcessCluster, behaviour: str, convicted: bool | None
+    cluster: ProcessCluster, behaviour: str, convicted: bool | None, lies
 ) -> None:
     culprit = int(behaviour[0])
     cluster.up("--behaviour", behaviour)
@@ -60,6 +60,7 @@ def test_one_faulty_process_neither_blocks_clients_nor_frames_a_correct_replica(
     listed = json.loads(cluster.bft("evidence", "list", cluster.directory, "--json"))
     accused = {entry["accused"] for entry in listed}
     assert accused <= {culprit}
+    assert all(lie.endswith(f"replica {culprit}") for lie in lies())
     if convicted is not None:
         assert bool(accused) is convicted
 

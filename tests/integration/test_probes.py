@@ -8,7 +8,7 @@ import bft
 from bft.config import Address
 from bft.gateways import probes
 from bft.ops.free_addresses import free_base_port
-from bft.ops.status.observation import why_not_ready
+from bft.ops.status.observation import _fetch_body, why_not_ready
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
 
@@ -36,3 +36,20 @@ async def test_a_gateways_admin_port_is_ready_only_while_the_cluster_answers(tmp
                 pass
         monkeypatch.setattr(probes, "_READY_S", 0.1)
         assert await asyncio.to_thread(why_not_ready, address)
+
+
+async def test_a_gateways_metrics_name_the_replica_that_sent_a_false_result(tmp_path, monkeypatch, lies):
+    make_cluster(tmp_path)
+    address = Address("127.0.0.1", free_base_port(1))
+    async with (
+        asyncio.timeout(60),
+        running_cluster(tmp_path) as nodes,
+        bft.connect(tmp_path, identity="test") as client,
+        probes.serving_probes(address, lambda: probes.why_not_ready(client)),
+    ):
+        monkeypatch.setattr(nodes[2]._state.reads, "answer", lambda *_: b"\0false")
+        while not lies():
+            assert await client.get(b"key") is None
+        page = await asyncio.to_thread(_fetch_body, address, "/metrics", 30)
+    assert lies() == {"reply: replica 2"}
+    assert b'bft_lie_timestamp_seconds{kind="reply",reporter="gateway",source="replica 2 of epoch 0' in page

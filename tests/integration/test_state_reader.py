@@ -30,7 +30,7 @@ def reader(tmp_path, cluster, said, **options):
     return StateReader(cluster, who, open_certificate, lambda *told: said.append(told), **options)
 
 
-async def test_the_reader_abandons_faulty_sources_but_keeps_their_valid_data(tmp_path, monkeypatch):
+async def test_the_reader_abandons_faulty_sources_but_keeps_their_valid_data(tmp_path, monkeypatch, lies):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=4)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
@@ -49,10 +49,11 @@ async def test_the_reader_abandons_faulty_sources_but_keeps_their_valid_data(tmp
         assert open_certificate(certificate, cluster).seq == 8
         assert state.root == nodes[2].core.stable.root
         assert {told[0] for told in said} == {0, 2}
+        assert lies() == {"state: replica 0"}
         assert max(told[1] for told in said if told[0] == 0) < min(told[1] for told in said if told[0] == 2)
 
 
-async def test_a_trickling_source_cannot_stall_a_backup_forever(tmp_path, monkeypatch):
+async def test_a_trickling_source_cannot_stall_a_backup_forever(tmp_path, monkeypatch, lies):
     """Each answer is valid and on time, but contains only one node out of possibly millions."""
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
@@ -62,6 +63,7 @@ async def test_a_trickling_source_cannot_stall_a_backup_forever(tmp_path, monkey
         _, state = await reader(tmp_path, cluster, said, time_slice_s=0.5).read()
         assert state.root == nodes[1].core.stable.root
         assert {told[0] for told in said} >= {0, 1}  # on a slow machine the slice of replica 1 ends, too
+        assert not lies()
 
 
 def drip_from(node, monkeypatch):

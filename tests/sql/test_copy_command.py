@@ -17,6 +17,7 @@ from tests.e2e.shop import ShopCode, call, make_shop
 from tests.sql.databases import Postgres, Reports
 
 pytestmark = pytest.mark.e2e
+BFT = str(Path(sys.executable).with_name("bft"))
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +35,7 @@ def copy_once(cluster: ProcessCluster, address: str | Path, *options: str | Path
 @contextmanager
 def copying(cluster: ProcessCluster, reports: Reports, log: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a copier, which cannot import the service, and kill it at the end."""
-    command = [str(Path(sys.executable).with_name("bft")), "copy", "--cluster", str(cluster.directory), "--wait", "0.5"]
+    command = [BFT, "copy", "--cluster", str(cluster.directory), "--wait", "0.5"]
     command += ["--to", reports.address, "--metrics", str(log.with_suffix(".prom")), "--timeout", "5", *options]
     with log.open("w") as file, subprocess.Popen(command, stdout=file, stderr=file, env=ENVIRONMENT) as process:
         try:
@@ -70,7 +71,7 @@ def test_a_second_copier_is_refused_and_the_first_stops_cleanly(
 def test_a_copier_that_starts_during_a_report_waits_for_it_and_blocks_no_reader(store: ProcessCluster, tmp_path: Path):
     reports = Reports(str(tmp_path / "copy.db"))
     copy_once(store, reports.address)
-    command = [sys.executable, "-m", "bft", "copy", "--cluster", str(store.directory), "--to", reports.address]
+    command = [BFT, "copy", "--cluster", str(store.directory), "--to", reports.address]
     report = reports.connect()
     report.execute("BEGIN")
     before = report.execute("SELECT seq FROM bft_copy").fetchall()

@@ -16,6 +16,10 @@ _CHUNKS_MAX: Final = 32  # 8 MiB: 400 MB a second at a round trip of 20 ms
 _QUEUEING_S: Final = 0.2
 
 
+class WrongLength(BadResponse):
+    """The length of a chunk contradicts the signed entries."""
+
+
 class Window:
     """The number of chunks to request from one replica at a time. It grows until answers start to queue up."""
 
@@ -82,6 +86,6 @@ class Download:
         except BadResponse as error:
             return error
         if chunk and len(chunk) != min(CHUNK_BYTES, self._end - offset):  # a trickle would never end
-            return BadResponse("sent a chunk of the wrong length")
+            return WrongLength("sent a chunk of the wrong length")
         self._window.on_answer(time.monotonic() - began)
         return chunk

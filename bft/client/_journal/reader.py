@@ -22,8 +22,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 from bft.client._direct.admin_connection import AccessDenied, BadResponse
 from bft.client._direct.stragglers import wait_for_answers
 from bft.client._errors import JournalGap, NotAuthorised, by_reason
-from bft.client._journal.download import Download, Window
+from bft.client._journal.download import Download, Window, WrongLength
 from bft.client._journal.sources import JournalSource, JournalSources
+from bft.client.lies import CLUSTER, LIES, LieKind
 from bft.errors import NoQuorum, RolledBack, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.hashes import Run, unit_of
@@ -116,6 +117,11 @@ class JournalReader:
     def _quorums(self) -> Quorums:
         return Quorums.of(len(self.epochs.current.replicas))
 
+    def _accuse(self, kind: LieKind, replica: _Replica) -> None:
+        """Report a lie if TLS has identified the replica. A directory may be from any epoch, or another cluster."""
+        if self.sources.are_present:
+            LIES.accuse(kind, self.epochs.current, replica.source.id)
+
     # --- checkpoints
 
     async def survey(self) -> None:
@@ -149,19 +155,23 @@ class JournalReader:
     async def _ask_for_note(self, replica: _Replica) -> None:
         try:
             if note := await replica.source.note():
-                replica.signed = ProvenRoot(self._verify_note(note))
+                replica.signed = ProvenRoot(self._verify_note(replica, note))
             replica.has_answered = True
         except BadResponse as error:
             replica.failure = error
         except VerificationFailed as error:
             replica.failure = BadResponse(str(error))
 
-    def _verify_note(self, note: bytes) -> ProvenCheckpoint:
+    def _verify_note(self, replica: _Replica, note: bytes) -> ProvenCheckpoint:
         """Verify a checkpoint, which must belong to the current epoch because earlier keys may have leaked.
 
         A correct replica only ever reports a checkpoint of its own epoch.
         """
-        checkpoint = verify_checkpoint(note, self.epochs)
+        try:
+            checkpoint = verify_checkpoint(note, self.epochs)
+        except VerificationFailed:
+            self._accuse(LieKind.PROOF, replica)
+            raise
         if self.sources.are_present and checkpoint.config.epoch != self.epochs.current.epoch:
             raise VerificationFailed(f"sent a checkpoint of epoch {checkpoint.config.epoch}, which has ended")
         return checkpoint
@@ -188,6 +198,7 @@ class JournalReader:
         if len(executed) >= quorum:
             found = sorted(executed)[quorum - 1]
             if found < seen:
+                LIES.report(LieKind.ROLLBACK, CLUSTER)
                 raise RolledBack(seen=seen, found=found)
 
     async def report(self, size: int) -> None:
@@ -257,20 +268,25 @@ class JournalReader:
             await asyncio.gather(*running, return_exceptions=True)
 
     async def _hashes_from(self, replica: _Replica, end: Edge) -> Run | None:
-        """Fetch a run of hashes. A wrong run does not prove a lie, because a replica sends its file unchecked."""
+        """Fetch a run of hashes. After a wrong run the replica is still asked for segments, which are other files."""
         try:
             encoded = await self._timed(replica, replica.source.hashes(end.size))
-            run = Run.decode(encoded, unit_of(self.epochs.current.parameters.checkpoint_interval))
         except BadResponse as error:
             replica.failure = error
             return None
-        except ValueError:
+        if not encoded:
             return None
-        return run if run.after == end else None
+        with suppress(ValueError):
+            run = Run.decode(encoded, unit_of(self.epochs.current.parameters.checkpoint_interval))
+            if run.after == end:
+                return run
+        self._accuse(LieKind.JOURNAL, replica)
+        return None
 
     async def _head_from(self, replica: _Replica, seq: Seq, roots: list[ProvenRoot]) -> ProvenHead | None:
         interval = self.epochs.current.parameters.checkpoint_interval
         failure = None
+        is_forged = False
         for root in {(each.size, each.root): each for each in roots if each.size >= seq}.values():
             try:
                 encoded, proof = await self._timed(replica, replica.source.head(seq, root.size))
@@ -284,6 +300,9 @@ class JournalReader:
                         return ProvenHead(head, root.back_to(head.after.size, head.after.root, proof), replica)
             except (ValueError, VerificationFailed):  # its own checkpoint may still reveal a different history
                 failure = BadResponse("sent entries that are not in the signed journal")
+                is_forged = True
+        if is_forged:
+            self._accuse(LieKind.JOURNAL, replica)
         replica.failure = failure or replica.failure
         return None
 
@@ -342,10 +361,13 @@ class JournalReader:
             async with asyncio.timeout(self._turn_s if is_timed else None):
                 record = await self._timed(replica, download.read(entry.record_bytes))
         except BadResponse as error:
+            if isinstance(error, WrongLength):
+                self._accuse(LieKind.JOURNAL, replica)
             replica.failure = error
             return None
         if record is not None and sha256(record).digest() != entry.record:
             replica.failure = BadResponse("sent a record that is not in the signed journal")
+            self._accuse(LieKind.JOURNAL, replica)
             return None
         return record
 

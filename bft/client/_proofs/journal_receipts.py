@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from bft.client._errors import NotSignedYet, ReceiptGone, by_reason
 from bft.client._ports import ReplicaConnections
+from bft.client.lies import LIES, LieKind
 from bft.codec import AskEventReceipt, AskReceipt, AskUserReceipt, ReceiptAnswer, Unproven, encode_frame
 from bft.errors import ApplicationError, BftError, NoQuorum, VerificationFailed
 from bft.proofs.epochs import Epochs
@@ -67,6 +68,7 @@ class _Search:
     answers: dict[ReplicaId, ReceiptAnswer] = field(default_factory=dict)  # not yet processed
     has_answers: asyncio.Event = field(default_factory=asyncio.Event)
     said: dict[ReplicaId, int | str] = field(default_factory=dict)  # the latest `Unproven`, or what was wrong
+    invalid: set[ReplicaId] = field(default_factory=set)  # the replicas whose receipt was rejected
 
     @property
     def quorums(self) -> Quorums:
@@ -173,6 +175,8 @@ class JournalReceipts:
                 self._searches[question.nonce] = search
                 taken = await self._ask_all(search, question, take, wait_policy.deadline)
                 if taken is not None:
+                    for replica in search.invalid:  # only now is it certain that a valid receipt exists
+                        LIES.accuse(LieKind.PROOF, search.epochs.current, replica)
                     return taken
                 # The only replica that keeps a journal may see the checkpoint a moment after the others.
                 refusal = search.refusal
@@ -231,6 +235,7 @@ class JournalReceipts:
                     search.said[sender] = answer.refusal
                 except VerificationFailed as error:
                     search.said[sender] = str(error)
+                    search.invalid.add(sender)
             if search.count(Unproven.DENIED) >= search.quorums.quorum:
                 break
         return None

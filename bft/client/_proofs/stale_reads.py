@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from bft.client._errors import NoProof, by_reason
 from bft.client._ports import ReplicaConnections
+from bft.client.lies import LIES, LieKind
 from bft.codec import ProofAnswer, Prove, encode_frame
 from bft.errors import VerificationFailed
 from bft.proofs.epochs import Epochs
@@ -104,6 +105,7 @@ class StaleReader:
 
     async def _of(self, replica: ReplicaId, key: bytes, max_age: float | None, deadline: float) -> Stored:
         loop = asyncio.get_running_loop()
+        asked_in = self._epochs
         asked = replica, next(self._nonces)
         answer: asyncio.Future[bytes] = loop.create_future()
         self._waiting[asked] = answer
@@ -119,15 +121,24 @@ class StaleReader:
                 f"FILE` creates one), the service {self._epochs.current.service} does not allow this key to be proven, "
                 "or access control is enabled and this client may not read all keys"
             )
+        try:
+            proof, proven = self._verify(encoded, key)
+        except VerificationFailed:
+            if self._epochs is asked_in:
+                LIES.accuse(LieKind.PROOF, asked_in.current, replica)
+            raise
+        age_s = max(self._wall_ns() - proven.time_ns, 0) / 1e9
+        if max_age is not None and age_s > max_age:
+            raise VerificationFailed(f"its checkpoint {proven.seq} is {age_s:.1f} s old")
+        return Stored(proven, proof, age_s)
+
+    def _verify(self, encoded: bytes, key: bytes) -> tuple[StateProof, ProvenState]:
         # Only signatures of the current replicas are accepted, whichever epoch the answer claims.
         proof = replace(StateProof.decode(encoded), provenance=self._epochs.provenance(self._epochs.current.epoch))
         proven = proof.verify(self._epochs)
         if proven.key != key:
             raise VerificationFailed("sent a proof for a different key")
-        age_s = max(self._wall_ns() - proven.time_ns, 0) / 1e9
-        if max_age is not None and age_s > max_age:
-            raise VerificationFailed(f"its checkpoint {proven.seq} is {age_s:.1f} s old")
-        return Stored(proven, proof, age_s)
+        return proof, proven
 
     def on_proof(self, replica: ReplicaId, answer: ProofAnswer) -> None:
         waiting = self._waiting.get((replica, answer.nonce))

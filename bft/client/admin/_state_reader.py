@@ -9,6 +9,7 @@ from bft.client._direct.admin_connection import LATER_EPOCH, AccessDenied, Admin
 from bft.client._direct.stragglers import wait_for_answers
 from bft.client._errors import NotAuthorised, by_reason, with_addresses
 from bft.client.identity import ClientIdentity
+from bft.client.lies import LIES, LieKind
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
 from bft.core.recovery.state_transfer import Pace
@@ -149,17 +150,21 @@ class StateReader:
     async def _read_from(self, replica: int, *, nodes: bool) -> tuple[bytes, Snapshot] | None:
         try:
             async with connected(self._config, replica, self._identity) as connection:
-                await self._update_target(connection)
+                await self._update_target(replica, connection)
                 return await self._read_nodes(replica, connection) if nodes else None
         except TimeoutError:
             raise BadResponse("too slow") from None
 
-    async def _update_target(self, connection: AdminConnection) -> None:
+    async def _update_target(self, replica: int, connection: AdminConnection) -> None:
         """Make the replica's checkpoint the target if no newer checkpoint is known."""
         kind, body = await connection.ask(FetchState(0, (TOP,)))
         if kind != MessageType.STABLE_CHECKPOINT:
             raise BadResponse(_NONE_YET)
-        certificate = self._verify(body, self._config)
+        try:
+            certificate = self._verify(body, self._config)
+        except VerificationFailed:
+            LIES.accuse(LieKind.PROOF, self._config, replica)
+            raise
         if certificate.seq > self.newest:
             self._aim_at(certificate)
 
@@ -195,8 +200,11 @@ class StateReader:
             self._remnants.sweep()
             if not nodes:
                 raise BadResponse("sent none of the requested nodes")
-            if sync.wants(names[0]) or any(sync.wants(name) for name, _ in nodes):
+            if any(sync.wants(name) for name, _ in nodes):
+                LIES.accuse(LieKind.STATE, self._config, replica)
                 raise BadResponse("sent nodes that fail verification")
+            if sync.wants(names[0]):
+                raise BadResponse("left out the first of the requested nodes")
             pace.on_answer(len(body), took_ns, is_whole=len(nodes) >= len(names), aim_ns=_ANSWER_NS)
             self._bytes += len(body)
             self._progress(replica, self._nodes, sync.progress[1], self._bytes)

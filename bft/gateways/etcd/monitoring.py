@@ -9,15 +9,16 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from bft.client.lie_metrics import lie_exposition
 from bft.gateways.etcd.calls import Calls
 from bft.gateways.etcd.errors import NO_LEADER, GrpcStatus
 from bft.gateways.etcd.health import obstacle
 from bft.gateways.etcd.maintenance import VERSION, MaintenanceService
 from bft.gateways.etcd.messages import AlarmRequest, AlarmType, Empty, StatusResponse
+from bft.gateways.probes import METRICS_TYPE
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain; charset=utf-8"
-_METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 Query = Mapping[str, list[str]]
 
@@ -84,7 +85,7 @@ class Monitoring:
         registry = CollectorRegistry()
         ProcessCollector(registry=registry)
         registry.register(_Metrics(self._calls, next(iter(statuses), None), has_leader=has_leader))
-        return Page(HTTPStatus.OK, _METRICS, generate_latest(registry))
+        return Page(HTTPStatus.OK, METRICS_TYPE, generate_latest(registry) + lie_exposition("gateway"))
 
 
 class _Metrics(Collector):

@@ -22,6 +22,7 @@ from bft.client import Client, connect
 from bft.client.admin import Admin, NoRight, StateReader
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity, watch_identity
+from bft.client.lies import CLUSTER, LIES, LieKind
 from bft.config import short_id
 from bft.config.cluster import KEY_VALUE
 from bft.contract.canonical import DECLARATIONS, DESCRIBE
@@ -271,6 +272,8 @@ async def tables_of(client: Client, state: Snapshot, head: Head) -> list[SourceT
 
 
 def _rolled_back(sign: str) -> VerificationFailed:
+    """Report a rollback, and return the error that ends the copier."""
+    LIES.report(LieKind.ROLLBACK, CLUSTER)
     advice = "the copy is unchanged: save what you need from it, then pass --rebuild"
     return VerificationFailed(f"{sign}, so the replicas were rolled back; {advice}")
 

@@ -1,20 +1,10 @@
-"""Writes an archive's progress to a file for the textfile collector of Prometheus's node exporter."""
+"""The metrics of an archive."""
 
 import time
-from pathlib import Path
 
-from prometheus_client import CollectorRegistry, Gauge, write_to_textfile
+from prometheus_client import CollectorRegistry, Gauge
 
-from bft.errors import EnvironmentFailure
 from bft.ops.journal.sync import Synced
-
-
-def write_metrics(path: Path, registry: CollectorRegistry) -> None:
-    """Replace a metrics file.  Raises EnvironmentFailure."""
-    try:
-        write_to_textfile(str(path), registry)
-    except OSError as error:
-        raise EnvironmentFailure.of_file(path, error) from error
 
 
 def registry_of(synced: Synced) -> CollectorRegistry:

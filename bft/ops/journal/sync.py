@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from bft.client import NotAuthorised, connect
 from bft.client.admin import POLL_S, Admin, JournalReader, NotServed, ProvenHead
 from bft.client.checkpoints import advance_to_checkpoint
+from bft.client.lies import CLUSTER, LIES, LieKind
 from bft.errors import BftError, EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
 from bft.ops.journal.archive.files import PRIVATE, PUBLIC
 from bft.ops.journal.archive.opening import ArchiveExtent, Progress
@@ -93,6 +94,7 @@ def sync_archive(
             try:
                 return asyncio.run(run(writer))
             except TwoHistories as error:
+                LIES.report(LieKind.TWO_HISTORIES, CLUSTER)
                 saved = writer.save_proof(error)
                 raise VerificationFailed(
                     f"{error}; the archive is unchanged, and the proof in {saved} can be checked with "

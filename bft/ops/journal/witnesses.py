@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from bft.client.lies import LIES, LieKind
 from bft.errors import BftError, ExitCode, VerificationFailed
 from bft.ops.escaping import plain
 from bft.proofs.cosignatures import NoteKey, split_note
@@ -63,6 +64,8 @@ class WitnessClient:
                 line = await self._ask(witness, checkpoint.size, submitted, own, prove)
             except (NotCosigned, VerificationFailed) as error:
                 self.failures[witness] = error
+                if isinstance(error, VerificationFailed):
+                    LIES.report(LieKind.WITNESS, f"the witness {witness.key.name}")
                 return b""
             self.failures.pop(witness, None)
             return line

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from bft.client._event_merger import EventMerger
+from bft.client._event_merger import REMEMBERED_MAX, EventMerger
 from bft.client._feeds import Change, changes_of
 from bft.kv import Entry, Event, EventKind
 from bft.protocol.quorum import Quorums
@@ -178,3 +178,23 @@ def test_the_merged_history_is_complete_and_correct_despite_f_faulty_replicas(se
                     events = [put(since, b"lie"), *(event for event in events if event.revision > since)]
         believed += merging.add(replica, since, *answer(*events, following=following))
     assert [event for change in believed for event in change.events] == history
+
+
+@pytest.mark.parametrize("order", [(3, 0, 1), (0, 1, 3)], ids=["early", "late"])
+@pytest.mark.parametrize("lie", [put(3), put(5, value=b"lie")], ids=["invented", "changed"])
+def test_the_sender_of_a_false_event_is_reported(order, lie):
+    reported: list[int] = []
+    merging = EventMerger[Change](Quorums.of(4), 1, reported.append)
+    for replica in order:
+        merging.add(replica, 1, *answer(lie if replica == 3 else put(5), following=6))
+    assert reported == [3]
+
+
+def test_a_malformed_answer_is_reported_but_a_replica_that_is_far_behind_is_not():
+    reported: list[int] = []
+    merging = EventMerger[Change](Quorums.of(4), 1, reported.append)
+    merging.on_malformed(3)
+    assert not reported
+    for replica in range(3):
+        merging.add(replica, 1, *answer(*map(put, range(1, 2 * REMEMBERED_MAX)), following=2 * REMEMBERED_MAX))
+    assert reported == [3]

@@ -13,6 +13,7 @@ from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX
 from bft.codec import Limits, MessageType, Query, QueryAnswer, decode_body
 from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
+from bft.contract.canonical import DESCRIBE
 from bft.contract.results import abridge
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
@@ -48,7 +49,14 @@ class Replicas:
         self.dialling: set[int] = set()
         self.seen = LatestSeen(Quorums.of(4))
         self.rollbacks: list[tuple[int, int]] = []
-        self.reader = FastReader(Quorums.of(4), self, self.seen, lambda *seqs: self.rollbacks.append(seqs))
+        self.contradicted: set[int] = set()
+        self.reader = FastReader(
+            Quorums.of(4),
+            self,
+            self.seen,
+            lambda *seqs: self.rollbacks.append(seqs),
+            on_contradicted=self.contradicted.add,
+        )
 
     def read(self, operation: bytes, until: float = math.inf):
         return self.reader.read(operation, until=until)
@@ -276,3 +284,21 @@ async def test_a_late_read_is_sent_once_the_hopeless_read_ahead_of_it_has_expire
     patient = replicas.read(b"patient")
     replicas.read(b"hopeless", asyncio.get_running_loop().time() + 1)
     assert await asyncio.wait_for(patient, 20)
+
+
+@pytest.mark.parametrize(
+    ("last", "operation", "contradicted"),
+    [
+        pytest.param(echoing(suffix=b"!"), b"a", {3}, id="false"),
+        pytest.param(echoing(4, suffix=b"!"), b"a", set(), id="lagging"),
+        pytest.param(echoing(results_max=1), b"a", set(), id="truncated"),
+        pytest.param(echoing(), LARGE, set(), id="a digest"),
+        pytest.param(echoing(suffix=b"!"), DESCRIBE, set(), id="other docstrings"),
+    ],
+)
+async def test_a_late_answer_is_reported_only_if_it_is_false(last, operation, contradicted):
+    replicas = Replicas(*[echoing()] * 3, last)
+    replicas.delays_s[3] = 0.01
+    await replicas.results(operation, b"b")
+    await asyncio.sleep(0.02)
+    assert replicas.contradicted == contradicted

@@ -14,6 +14,8 @@ from bft.client.admin import AccessDenied
 from bft.errors import NoQuorum, VerificationFailed
 from bft.journal.sizes import CHUNK_BYTES
 from bft.proofs.epochs import Epochs
+from bft.proofs.journal import verify_checkpoint
+from bft.proofs.journal_roots import ProvenRoot
 from tests.archives import Down, History, Replica, Replicas, make_world, with_west_replaced
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
@@ -40,7 +42,7 @@ def _impatient(monkeypatch):
 
 
 def batches(replicas: Sequence[Replica], since: int | None = 1, *, follow: bool = False):
-    reader = JournalReader(Epochs((replicas[0].history.world.config,)), Replicas(replicas))
+    reader = JournalReader(Epochs((replicas[0].history.world.config,)), Replicas(replicas, are_present=True))
     return journal_batches(reader, since, follow=follow, check=lambda: None)
 
 
@@ -67,8 +69,9 @@ async def test_no_gap_is_reported_while_one_replica_still_has_the_old_segments(h
     assert await read([*history.replicas(193)[:3], Replica(history)]) == ALL
 
 
-async def test_old_segments_are_read_from_a_lagging_replica_if_necessary(history):
+async def test_old_segments_are_read_from_a_lagging_replica_if_necessary(history, lies):
     assert await read([*history.replicas(65)[:3], Replica(history, last=96)]) == ALL
+    assert not lies()
 
 
 async def test_a_gap_error_reports_the_resume_point_and_the_unreachable_replica(history):
@@ -77,15 +80,17 @@ async def test_a_gap_error_reports_the_resume_point_and_the_unreachable_replica(
     assert (raised.value.since, raised.value.resume) == (10, 65)
 
 
-async def test_a_checkpoint_signed_by_only_one_replica_is_ignored(history, other):
+async def test_a_checkpoint_signed_by_only_one_replica_is_ignored(history, other, lies):
     assert await read([Replica(other, signers=[0]), *history.replicas(last=128)[1:]]) == ALL[:128]
+    assert lies() == {"proof: replica 0"}
 
 
-async def test_entries_that_do_not_match_the_signed_checkpoint_are_rejected(history, other):
+async def test_entries_that_do_not_match_the_signed_checkpoint_are_rejected(history, other, lies):
     liar = Replica(other)
     liar.signed = history.note(256)
     assert await read([liar, *history.replicas()[1:]]) == ALL
     assert liar.asked == 1
+    assert lies() == {"journal: replica 0"}
 
 
 @pytest.mark.parametrize(
@@ -93,13 +98,25 @@ async def test_entries_that_do_not_match_the_signed_checkpoint_are_rejected(hist
     [lambda data: data[:-1] + b"!", lambda data: data[:1], lambda data: data + b"!", lambda _: b""],
     ids=["changed", "trickled", "too long", "withheld"],
 )
-async def test_the_reader_switches_replicas_after_receiving_invalid_records(history, forge):
+async def test_the_reader_switches_replicas_after_receiving_invalid_records(history, forge, lies):
     class Forger(Replica):
         async def chunk(self, first: int, offset: int) -> bytes:
             return bytes(forge(await super().chunk(first, offset)))
 
     assert await read([forger := Forger(history), *history.replicas()[1:]]) == ALL
     assert forger.asked <= 3 * len(history.segments)
+    assert lies() == ({"journal: replica 0"} if forge(b"records") else set())
+
+
+async def test_forged_hashes_are_reported_but_missing_ones_are_not(history, other, lies):
+    replicas = [Replica(other), Down(history), Replica(history, last=32), Replica(history)]
+    epochs = Epochs((history.world.config,))
+    found = await JournalReader(epochs, Replicas(history.replicas())).head(
+        256, [ProvenRoot(verify_checkpoint(history.note(256), epochs))]
+    )
+    assert found is not None
+    assert await JournalReader(epochs, Replicas(replicas, are_present=True)).hashes(found.head.after)
+    assert lies() == {"journal: replica 0"}
 
 
 class WithoutRecords(Replica):

@@ -98,10 +98,11 @@ async def test_a_faulty_replica_cannot_block_a_receipt_that_only_one_replica_has
     assert await Replicas(world, lie, NOT_KEPT, NOT_KEPT, world.event()).event() == world.event()
 
 
-async def test_forged_and_unrelated_receipts_are_skipped(world):
+async def test_forged_and_unrelated_receipts_are_skipped(world, lies):
     others = [world.event(PAID._replace(offset=7).leaf), world.event(PAID._replace(topic=b"x").leaf)]
     replicas = Replicas(world, *others, world.event(signers=(2,)), world.event())
     assert await replicas.event(prefix=b"entries/") == world.event()
+    assert lies() == {"proof: replica 0", "proof: replica 1", "proof: replica 2"}
 
 
 async def test_the_client_requires_a_current_epoch_receipt_and_attaches_the_epoch_proofs(world):

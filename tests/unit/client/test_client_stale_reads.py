@@ -30,10 +30,11 @@ async def test_one_valid_proof_completes_a_stale_read_and_reports_its_age():
     assert replicas.asked == [1]
 
 
-async def test_replicas_that_fail_for_the_same_reason_are_reported_together():
+async def test_replicas_that_fail_for_the_same_reason_are_reported_together(lies):
     with pytest.raises(NoProof, match=r"replica: replica 0: not a proof.*; replicas 1, 2, 3: sent no proof") as caught:
         await Replicas(b"", b"", b"", b"\x94").prove()
     assert str(caught.value).count("no stable checkpoint") == 1
+    assert lies() == {"proof: replica 0"}
 
 
 @pytest.mark.parametrize("lie", LIES.values(), ids=LIES.keys())
@@ -82,10 +83,11 @@ async def test_the_error_lists_unreachable_replicas(monkeypatch):
         await replicas.prove()
 
 
-async def test_a_checkpoint_older_than_the_maximum_age_is_rejected():
+async def test_a_checkpoint_older_than_the_maximum_age_is_rejected(lies):
     assert (await Replicas(GOOD).prove(max_age=AGE_S)).age_s == AGE_S
     with pytest.raises(NoProof, match=r"checkpoint 128 is 2\.0 s old"):
         await Replicas(GOOD, GOOD, GOOD, GOOD).prove(max_age=1.9)
+    assert not lies()
 
 
 async def test_the_error_lists_the_reason_for_each_failed_replica():

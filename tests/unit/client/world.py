@@ -103,6 +103,7 @@ class ScriptedClient:
         self.connections = FakeConnections(Limits.of(parameters), n)
         self.nonces = iter(range(1000, 2000))
         self._seqs: dict[bytes, int] = {}
+        self.contradicted: set[int] = set()
         self.dispatcher = Dispatcher(
             epochs=Epochs((cluster_of(parameters),)),
             settings=ClientSettings(**settings),
@@ -113,6 +114,7 @@ class ScriptedClient:
             nonce=lambda: next(self.nonces),
             jitter=lambda delay: delay,
             chance=chance,
+            on_contradicted=self.contradicted.add,
         )
 
     @classmethod

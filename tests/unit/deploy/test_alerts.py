@@ -5,6 +5,7 @@ alerts have to fire at the end.  tests/e2e/test_prometheus.py does the same with
 """
 
 import json
+import re
 import subprocess
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -12,6 +13,9 @@ from pathlib import Path
 
 import pytest
 import yaml
+
+from bft.client.lie_metrics import METRIC
+from bft.client.lies import LieKind
 
 RULES = Path(__file__).parents[3] / "deploy" / "monitoring" / "alerts.yml"
 MINUTES = 70  # longer than any `for`
@@ -193,6 +197,16 @@ for _alert, _claim in CLAIMS.items():
     SCENES[f"{_alert}: two of four say so"] = Scene({_alert}, SOON).add([0, 1], _claim).add([2, 3])
     SCENES[f"{_alert}: a member's only replica says so"] = Scene({_alert}, SOON).add([1], _claim)
     SCENES[f"{_alert}: one of four lies"] = Scene(set(), SOON).add([0], _claim).add([1, 2, 3])
+for _kind in LieKind:
+    _lie = f'{METRIC}{{kind="{_kind}",source="any",reporter="copy.prom"}}'
+    _lasting = {"BftHistoryForked"} if _kind in ("witness", "two_histories", "rollback") else set()
+    _firing = _lasting or {"BftReplicaLied"}
+    SCENES[f"{_kind}: the reporter restarts"] = Scene(_firing, SOON).add([0]).add_series([9], {_lie: "1 stale"}, "node")
+    SCENES[f"{_kind}: a day later"] = Scene(_lasting, 1).add([0]).add_series([9], {_lie: -DAY_S}, "node")
+    SCENES[f"{_kind}: a replica accuses another"] = Scene(set(), 1).add([0], {_lie: 1})
+SCENES["a fork's file was deleted"] = (
+    quiet().add([0]).add_series([9], {f'{METRIC}{{kind="witness"}}': "1 stale"}, "node")
+)
 for _alert, _claim in OWN_CLAIMS.items():
     SCENES[f"{_alert}: a replica says so"] = fires(_alert).add([0], _claim).add([1, 2, 3])
 
@@ -218,6 +232,13 @@ def test_every_alert_fires_in_at_least_one_scenario():
     (group,) = yaml.safe_load(RULES.read_text())["groups"]
     alerts = {rule["alert"] for rule in group["rules"] if "alert" in rule}
     assert alerts == {alert for scene in SCENES.values() for alert in scene.firing}
+
+
+def test_each_runbook_is_a_section_of_the_manual():
+    runbooks = re.findall(r"runbook: (.+)#(.+)", RULES.read_text())
+    assert runbooks
+    for page, anchor in runbooks:
+        assert f"## {anchor.replace('-', ' ')}\n" in (RULES.parents[2] / page).read_text().lower()
 
 
 def test_the_reference_lists_each_alert():

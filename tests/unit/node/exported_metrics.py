@@ -4,6 +4,7 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
+from bft.client.lie_metrics import METRIC
 from bft.config.status import JournalExtent
 from bft.node.monitoring import metrics
 from bft.ops.copy import metrics as copy_metrics
@@ -36,4 +37,4 @@ def all_names() -> set[str]:
     families = [*registry.collect(), *registry_of(Synced(0, 0, None, 0, "")).collect()]
     head = Head(cluster="", service="", version=1, seq=0, time_ns=0, next_offset=1, root="")
     families += copy_metrics.registry_of(CopyStatus("copy.db", head, 0, 0.0)).collect()
-    return {sample.name for family in families for sample in family.samples}
+    return {sample.name for family in families for sample in family.samples} | {METRIC}

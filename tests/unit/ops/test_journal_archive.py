@@ -259,10 +259,11 @@ def test_a_contradicting_checkpoint_adds_only_a_fork_proof_to_the_archive(
 
 
 @pytest.mark.parametrize("shown", [64, 128])
-def test_a_forked_history_at_one_replica_stops_the_first_sync(history, other, first, tmp_path, shown):
+def test_a_forked_history_at_one_replica_stops_the_first_sync(history, other, first, tmp_path, shown, lies):
     with pytest.raises(VerificationFailed, match=f"two histories of the first {shown}"):
         sync(tmp_path, [*history.replicas(last=128)[:3], Replica(other, last=shown)])
     assert set(files_in(tmp_path)) == {"cluster.toml", "cluster.epochs", "public/two-histories"}
+    assert lies() == {"two_histories: the cluster"}
 
 
 @pytest.mark.parametrize("start", [1, 97])

@@ -84,14 +84,22 @@ def test_a_cosignature_can_be_required_when_verifying_a_public_mirror(history, w
         verify_archive(tmp_path / "public", history.epochs, witnesses=[KEY])
 
 
-def test_all_replicas_together_cannot_show_two_histories_to_two_auditors(history, other, witness, tmp_path):
+def test_all_replicas_together_cannot_show_two_histories_to_two_auditors(history, other, witness, tmp_path, lies):
     sync(tmp_path / "one", history.replicas(last=64), witnesses=[witness])
     (error,) = sync(tmp_path / "other", other.replicas(), witnesses=[witness]).not_cosigned
     assert isinstance(error, VerificationFailed)
+    assert lies() == {"witness: the witness witness.example"}
     with pytest.raises(VerificationFailed, match="has not cosigned"):
         verify_archive(tmp_path / "other", history.epochs, witnesses=[KEY])
     with pytest.raises(TwoHistories, match="first 64 batches"):
         verify_archive(tmp_path / "other", history.epochs, checkpoints=[tmp_path / "one/public/checkpoint"])
+
+
+@pytest.mark.parametrize("answer", [(503, b""), (409, b"999999\n")], ids=["down", "ahead"])
+def test_a_witness_that_is_down_or_ahead_reports_no_fork(history, honest, witness, tmp_path, answer, lies):
+    honest.answer = lambda _: answer
+    assert sync(tmp_path, history.replicas(last=32), witnesses=[witness]).not_cosigned
+    assert not lies()
 
 
 def test_a_repair_keeps_the_cosignatures(history, witness, tmp_path):

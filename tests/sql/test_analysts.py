@@ -95,7 +95,7 @@ def read_sql(reports: Reports, query: str, **options: Any) -> list[Any]:
 
 
 def with_pandas(reports: Reports, query: str) -> list[Any]:
-    return read_sql(reports, query, coerce_float=False, dtype_backend="numpy_nullable")
+    return read_sql(reports, query, coerce_float=False)
 
 
 def copy(reports: Reports, declared: Any, rows: dict[int, Any]) -> None:
@@ -111,9 +111,9 @@ each_tool = pytest.mark.parametrize("read", [with_duckdb, with_pandas])
 
 @each_tool
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES.keys())
-def test_a_value_arrives_exactly_even_beside_a_null(case: Case, read: Tool, reports: Reports):
-    copy(reports, case.declared | None, {1: case.value, 2: None})
-    found, _ = read(reports, 'SELECT value FROM "rows" ORDER BY key')
+def test_a_value_arrives_exactly(case: Case, read: Tool, reports: Reports):
+    copy(reports, case.declared, {1: case.value})
+    (found,) = read(reports, 'SELECT value FROM "rows"')
     if case.is_json and isinstance(found, str):
         found = json.loads(found)
     assert found == (case.from_postgres if reports.is_postgres else case.from_sqlite)
@@ -133,6 +133,15 @@ def test_an_integer_beyond_64_bits_keeps_its_digits_and_spoils_no_other_row(read
     assert read(reports, """SELECT bft_overflow ->> 'value' FROM "rows" WHERE key = 2""") == [str(2**200)]
 
 
-def test_by_default_pandas_rounds_integers_beside_a_null(reports: Reports):
+def test_only_the_default_types_of_pandas_round_an_integer_beside_a_null(reports: Reports):
     copy(reports, int | None, {1: LARGEST, 2: None})
-    assert read_sql(reports, 'SELECT value FROM "rows" ORDER BY key')[0] == LARGEST + 1
+    query = 'SELECT value FROM "rows" ORDER BY key'
+    assert with_duckdb(reports, query) == [LARGEST, None]
+    assert int(with_pandas(reports, query)[0]) == LARGEST + 1
+    assert int(read_sql(reports, query, dtype_backend="numpy_nullable")[0]) == LARGEST
+
+
+def test_the_nullable_types_of_pandas_refuse_binary_columns(reports: Reports):
+    copy(reports, bytes, {1: b"\xff"})
+    with pytest.raises(UnicodeDecodeError):
+        read_sql(reports, 'SELECT value FROM "rows"', dtype_backend="numpy_nullable")

@@ -96,6 +96,16 @@ def test_verify_only_reports_a_difference_and_the_next_run_repairs_it(
     copy_once(store, reports.address, "--verify")
 
 
+@pytest.mark.parametrize("change", ["next_offset = 77", "root = 'void'", "seq = NULL"])
+def test_a_damaged_head_is_repaired_and_not_taken_for_a_rollback(change: str, store: ProcessCluster, tmp_path: Path):
+    reports = Reports(str(tmp_path / "copy.db"))
+    copy_once(store, reports.address)
+    head = reports.rows("SELECT * FROM bft_copy")
+    reports.rows(f"UPDATE bft_copy SET {change}")  # noqa: S608
+    copy_once(store, reports.address)
+    assert reports.rows("SELECT * FROM bft_copy") == head
+
+
 def test_a_running_copier_repairs_the_copy_of_an_idle_cluster(store: ProcessCluster, reports: Reports, tmp_path: Path):
     store.bft("kv", "put", "contract", "signed", "--cluster", store.directory)
     log = tmp_path / "log"

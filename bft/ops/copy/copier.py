@@ -217,14 +217,14 @@ class Copier:
         cache.save()
         head = Head.of(state, cluster=config.cluster, service=config.service, seq=reader.newest)
         self._fetched = head.seq
-        if head.seq == self._copied_seq(session) and head != session.writer.head:
+        previous = session.writer.head
+        if previous is not None and head.seq == self._copied_seq(session) and head.root != previous.root:
             raise _rolled_back(f"the cluster and {self._name} have different states after batch {head.seq}")
         try:
             tables = await tables_of(session.client, state, head)
         except Migrating as reason:
             self._report_once(f"the copy is waiting, because {reason}")
             return
-        previous = session.writer.head
         if previous is not None and cache.copied is None and not self._must_rebuild:
             self._report_once(
                 f"rebuilding the copy, because the cache does not have its state, that of batch {previous.seq}"

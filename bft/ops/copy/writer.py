@@ -1,6 +1,7 @@
 """Moves a database from one certified state to the next, in a single transaction."""
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
@@ -71,9 +72,13 @@ class Copied(NamedTuple):
 
 
 def stored_head(database: Database) -> Head | None:
-    """Return the head of a copy, or None before the first load.  Call this within a transaction."""
+    """Return the head of a copy, or None if it has no usable one.  Call this within a transaction."""
     rows = database.select(_HEAD, *Head._fields) if database.is_initialised(FORMAT) else []
-    return Head(*rows[0]) if rows else None
+    if not rows:
+        return None
+    head = Head(*rows[0])
+    has_types = all(isinstance(value, kind) for value, kind in zip(head, Head.__annotations__.values(), strict=True))
+    return head if has_types and re.fullmatch("([0-9a-f]{2})*", head.root) else None
 
 
 class CopyWriter:

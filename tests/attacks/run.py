@@ -20,6 +20,7 @@ stay within the memory that the manual states.
 
 import argparse
 import asyncio
+import shutil
 import signal
 import subprocess
 import sys
@@ -210,11 +211,15 @@ def main() -> int:
     sys.stdout.flush()
     has_failed = False
     for name in options.attacks or NAMES:
-        with tempfile.TemporaryDirectory() as directory:
-            if name == gateway.NAME:
-                failures = run_on_gateway(Path(directory, "c"), options)
-            else:
-                failures = run_on_replicas(Path(directory, "c"), name, options)
+        directory = tempfile.mkdtemp(prefix="bft-attack-")
+        if name == gateway.NAME:
+            failures = run_on_gateway(Path(directory, "c"), options)
+        else:
+            failures = run_on_replicas(Path(directory, "c"), name, options)
+        if failures:
+            sys.stdout.write(f"{name} failed; the cluster and its logs are in {directory}\n")
+        else:
+            shutil.rmtree(directory)
         has_failed = has_failed or bool(failures)
     return int(has_failed)
 

@@ -4,9 +4,11 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -15,8 +17,11 @@ from typing import Final, Literal
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 _CLEAN_UP_S: Final = 30
+# Where pytest puts `tmp_path`.  Each attempt gets its own, so the variable also identifies the attempt's processes.
+_SCRATCH: Final = "PYTEST_DEBUG_TEMPROOT"
+_FAILURES: Final = ("failed", "over budget")
 
-Ending = Literal["passed", "failed", "over budget", "interrupted"]
+Ending = Literal["passed", "passed only on a later attempt", "failed", "over budget", "interrupted"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +30,7 @@ class Part:
 
     name: str
     command: Sequence[str]
+    inputs: str  # the fingerprint of the files on which its result depends
     progress: Path | None = None  # the file with which the command itself goes on where it stopped
 
 
@@ -42,24 +48,28 @@ class Step:
 
 @dataclass(slots=True)
 class Outcome:
+    commit: str
+    scratch: str  # the folder with the clusters of its tests, which is deleted if they pass
+    has_failed: bool = False  # in any attempt
     ending: Ending = "interrupted"  # until the part is known to have ended otherwise
     seconds: float = 0
 
 
 class Runner:
-    """Keeps the outcomes and the logs of one commit, so that a table never mixes results of different code.
+    """Keeps the outcomes and the logs of each part for as long as its inputs are unchanged.
 
-    Each part has its own files, so two runners can work on different steps of the same commit at the same time.
+    Each part has its own files, so two runners can work on different steps at the same time.
     """
 
     def __init__(self, folder: Path, commit: str, environment: Mapping[str, str]) -> None:
-        self._folder = folder / commit
+        self._folder = folder
         self._commit = commit
         self._environment = environment
         self._folder.mkdir(parents=True, exist_ok=True)
         self._tried: dict[str, Outcome] = {}
 
     def forget(self, step: Step) -> None:
+        """Discard the step's outcomes.  Failed attempts keep their logs, and the table still counts them."""
         for part in step.parts:
             self._tried.pop(part.name, None)
             self._file(part, "outcome").unlink(missing_ok=True)
@@ -84,35 +94,46 @@ class Runner:
                 before, now = now, time.monotonic()
                 for part in running.values():
                     self._tried[part.name].seconds += (now - before) / len(running)  # they add up to the step's time
-                for process, part in list(running.items()):
-                    if now > deadline:
-                        self._end(step, part, "over budget")
-                    elif process.poll() is not None:
+                for process in list(running):
+                    if process.poll() is not None:
                         self._end(step, running.pop(process), "failed" if process.returncode else "passed")
+                    elif now > deadline:
+                        _stop([process])
+                        self._end(step, running.pop(process), "over budget")
                 if now > deadline:
                     return
         finally:
             for part in running.values():
                 self._save(part)
-            _stop(list(running))
+            try:
+                _stop(list(running))
+            finally:  # also after a second Ctrl-C
+                for part in running.values():
+                    _kill_descendants(self._tried[part.name])
 
     def table(self, steps: Sequence[Step]) -> str:
-        rows = "".join(f"| {step.title} | {self._result(step)} | {self._time(step)} |\n" for step in steps)
-        return f"| check of {self._commit} | result | time |\n|---|---|---|\n{rows}"
+        rows = [
+            f"| {step.title} | {self._result(step)} | {self._time(step)} | {self._commits(step)} |\n" for step in steps
+        ]
+        return f"| check of {self._commit} | result | time | ran on |\n|---|---|---|---|\n{''.join(rows)}"
 
     def _start(self, part: Part) -> subprocess.Popen[bytes]:
+        outcome = Outcome(self._commit, tempfile.mkdtemp(prefix="bft"))  # short, because it will contain sockets
+        Path(outcome.scratch).chmod(0o711)  # some tests run programs as other users
         earlier = self._outcome(part)
-        if earlier is not None and part.progress and part.progress.exists():
-            self._tried[part.name] = Outcome(seconds=earlier.seconds)
-        else:
-            self._tried[part.name] = Outcome()
+        if earlier is not None:
+            _kill_descendants(earlier)  # its runner may have been killed
+            outcome.has_failed = earlier.has_failed
+            if part.progress and part.progress.exists():
+                outcome.seconds = earlier.seconds
+        self._tried[part.name] = outcome
         self._save(part)
         _say(f"{part.name} ...")
         with self._log(part).open("wb") as log:
             return subprocess.Popen(
                 part.command,
                 cwd=ROOT,
-                env=self._environment,
+                env={**self._environment, _SCRATCH: outcome.scratch},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -120,10 +141,20 @@ class Runner:
             )
 
     def _end(self, step: Step, part: Part, ending: Ending) -> None:
-        self._tried[part.name].ending = ending
+        outcome = self._tried[part.name]
+        _kill_descendants(outcome)
+        if ending in _FAILURES:
+            outcome.has_failed = True
+            kept = self._file(part, f"failure-{len(self._failures(part)) + 1}.log")
+            kept.write_bytes(self._log(part).read_bytes() + f"\nthe tests' files are in {outcome.scratch}\n".encode())
+        else:
+            shutil.rmtree(outcome.scratch, ignore_errors=True)
+            if outcome.has_failed:
+                ending = "passed only on a later attempt"
+        outcome.ending = ending
         self._save(part)
         passed = sum(self._ending(each) == "passed" for each in step.parts)
-        where = "" if ending == "passed" else f"; see {self._log(part)}"
+        where = "".join(f"; see {log}" for log in self._failures(part))
         _say(f"{part.name}: {ending} ({step.name}: {passed} of {len(step.parts)} done){where}")
 
     def _save(self, part: Part) -> None:
@@ -133,7 +164,10 @@ class Runner:
 
     def _file(self, part: Part, suffix: str) -> Path:
         name = re.sub(r"[^\w.]+", "-", part.name)
-        return self._folder / f"{name}.{suffix}"
+        return self._folder / f"{name}.{part.inputs}.{suffix}"
+
+    def _failures(self, part: Part) -> list[Path]:
+        return sorted(self._folder.glob(self._file(part, "failure-*.log").name))
 
     def _log(self, part: Part) -> Path:
         return self._file(part, "log")
@@ -156,7 +190,7 @@ class Runner:
         if not begun:
             return "**not run**"
         logs = {part.name: self._log(part).read_text(errors="replace") for part in step.parts if part.name in begun}
-        ended = [name for name, outcome in begun.items() if outcome.ending in ("passed", "failed")]
+        ended = [name for name, outcome in begun.items() if outcome.ending not in ("over budget", "interrupted")]
         notes = [step.counts([logs[name] for name in ended])]
         bad = {name: outcome.ending for name, outcome in begun.items() if outcome.ending != "passed"}
         notes += [f"{name}: {_last_line(logs[name]) if bad[name] == 'failed' else bad[name]}" for name in [*bad][:3]]
@@ -164,9 +198,14 @@ class Runner:
             notes.append(f"and {len(bad) - 3} more")
         if len(begun) < len(step.parts):
             notes.append(f"{len(step.parts) - len(begun)} of {len(step.parts)} parts not run")
+        if forgotten := sum(len(self._failures(part)) for part in step.parts if part.name not in bad):
+            notes.append(f"failed attempts before --again: {forgotten}")
         has_failed = bool({*bad.values()} - {"interrupted"})
         verdict = "ok" if self.has_passed(step) else "**FAILED**" if has_failed else "**unfinished**"
         return f"{verdict}: {'; '.join(filter(None, notes))}"
+
+    def _commits(self, step: Step) -> str:
+        return ", ".join(dict.fromkeys(outcome.commit for outcome in self._outcomes(step).values()))
 
     def _time(self, step: Step) -> str:
         seconds = round(sum(outcome.seconds for outcome in self._outcomes(step).values()))
@@ -184,6 +223,15 @@ def _stop(processes: list[subprocess.Popen[bytes]]) -> None:
         _signal(processes, signal.SIGKILL)
         for process in processes:
             process.wait()
+
+
+def _kill_descendants(attempt: Outcome) -> None:
+    """Kill what an attempt has left behind.  Replicas leave its process group, but inherit its environment."""
+    mark = f"{_SCRATCH}={attempt.scratch}".encode()
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if mark in (process / "environ").read_bytes().split(b"\0"):
+                os.kill(int(process.name), signal.SIGKILL)
 
 
 def _signal(processes: list[subprocess.Popen[bytes]], number: int) -> None:

@@ -5,18 +5,26 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.programs import REQUIRE, need
+from tests.release.inputs import Checkout
 from tests.release.lowest import pins
-from tests.release.run import ELSEWHERE, INSTALL, branch_coverage, steps, tally
+from tests.release.run import ELSEWHERE, INSTALL, branch_coverage, own_tests, steps, tally
 from tests.release.runner import ROOT, Part, Runner, Step
 
 
-def step(*scripts: str, budget_s: float = 200) -> Step:
-    parts = [Part(f"part {number}", ("sh", "-c", script)) for number, script in enumerate(scripts)]
+@pytest.fixture(autouse=True)
+def own_temporary_folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+
+
+def step(*scripts: str, budget_s: float = 200, inputs: str = "same") -> Step:
+    parts = [Part(f"part {number}", ("sh", "-c", script), inputs) for number, script in enumerate(scripts)]
     return Step("step", "a step", budget_s, parts, lambda logs: f"{len(logs)} ended")
 
 
@@ -40,21 +48,77 @@ def test_a_step_without_parts_does_not_pass(tmp_path):
     assert run(tmp_path, step()) == (False, "**not run**")
 
 
-def test_a_rerun_on_the_same_commit_skips_everything_that_passed(tmp_path):
-    both = step(f"echo once >> {tmp_path}/runs", f"test -e {tmp_path}/repaired")
-    run(tmp_path, both)
-    (tmp_path / "repaired").touch()
-    assert run(tmp_path, both) == (True, "ok: 2 ended")
+def test_a_later_commit_with_the_same_inputs_keeps_the_result_and_shows_where_it_ran(tmp_path):
+    counted = step(f"echo once >> {tmp_path}/runs")
+    run(tmp_path, counted, "abc")
+    assert run(tmp_path, counted, "def") == (True, "ok: 1 ended")
     assert (tmp_path / "runs").read_text() == "once\n"
+    assert Runner(tmp_path, "def", {}).table([counted]).endswith("| abc |\n")
 
 
-def test_a_step_that_passed_on_one_commit_has_not_passed_on_another(tmp_path):
-    run(tmp_path, step("true"), "abc")
-    assert not Runner(tmp_path, "def", os.environ).has_passed(step("true"))
+def test_a_step_has_not_passed_once_its_inputs_change(tmp_path):
+    run(tmp_path, step("true"))
+    assert not Runner(tmp_path, "def", os.environ).has_passed(step("true", inputs="changed"))
+
+
+def test_a_step_that_passes_only_on_a_later_attempt_fails_until_something_is_fixed(tmp_path):
+    run(tmp_path, step("false"))
+    for _ in range(2):
+        assert run(tmp_path, step("true")) == (False, "**FAILED**: 1 ended; part 0: passed only on a later attempt")
+    assert run(tmp_path, step("true", inputs="fixed")) == (True, "ok: 1 ended")
+
+
+def test_a_failure_keeps_its_log_and_its_files_and_stays_in_the_table_after_it_is_forgotten(tmp_path):
+    run(tmp_path, step("echo the cause; touch $PYTEST_DEBUG_TEMPROOT/replica.log; false"))
+    Runner(tmp_path, "abc", {}).forget(step("true"))
+    assert run(tmp_path, step("true")) == (True, "ok: 1 ended; failed attempts before --again: 1")
+    (log,) = tmp_path.glob("*failure*")
+    assert log.read_text().startswith("the cause")
+    assert Path(log.read_text().split()[-1], "replica.log").exists()
+
+
+@pytest.mark.parametrize("ending", ["false", "kill -INT $PPID; exec sleep 1000"])
+def test_no_process_outlives_its_part_even_in_another_session(tmp_path, ending):
+    lock = tmp_path / "lock"
+    with suppress(KeyboardInterrupt):
+        run(tmp_path, step(f"exec 9> {lock}; flock 9; setsid sleep 100 & sleep 0.2; {ending}"))
+    subprocess.run(("flock", "--wait", "50", lock, "true"), check=True)
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_input"),
+    [
+        ("bft/core.py", True),
+        ("tests/a/test_own.py", True),
+        ("tests/conftest.py", True),
+        ("tests/b/helper.py", True),
+        ("tests/b/data.json", True),
+        ("tests/shop.py", True),
+        ("tests/a/test_other.py", False),
+        ("tests/c/data.json", False),
+        ("docs/index.md", False),
+    ],
+)
+def test_the_inputs_of_a_test_are_the_product_and_what_the_test_uses(tmp_path, changed, is_input):
+    def fingerprint_with(name: str, text: str) -> str:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+        subprocess.run(("git", "add", name), cwd=tmp_path, check=True)
+        return Checkout(tmp_path).fingerprint("tests/a/test_own.py")
+
+    need("git")
+    subprocess.run(("git", "init", "--quiet", tmp_path), check=True)
+    fingerprint_with("tests/a/test_own.py", "from tests.b import helper")
+    before = fingerprint_with("tests/b/helper.py", 'SERVICE = "tests.shop:Shop"')
+    assert (fingerprint_with(changed, "changed") != before) == is_input
+
+
+def test_the_tests_that_the_steps_name_exist():
+    assert [path for paths in own_tests([]).values() for path in paths if not (ROOT / path).exists()] == []
 
 
 def test_two_runners_on_one_commit_keep_each_others_results(tmp_path):
-    other = Step("other", "another step", 200, [Part("other part", ("true",))], lambda _: "")
+    other = Step("other", "another step", 200, [Part("other part", ("true",), "same")], lambda _: "")
     first = Runner(tmp_path, "abc", os.environ)
     second = Runner(tmp_path, "abc", os.environ)
     first.run(step("true"))
@@ -63,9 +127,10 @@ def test_two_runners_on_one_commit_keep_each_others_results(tmp_path):
     assert second.has_passed(step("true"))
 
 
-def test_mutation_testing_progress_is_kept_per_commit():
-    def progress(commit: str) -> Path | None:
-        (mutants,) = (each for each in steps(1, 1, [], commit) if each.name == "mutants")
+def test_mutation_testing_progress_is_kept_only_for_the_same_inputs():
+    def progress(inputs: str) -> Path | None:
+        every = steps(1, 1, quick=[], slow=[], fingerprint=lambda *_: inputs)
+        (mutants,) = (each for each in every if each.name == "mutants")
         return mutants.parts[0].progress
 
     assert progress("abc") != progress("def")

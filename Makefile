@@ -41,6 +41,9 @@ BIN := .venv/bin
 PY := $(BIN)/python
 PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 INSTALL := -m pip --quiet --disable-pip-version-check --no-input install
+INSTALL_WITH_DOTS = $(PY) -m pip --disable-pip-version-check --no-input install --require-hashes --requirement $(1) | \
+  while read -r word _; do if [ "$$word" = Collecting ]; then printf .; fi; done; echo
+INSTALLED := .venv/.installed
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 UPGRADE := --upgrade
@@ -66,7 +69,7 @@ help:
 
 setup: $(READY) ## Create .venv with the locked dependencies and the `bft` command
 
-demo: $(READY) ## Show four replica processes surviving an equivocating primary (under two minutes)
+demo: $(INSTALLED) ## Show four replica processes surviving an equivocating primary (under two minutes)
 	@$(PY) -m deploy.demo
 
 test: $(READY) ## Run the quick tests, with a real cluster (three minutes); ARGS=tests/sim runs all tests of a folder
@@ -289,15 +292,22 @@ $(LOWEST)/.deps: pyproject.toml | $(BIN)/pip
 $(BIN)/pip $(DOCS_BIN)/pip $(WEB_BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null || \
 	  { echo 'Python 3.11 or newer is required: install it, or specify it with make PYTHON=/path/to/python3.11' >&2; exit 1; }
+	@echo 'creating $(@:/bin/pip=)'
 	@$(PYTHON) -m venv $(@:/bin/pip=)
 
-.venv/.deps: $(LOCK) | $(BIN)/pip
-	@echo 'setting up .venv (once, about a minute)'
-	@$(PIP) install --require-hashes --requirement $(LOCK)
+.venv/.deps: deploy/requirements.lock | $(BIN)/pip
+	@printf 'installing the dependencies into .venv '
+	@$(call INSTALL_WITH_DOTS,$<)
 	@touch $@
 
-$(READY): .venv/.deps pyproject.toml
+$(INSTALLED): .venv/.deps pyproject.toml
+	@echo 'installing bft'
 	@$(PIP) install --no-deps --no-build-isolation --editable .
+	@touch $@
+
+$(READY): $(LOCK) | $(INSTALLED)
+	@printf 'installing the development tools (once, about a minute) '
+	@$(call INSTALL_WITH_DOTS,$<)
 	@touch $@
 
 # A separate environment, so that no other target waits for Sphinx.

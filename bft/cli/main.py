@@ -76,22 +76,7 @@ Example:
   bft kv put greeting hello
 
 \b
-Exit codes:
-  0  success
-  1  the command ran but failed
-  2  invalid command line
-  3  invalid configuration
-  4  a problem with a file, a port or a permission
-  5  the disk has failed or is full
-  6  a data directory is damaged or belongs to another replica
-  7  too few replicas responded
-  8  a proof failed verification
-  9  a replica's state or a replay has diverged
-  10  a replica is too old for the cluster
-  11  a replica was replaced or removed
-  12  the service's code stopped a replica
-  13  an archive is missing some batches
-  130  interrupted
+Exit codes: 0 is success; the manual's page "Exit codes" explains the rest.
 """
 
 

@@ -181,9 +181,7 @@ def test_invalid_usage_prints_a_one_line_error_and_exits_with_2(bft, arguments):
     assert "--help" in result.err
 
 
-def test_every_exit_code_is_explained_in_the_help_and_in_the_documentation(bft):
-    text = bft("--help").out
-    assert all(f"  {code.value}  " in text for code in ExitCode)
+def test_every_exit_code_is_explained_in_the_documentation():
     page = (Path(__file__).parents[3] / "docs" / "reference" / "exit-codes.md").read_text()
     assert all(f"\n| {code.value} | " in page for code in ExitCode)
 

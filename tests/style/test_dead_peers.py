@@ -13,6 +13,7 @@ OPENS_CONNECTIONS = re.compile(
 )
 # For each module that opens or accepts connections: why none of them hangs behind a NAT or outlives its peer.
 REASONS = {
+    "dev/server.py": "only checks whether a port is free",
     "gateways/listener.py": "a handshake has a deadline, and then `Served` calls `keep_alive`",
     "net/connection.py": "heartbeats in both directions",
     "net/forks.py": "only creates sockets that are never connected",

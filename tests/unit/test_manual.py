@@ -29,12 +29,14 @@ PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
 CELL_WORDS_MAX = 60
 SETTINGS = {*replica._KEYS, *cluster._KEYS, *settings._NAMES, *KeyValue.limit_bounds}
 #: Options of etcd, systemctl and the tests' own programs.
-OTHER_OPTIONS = {"--max-request-bytes", "--max-txn-ops", "--snapshot-count", "--no-block", "--short"}
+OTHER_OPTIONS = {"--max-request-bytes", "--max-txn-ops", "--snapshot-count", "--no-block", "--short", "--again"}
 #: Names that look like metrics, but belong to packages or to SQL.
 NOT_METRICS = {"bft_bench", "bft_crypto", "bft_copy", "bft_id", "bft_journal", "bft_set_aside", "bft_tables"}
+NOT_METRICS |= {"bft_lease", "bft_overflow"}
 #: Names that the code composes from parts, and helpers of the tests.
 OTHER_NAMES = {"data_base64", "topic_base64", "key_1", "key_2", "data_directory", "grpc_server_handled_total"}
 OTHER_NAMES |= {"BFT_REWRITE", "until_all_executed", "wait_until"}
+OTHER_NAMES |= {"coerce_float", "dtype_backend"}  # arguments of pandas
 
 
 def name_of(page: Path) -> str:

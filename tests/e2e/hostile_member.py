@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -56,7 +57,10 @@ class HostileMember:
     def victim_is_served(self) -> None:
         key, value = f"{self.victim.name}/secret", f"not for {self.own.name}"
         self.bft("kv", "put", key, value, "--cluster", self.victim)
-        assert self.bft("kv", "get", key, "--cluster", self.victim) == value
+        printed = self.bft("kv", "get", key, "--cluster", self.victim)
+        # The command also prints the warnings of the other clients in this process, which may name only the liar.
+        accusation = rf"replica \d+ of epoch \d+ \({self.own.name}\) sent a result .*\n"
+        assert re.sub(accusation, "", printed) == value, printed
 
     def exceeds_its_rights(self) -> None:
         key = f"{self.victim.name}/secret".encode()

@@ -10,12 +10,20 @@ import pytest
 @pytest.mark.parametrize("exists", [False, True])
 def test_make_setup_creates_a_virtual_environment_only_if_none_exists(tmp_path, exists):
     shutil.copy(Path(__file__).parents[2] / "Makefile", tmp_path)
-    for name in ["pyproject.toml", "deploy/requirements-dev.lock", *[".venv/bin/pip"] * exists]:
+    locks = ["deploy/requirements.lock", "deploy/requirements-dev.lock"]
+    for name in ["pyproject.toml", *locks, *[".venv/bin/pip"] * exists]:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     planned = subprocess.check_output(["make", "--dry-run", "setup"], cwd=tmp_path, text=True)
     assert "--requirement" in planned
     assert ("-m venv" in planned) != exists
+
+
+def test_the_demo_installs_no_development_tools():
+    command = ["make", "--dry-run", "--always-make", "demo"]
+    planned = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True)
+    assert "requirements.lock" in planned
+    assert "requirements-dev.lock" not in planned
 
 
 def test_plain_make_lists_the_main_targets_first_without_repeating_them():

@@ -11,7 +11,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 def earlier_member(method: object) -> object:
     """Return what the class that is being defined already has under a method's name, or None."""
-    owner, _, name = getattr(method, "__qualname__", "").rpartition(".")
+    qualified_name = getattr(method, "__qualname__", "")
+    owner, _, name = qualified_name.rpartition(".")
     for frame, _ in walk_stack(currentframe()):
         if frame.f_code.co_qualname == owner:
             return frame.f_locals.get(name)

@@ -41,7 +41,8 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     try:
         behaviour = parse_behaviour(options.behaviour)
-        chance = random.Random(load_replica(options.directory).id)
+        config = load_replica(options.directory)
+        key = config.read_public_key()
     except BftError as error:
         sys.stderr.write(f"error: {error}\n")
         return error.exit_code
@@ -52,7 +53,9 @@ def main(arguments: list[str]) -> int:
     lies = LieCounter(behaviour, time.time)
     return run(
         options.directory,
-        make_replica=partial(ByzantineReplica, behaviour=behaviour, chance=chance, lies=lies),
+        make_replica=partial(
+            ByzantineReplica, behaviour=behaviour, chance=random.Random(config.id), key=key, lies=lies
+        ),
         make_state=partial(ByzantineState, behaviour=behaviour, lies=lies),
     )
 

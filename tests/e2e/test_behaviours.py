@@ -27,6 +27,7 @@ LONG = [
     ("0=after(1s, clock_ahead)", False),
     ("0=after(1s, below_watermarks)", None),
     ("0=slow_primary(percent=20)", False),
+    ("0=until(3s, strategy(padding=250))", False),
     ("0=until(3s, replayed_requests + duplicate_requests)", False),
     ("0=then(silent_to_f, 1s, silent)", False),
     ("2=equivocate_votes + equivocate_checkpoints", None),

@@ -1,15 +1,13 @@
 """At production settings, a primary that wastes time is replaced, and a correct one in a hard place loses no time."""
 
 from collections.abc import Collection
-from itertools import count, permutations
+from itertools import permutations
 
 import pytest
 
 from bft.codec import MessageType
 from bft.core.effects import ViewChangeCause
-from bft.protocol.messages import Batch, Request, RequestKind
 from bft.sim.attacks import RequestStream
-from bft.sim.behaviours.strategy import Strategy
 from bft.sim.machine.network import Hold
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
@@ -161,16 +159,9 @@ def test_a_primary_that_hides_its_delay_behind_one_starved_backup_is_replaced():
 
 
 @pytest.mark.slow
-def test_padding_with_made_up_keys_costs_what_the_manual_says(monkeypatch):
+def test_padding_with_made_up_requests_costs_what_the_manual_says():
     """This is a known limit, because a hostile tenant can make a correct primary propose large batches too."""
-    cluster = Cluster(byzantine=((0, "strategy(ms=280)"),), measured_costs=True)
-    numbers = count(1)
-
-    def pad(_, batch, __):
-        made_up = [Request(bytes(32), 1, next(numbers), 0, RequestKind.APPLICATION, (bytes(4000),)) for _ in range(250)]
-        return Batch(batch.time_ns, (*batch.requests, *map(cluster._registry.mint, made_up)), (), batch.reading_ns)
-
-    monkeypatch.setattr(Strategy, "propose", pad)
+    cluster = Cluster(byzantine=((0, "strategy(ms=280,padding=250)"),), measured_costs=True)
     cluster.call(15)
     cluster.require_no_drift()
     share = usual_latency_ms(4, "lan") * MS / cluster.clients[0].latencies_ns[-1]

@@ -8,7 +8,7 @@ from random import Random
 from msgspec import Struct, field
 
 from bft.core.ports import Signer
-from bft.protocol.messages import Batch, Outcome, ReplicaId, Seq, View
+from bft.protocol.messages import Batch, ClientKey, Outcome, ReplicaId, Seq, View
 from bft.protocol.parameters import Parameters
 from bft.sim.behaviours.conspiracy import Conspiracy
 
@@ -27,6 +27,7 @@ class BehaviourContext(Struct, frozen=True):
     stable: Seq = 0  # the core's low watermark
     conspiracy: Conspiracy | None = None  # shared by the run's colluders; None if there are none
     dry_run: Callable[[Batch], tuple[Outcome, ...]] | None = None  # tries out the next batch; None without a state
+    key: ClientKey = b""  # the replica's public key, under which `signer` also signs requests
 
     @property
     def f(self) -> int:

@@ -15,7 +15,7 @@ from bft.core.replica import Replica
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.workspace import Workspace
-from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
+from bft.protocol.messages import Authenticated, Batch, ClientKey, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
 from bft.service import ReadContext, StateMachine
 from bft.sim.behaviours.base import Behaviour
@@ -44,6 +44,7 @@ class ByzantineReplica(Replica):
         state: TransferableState,
         behaviour: Behaviour,
         chance: random.Random,
+        key: ClientKey = b"",
         conspiracy: Conspiracy | None = None,
         wal: WrittenBatches | None = None,
         lies: LieCounter | None = None,
@@ -51,6 +52,7 @@ class ByzantineReplica(Replica):
         super().__init__(id=id, parameters=parameters, signer=signer, executor=executor, state=state, wal=wal)
         self._behaviour = behaviour
         self._chance = chance
+        self._key = key
         self._conspiracy = conspiracy
         self._lies = lies
         self._receivers = [replica for replica in range(parameters.n) if replica != id]
@@ -129,6 +131,7 @@ class ByzantineReplica(Replica):
             stable=self.stable.seq,
             conspiracy=self._conspiracy,
             dry_run=self._executor.dry_run,
+            key=self._key,
         )
 
     def _incriminates(self, event: Event) -> bool:

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import count, islice
 from typing import Final
+
+from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send, SendReply
 from bft.core.events import ClientRequest, Event, Received, Tick
 from bft.protocol.messages import (
+    Batch,
     ClientKey,
     Commit,
     Complaint,
@@ -17,7 +21,9 @@ from bft.protocol.messages import (
     Proposal,
     QueryStable,
     ReplicaId,
+    Request,
     RequestId,
+    RequestKind,
     Seq,
     Status,
 )
@@ -26,6 +32,8 @@ from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.primary import request_of
 
 _HELD_MAX: Final = 1000
+_PADDING: Final = (bytes(4000),)
+_PADDING_REQUEST_BYTES_MAX: Final = 4096
 
 
 @dataclass(eq=False)
@@ -43,6 +51,7 @@ class Strategy(Behaviour):
     usurp: int = 0  # claims to have lost its disk whenever the replica with this number does not lead
     duty: int = 100  # the percentage of each period during which it does all this
     period_ms: int = 1000
+    padding: int = 0  # adds up to this many made-up requests of 4 kB to each batch, so that delay looks like load
 
     def __post_init__(self) -> None:
         self._clients: list[ClientKey] = []  # those that are spared
@@ -50,6 +59,7 @@ class Strategy(Behaviour):
         self._delayed: dict[RequestId, tuple[int, Event]] = {}
         self._passed: deque[RequestId] = deque(maxlen=_HELD_MAX)
         self._paused_until_ns = 0
+        self._padding_numbers = count(1)
 
     def _is_on(self, context: BehaviourContext) -> bool:
         period_ns = max(1, self.period_ms) * MS
@@ -103,6 +113,18 @@ class Strategy(Behaviour):
         times_ns += [due_ns for due_ns, _ in self._unseen.values()]
         self.wake_ns = min(times_ns, default=None)
         return events
+
+    def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
+        free_places = context.parameters.batch_requests_max - len(batch.requests)
+        free_bytes = context.parameters.batch_bytes_max - batch.size
+        fitting = min(self.padding, free_places, free_bytes // _PADDING_REQUEST_BYTES_MAX)
+        if fitting <= 0 or not batch.requests or not self._is_on(context):
+            return batch
+        made_up = [
+            context.signer.sign(Request(context.key, 1, number, 0, RequestKind.APPLICATION, _PADDING))
+            for number in islice(self._padding_numbers, fitting)
+        ]
+        return replace(batch, requests=(*batch.requests, *made_up))
 
     # --- messages
 

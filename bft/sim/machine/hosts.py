@@ -254,7 +254,11 @@ class Host:
         make: Callable[..., Replica] = Replica
         if self.behaviour is not None:
             make = partial(
-                ByzantineReplica, behaviour=self.behaviour, chance=self._behaviour_random, conspiracy=self._conspiracy
+                ByzantineReplica,
+                behaviour=self.behaviour,
+                chance=self._behaviour_random,
+                key=self.key,
+                conspiracy=self._conspiracy,
             )
         self.executor = ObservedExecutor(self.parameters, self._member_keys, self.state)
         if self.has_wrong_code:

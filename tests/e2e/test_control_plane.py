@@ -15,6 +15,8 @@ from typing import Final, TypeAlias
 
 import pytest
 
+from bft.ops.kubernetes.generator import generate
+from bft.ops.kubernetes.replicas import ReplicaOptions
 from tests.e2e.control_plane import LEADERS, POLL_S, ControlPlane, Object, Refused, control_plane
 from tests.e2e.harness import ProcessCluster, kill
 
@@ -242,3 +244,26 @@ def test_kubernetes_keeps_its_leaders_objects_and_events_through_faults(
         assert [(lease["holderIdentity"], lease["acquireTime"]) for lease in leader_leases(plane)] == holders
         assert "code = Unimplemented" not in plane.log("kube-apiserver")
         assert "Traceback" not in plane.log("gateway")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_many_epochs_fit_only_with_server_side_apply(running: ProcessCluster, tmp_path: Path) -> None:
+    """This is the limit on epochs in docs/reference/limits.md, with its remedy."""
+    running.bft("cluster", "init", tmp_path / "pods", *[f"--host=bft-{n}.trial.svc" for n in range(4)])
+    objects = generate(tmp_path / "pods", ReplicaOptions(image="bft:1", storage="1Gi"), anyway=True).document
+
+    def with_epochs(kib: int) -> Object:
+        config_map = next(item for item in objects["items"] if item["kind"] == "ConfigMap")
+        config_map["binaryData"] = {"cluster.epochs": base64.b64encode(bytes(kib * 1024)).decode()}
+        return objects
+
+    with control_plane(Path(PROGRAMS), tmp_path / "kubernetes", running) as plane:
+        plane.kubectl("create", "namespace", "trial")
+        plane.kubectl("apply", given=with_epochs(185))
+        with pytest.raises(Refused, match="annotations: Too long"):
+            plane.kubectl("apply", given=with_epochs(195))
+        for kib in (195, 1000):
+            plane.kubectl("apply", "--server-side", "--force-conflicts", given=with_epochs(kib))
+        with pytest.raises(Refused, match="Too long"):
+            plane.kubectl("apply", "--server-side", "--force-conflicts", given=with_epochs(1025))

@@ -15,6 +15,7 @@ import bft
 from bft.client import ClientSettings
 from bft.config import load_cluster
 from bft.ops import launcher
+from bft.storage.block_file import COMMIT_BYTES
 from tests.e2e.harness import ProcessCluster, kill, load, set_protocol, wait_until
 from tests.unit.storage.snapshots import flip_last_byte_of
 
@@ -137,8 +138,8 @@ async def test_memory_stays_bounded_when_a_replica_returns_after_a_long_outage(c
     assert [cluster.pid(replica) for replica in range(4)] == pids
     grown = [after - before for before, after in zip(*peaks, strict=True)]
     assert max(grown) < AWAY // 2 * 200, peaks  # an operation that is kept takes 300 bytes
-    # The replica ends up with the same state as its peers, so its peak may be slightly above or below theirs.
-    assert memory_peak(pids[3]) < 1.1 * max(peaks[1]), peaks
+    # The state (140 MB) can arrive faster than it is written, so a second commit may fill up behind the first.
+    assert memory_peak(pids[3]) < max(peaks[1]) + COMMIT_BYTES, peaks
 
 
 @pytest.mark.slow

@@ -37,6 +37,15 @@ def test_no_mutant_has_a_syntax_error_or_an_undefined_name(tmp_path):
     assert done.stdout + done.stderr == ""
 
 
+def test_no_mutant_uses_an_attribute_that_the_product_no_longer_has():
+    """The linter does not notice that either."""
+    attribute = re.compile(r"\.([A-Za-z_]\w*)")
+    known = set()
+    for file in [*_ROOT.glob("bft/**/*.py"), *_ROOT.glob("crypto/**/*.py")]:
+        known.update(attribute.findall(file.read_text()))
+    assert [mutant.name for mutant in MUTANTS if not known.issuperset(attribute.findall(mutant.new))] == []
+
+
 def test_no_mutant_is_listed_twice():
     assert [name for name, count in Counter(mutant.name for mutant in MUTANTS).items() if count > 1] == []
     assert len({(mutant.path, mutant.old, mutant.new) for mutant in MUTANTS}) == len(MUTANTS)

@@ -31,7 +31,11 @@ class Line(NamedTuple):
     def names(self) -> list[str]:
         """Return the names that the line has evaluated so far, latest first."""
         earlier = [each for each in _instructions_of(self.frame.f_code) if each.offset <= self.offset]
-        on_line = [each.argval for each in earlier if each.positions and each.positions.lineno == self.number]
+        on_line: list[object] = []
+        for each in earlier:
+            if each.positions and each.positions.lineno == self.number:
+                has_two_names = each.opname.count("_FAST") == 2  # since Python 3.13, such as STORE_FAST_LOAD_FAST
+                on_line += each.argval if has_two_names else [each.argval]
         return [name for name in reversed(on_line) if isinstance(name, str)]
 
     def discards_result(self) -> bool:

@@ -1,5 +1,6 @@
 """Serves HTTP/1.1 and WebSockets with aiohttp."""
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack
 from http import HTTPStatus
@@ -59,6 +60,8 @@ def application(interface: JsonInterface) -> web.Application:
     """Create an aiohttp application that passes every request to `interface`."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
+        # From Python 3.12 on, aiohttp starts a handler eagerly.  Give it time to notice that the caller has left.
+        await asyncio.sleep(0)
         is_renewal = renews_leases(request.raw_path)
         with ExitStack() as stack:
             try:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 from base64 import b64decode
 
 import aiohttp
@@ -145,3 +146,19 @@ async def test_an_unrepresentable_enum_value_returns_bad_request(http, value):
 async def test_the_total_size_of_request_headers_is_limited(http, size, status):
     async with http.get("/version", headers=dict.fromkeys("ab", "x" * size)) as answer:
         assert answer.status == status
+
+
+async def test_a_request_whose_caller_left_before_it_was_read_is_not_sent():
+    sent = []
+
+    async def put(request):
+        await asyncio.sleep(0)  # the SDK sends in the next iteration of the event loop
+        sent.append(request.key)
+        return Empty()
+
+    async with served(Unary("a.B/C", "c", PutRequest, put)) as address, aiohttp.ClientSession() as http:
+        host, port = address.split(":")
+        with socket.create_connection((host, int(port))) as sock:
+            sock.sendall(b'POST /v3/c HTTP/1.1\r\nHost: localhost\r\nContent-Length: 14\r\n\r\n{"key":"YQ=="}')
+        await post(http, f"http://{address}/v3/c", {"key": "Yg=="})
+    assert sent == [b"b"]

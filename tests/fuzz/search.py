@@ -26,6 +26,7 @@ from tests.fuzz.model import SECOND, Call, commitment_to, require
 from tests.fuzz.oracle import QUERIES, Oracle, code_of
 from tests.fuzz.readers import TableReader, check_round_trip
 from tests.fuzz.replicas import Replicas
+from tests.fuzz.samples import SAMPLES
 from tests.fuzz.services import RELEASES, Plan, TablePlan
 from tests.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
 from tests.unit.governance.consortium import card, code, key_of
@@ -180,7 +181,8 @@ class Run:
         chance = self._chance
         user, roles = self._user(client)
         if action == "sample":
-            return Call(f"sample{chance.choice(self.plan.samples)}", "", {})
+            deterministic = [each for each in self.plan.samples if SAMPLES[each].since <= self._versions.bft]
+            return Call(f"sample{chance.choice(deterministic)}", "", {})
         if action in _COMMON_ACTIONS:
             return Call(action, "", self._common_arguments(action), user, roles)
         table = chance.choice(list(self.plan.tables.values()))

@@ -43,6 +43,8 @@ def test_a_dense_run_passes_for_every_cluster_size(n):
         pytest.param(1474, 5, id="a deposed primary fetches batches beyond its own proposals"),
         pytest.param(2085, 7, id="a request exceeds the pool of its tenant"),
         pytest.param(2932, 4, id="a backup executes another batch than it voted for"),
+        pytest.param(3841, 4, id="a late batch completes a checkpoint, which releases an early proposal"),
+        pytest.param(4183, 4, id="a STATUS becomes due at the very end of a round"),
     ],
 )
 def test_a_seed_that_once_failed_passes(seed, n):

@@ -60,7 +60,7 @@ class RetransmissionRules(Rules):
             due_ns = min(due_ns, self._busy_since_ns + known.parameters.status_interval_ns)
         elif known.is_recovering or not known.is_active or known.executed + 1 in known.accepted:
             self._busy_since_ns = known.host.dated_ns
-        if known.host.dated_ns > due_ns:
+        if known.now_ns > due_ns:  # a timer that expires after the round's last step belongs to the next round
             self.fail("did not broadcast its STATUS in time")
 
     @when(Moment.SENT, Status)
@@ -332,7 +332,7 @@ class TransferRules(Rules):
         """A peer that does not answer a query for blocks is asked for the top block before its lease ends."""
         known = self.known
         for peer, asked_ns in self._queries.items():
-            if known.host.dated_ns > asked_ns + known.parameters.thresholds.transfer_lease_ns // 2:
+            if known.now_ns > asked_ns + known.parameters.thresholds.transfer_lease_ns // 2:
                 self.fail(f"does not probe replica {peer}, which has not answered a query for blocks")
 
     @when(Moment.ROUND)

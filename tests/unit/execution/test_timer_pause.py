@@ -53,3 +53,22 @@ def test_timer_backoff_survives_a_state_transfer() -> None:
     state.checkpoints.take(1)
     other.checkpoints.restore(1, blocks_at(state, 1))
     assert (other.timers.due_ns, pauses_s(other, 1)) == (state.timers.due_ns, [8])
+
+
+class Reminder(StateMachine):
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        ctx.store.put(b"scheduled", b"yes")
+        return b""
+
+    def due_ns(self, store: ReadStore) -> int | None:
+        return SECOND if store.get(b"scheduled") else None
+
+
+def test_a_state_transfer_replaces_the_cached_due_time() -> None:
+    state, other = ReplicatedState(Reminder()), ReplicatedState(Reminder())
+    state.apply(b"schedule", client=b"", client_name="ada", seq=1, time_ns=1)
+    state.finish_batch()
+    state.checkpoints.take(1)
+    cached_ns = other.timers.due_ns
+    other.checkpoints.restore(1, blocks_at(state, 1))
+    assert (cached_ns, other.timers.due_ns) == (None, SECOND)

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from bft.contract.results import decode_result, is_ok
@@ -137,6 +137,7 @@ STEP = st.recursive(PLAIN, lambda step: st.tuples(st.just("block"), st.lists(ste
 
 
 @given(st.lists(STEP, max_size=8))
+@example([("block", [("emit", b"b")], True), ("emit", b"c")])
 def test_a_failed_atomic_block_leaves_the_state_unchanged(steps):
     seen = []
     for skips in (False, True):

@@ -158,9 +158,14 @@ def logged_in(folder: Path, origin: str, user: str) -> Iterator[Tab]:
         yield tab
 
 
+def press_button(tab: Tab, lot: UUID) -> None:
+    """A click by coordinates can miss, because the button moves while other lots are still loading."""
+    tab.evaluate(f"document.querySelector('[id=\"{lot}\"] button').click()")
+
+
 def bid(tab: Tab, lot: UUID, price: str) -> None:
     tab.evaluate(f"document.querySelector('[id=\"{lot}\"] input').value = {price!r}")
-    tab.click(f'[id="{lot}"] button')
+    press_button(tab, lot)
 
 
 def refusal_of_a_huge_token(tab: Tab) -> object:
@@ -190,7 +195,7 @@ def test_a_browser_user_can_log_in_and_seal_and_reveal_a_bid(folder: Path, origi
         assert unseal(BID, item.row, (str(lot), "user owner/alice"), key)[0].price == Decimal("70.50")
 
         await_text(tab, "Reveal")
-        tab.click(f'[id="{lot}"] button')
+        press_button(tab, lot)
         await_text(tab, "70.50 of user owner/alice")
         told = subprocess.check_output([sys.executable, "notary.py", "market", str(lot)], cwd=folder, text=True)
         assert told == "user owner/alice has bid 70.50\n"

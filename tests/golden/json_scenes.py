@@ -12,7 +12,10 @@ from tempfile import TemporaryDirectory
 from typing import Final
 from unittest.mock import patch
 
+import msgspec
+
 from bft.config.cluster import KEY_VALUE
+from bft.config.status import Counters, CountersByName, Refusals, ReportedStatus
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, make, make_patient, stop, wait_until
@@ -26,7 +29,14 @@ _KEY_VALUE: Final = GOLDEN / "0.1" / "key-value.tar.xz"
 _FORMATS: Final = GOLDEN / "0.1" / "formats"
 _WAIT_S: Final = "100"
 _NOT_UTF8: Final = os.fsdecode(b"order/\xff")
-_STATUS_COUNTERS: Final = ("waits_ms", "phase_us", "rejections", "invalid_frames", "peer", "client", "overdue")
+# A table of counters has a key only for what has happened, such as a cause of a view change.
+_STATUS_COUNTERS: Final = {
+    field.name
+    for struct in (ReportedStatus, Refusals)
+    for field in msgspec.structs.fields(struct)
+    if field.type in (Counters, Counters | None, CountersByName)
+} - {"closed_connections"}  # it always has the same keys, and they are promised
+VARYING_STATUS: Final = (*_STATUS_COUNTERS, "overdue")
 _MACHINE: Final = ("commit", "cpu", "python_has_pgo")  # unknown on some machines
 _POLICY: Final = """revision = 1
 access_control = true
@@ -174,7 +184,7 @@ def _administration(fields: Fields, cluster: ProcessCluster, at: tuple[str | Pat
     fields.run("settings show", *at)
     fields.run("audit", *at)
     fields.run("proposals", "--all", *at)
-    fields.run("cluster status", cluster.directory, varying=_STATUS_COUNTERS)
+    fields.run("cluster status", cluster.directory, varying=VARYING_STATUS)
     fields.run("doctor", cluster.directory, code=None, varying=("overdue",))  # the machine may give it findings
     fields.run("ca revoke", "default", *at)
 
@@ -198,7 +208,7 @@ def own_service(fields: Fields, directory: Path) -> None:
     pressed = fields.run("call", "press", "times=2", *at)
     fields.run("query", "volume", *at)
     fields.run("subscribe", "--offset", 1, "--count", 2, *at)
-    fields.run("cluster status", cluster.directory, varying=_STATUS_COUNTERS)
+    fields.run("cluster status", cluster.directory, varying=VARYING_STATUS)
 
     receipt = directory / "receipt"
     cluster.bft("call", "press", "times=0", "--receipt", receipt, *at, code=ExitCode.FAILED)

@@ -9,7 +9,7 @@ from tests.e2e.harness import ROOT
 from tests.golden import interface
 from tests.golden.commands import all_commands
 from tests.golden.files import RELEASES
-from tests.golden.json_scenes import commands_with_a_scene
+from tests.golden.json_scenes import VARYING_STATUS, commands_with_a_scene
 from tests.golden.promises import report, unrecorded
 from tests.golden.python_names import KV_NAMES
 from tests.golden.texts import REFUSAL_REASONS
@@ -39,6 +39,12 @@ def test_every_command_that_prints_json_is_covered_by_a_scenario() -> None:
     with_json = {name for name, command in all_commands() if any("--json" in each.opts for each in command.params)}
     missing = with_json - commands_with_a_scene()
     assert not missing, "run the command in a scene of tests/golden/json_scenes.py, so that its fields get recorded"
+
+
+def test_no_release_promises_a_key_of_the_status_that_depends_on_timing() -> None:
+    inside_a_varying_field = re.compile(rf"bft cluster status .*\.(?:{'|'.join(VARYING_STATUS)})\..*")
+    recorded = "".join([path.read_text() for release in RELEASES for path in release.glob("json/*.txt")])
+    assert inside_a_varying_field.findall(recorded) == []
 
 
 def test_every_error_reason_that_the_sdk_matches_is_in_the_stable_interface() -> None:

@@ -22,8 +22,9 @@ from structlog.typing import EventDict
 from bft.contract.canonical import readable_call
 from bft.contract.results import Ok, decode_result
 from bft.ops.escaping import plain
+from bft.releases.search_path import BFT_FOLDER
 
-_OURS: Final = (f"{Path(__file__).parents[1]}/", "<frozen ", str(Path(logging.__file__).parents[1] / "importlib"))
+_OURS: Final = (f"{BFT_FOLDER}/", "<frozen ", str(Path(logging.__file__).parents[1] / "importlib"))
 _SHOWN_MAX: Final = 200  # characters of a call, and of a result
 
 

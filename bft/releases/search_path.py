@@ -19,9 +19,12 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
+import bft
+
 if TYPE_CHECKING:
     from importlib.metadata import Distribution, DistributionFinder
 
+BFT_FOLDER: Final = Path(bft.__file__).parent
 RELEASE_PATH: Final = "BFT_RELEASE_PATH"
 _CODE: Final = (".py", ".pyc", ".so", ".pyd", ".pth")
 _PYTHONS_OWN: Final = sys.stdlib_module_names | {"sitecustomize", "usercustomize"}
@@ -45,7 +48,7 @@ def search_path() -> list[str]:
 
 def is_environment(entry: str | Path) -> bool:
     """Check whether Python, bft or the libraries are installed in `entry`, which must then stay on the import path."""
-    own = (Path(__file__).parents[2], sysconfig.get_path("stdlib"), site.getusersitepackages(), *site.getsitepackages())
+    own = (BFT_FOLDER.parent, sysconfig.get_path("stdlib"), site.getusersitepackages(), *site.getsitepackages())
     return os.path.realpath(entry) in [os.path.realpath(str(each)) for each in own]
 
 

@@ -21,13 +21,11 @@ pytestmark = pytest.mark.essential
 
 PRODUCT = Path(bft.__file__).parent
 # The code that computes results.
+PACKAGES = ("contract", "execution", "governance", "kv", "service", "state", "values")
+MODULES = ("config/cards.py", "config/members.py", "node/member_keys.py", "proofs/changes.py")
 EXECUTION = [
-    *[
-        path
-        for package in ("contract", "execution", "governance", "kv", "service", "state", "values")
-        for path in (PRODUCT / package).glob("*.py")
-    ],
-    *[PRODUCT / name for name in ("config/cards.py", "config/members.py", "node/member_keys.py", "proofs/changes.py")],
+    *[path for package in PACKAGES for path in (PRODUCT / package).glob("*.py")],
+    *[PRODUCT / name for name in MODULES],
 ]
 # Constants in it that affect no result.  Add one only if replicas with different values would still agree.
 NOT_RULES = {
@@ -96,6 +94,12 @@ def test_a_recorded_request_provokes_every_refusal() -> None:
         return any(words in line or re.search(rf"bft:{kind.lower_name}\b", line) for line in lines)
 
     assert {kind for kind in (*RefusalKind, *TypedRefusal) if not is_provoked(kind)} - UNREACHED == set()
+
+
+@pytest.mark.parametrize("name", [*PACKAGES, *MODULES, *NOT_RULES])
+def test_the_code_that_these_tests_search_exists(name: str) -> None:
+    path = PRODUCT / name
+    assert path.is_file() or (path / "__init__.py").is_file()
 
 
 @cache

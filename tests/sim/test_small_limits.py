@@ -52,13 +52,24 @@ def _fields_of(parameters: Parameters) -> dict[str, object]:
     return {f"{type(part).__name__}.{each.name}": getattr(part, each.name) for part in parts for each in fields(part)}
 
 
+def _files_of(name: str) -> list[Path]:
+    """Return the source files of a package or a module below `bft`."""
+    path = _PACKAGE.joinpath(*name.split("."))
+    return [*path.rglob("*.py"), *path.parent.glob(f"{path.name}.py")]
+
+
 def _production_values() -> dict[str, object]:
     values = _fields_of(Parameters(n=4))
     for package in SIMULATED_PACKAGES:
-        for file in (_PACKAGE / package).rglob("*.py"):
+        for file in _files_of(package):
             for module, name in _names_in(file):
                 values[f"{module}.{name}"] = getattr(import_module(f"bft.{module}"), name)
     return {name: value for name, value in values.items() if _is_numeric(value) and not name.lower().endswith("_ns")}
+
+
+@pytest.mark.parametrize("name", SIMULATED_PACKAGES)
+def test_the_simulated_code_exists(name):
+    assert _files_of(name)
 
 
 def test_every_limit_is_either_scaled_down_in_dense_runs_or_explicitly_exempt():

@@ -78,8 +78,8 @@ test: $(READY) ## Run the quick tests, with a real cluster (three minutes); ARGS
 test-all: $(READY) ## Also run the costly tests and those of real processes (twenty minutes on two cores)
 	@$(PYTEST) -m 'not slow' $(ARGS)
 
-test-scenarios: $(READY) ## Run the slow tests that tests/tiers/scenarios.txt lists; none begins after SCENARIOS_BUDGET=3600 seconds
-	@$(PYTEST) -m slow --budget $(SCENARIOS_BUDGET) $$(grep '^tests/' tests/tiers/scenarios.txt) $(ARGS)
+test-scenarios: $(READY) ## Run the slow tests that tests/project/tiers/scenarios.txt lists; none begins after SCENARIOS_BUDGET=3600 seconds
+	@$(PYTEST) -m slow --budget $(SCENARIOS_BUDGET) $$(grep '^tests/' tests/project/tiers/scenarios.txt) $(ARGS)
 
 test-costs: $(READY) ## Measure the tests' CPU time, which decides what `make test` leaves out; ARGS=tests/sim measures a folder
 	@$(PYTEST) -m 'not slow and not e2e' --record-costs $(ARGS)
@@ -125,15 +125,15 @@ test-upgrade: old-release ## Upgrade real clusters of 0.3.0 under load, with UPG
 	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_old_release.py -m slow
 
 release-check: $(READY) ## Run everything that CI omits and print a summary, resuming an interrupted run; ARGS='mutants spec' selects steps, ARGS=--help
-	@exec $(PY) -m tests.release.run $(ARGS)
+	@exec $(PY) -m tests.project.release.run $(ARGS)
 
 check: $(READY) ## Check formatting, lint, plain Python, types and import contracts, and that the mutants still apply to the code
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }
 	@$(BIN)/ruff check --quiet --output-format=concise .
-	@$(PY) -m tests.style.plain_python
+	@$(PY) -m tests.project.style.plain_python
 	@$(PY) -m mypy --no-error-summary
 	@$(BIN)/lint-imports > .venv/lint-imports.log || { cat .venv/lint-imports.log; exit 1; }
-	@$(PY) -m pytest -q tests/mutants/test_catalogue.py > .venv/mutants.log || { cat .venv/mutants.log; exit 1; }
+	@$(PY) -m pytest -q tests/campaigns/mutants/test_catalogue.py > .venv/mutants.log || { cat .venv/mutants.log; exit 1; }
 	@echo 'check: clean'
 
 check-macos: $(READY) ## Check the types as if on macOS, because the SDK and the client commands must not use Linux-only APIs
@@ -150,7 +150,7 @@ sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='--kind dense --
 	@$(BIN)/bft sim --seeds $(SEEDS) $(SIM_ARGS)
 
 coverage-sim: $(OTHER)-tests/.deps ## Run 20,000 dense seeds (about 80 minutes), and list the branches of the protocol that they never take; ARGS=--help (needs micromamba)
-	@COVERAGE_CORE=sysmon PYTHONPATH=.:crypto $(OTHER)-tests/bin/python -m tests.branches.run $(ARGS)
+	@COVERAGE_CORE=sysmon PYTHONPATH=.:crypto $(OTHER)-tests/bin/python -m tests.campaigns.branches.run $(ARGS)
 
 crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times, and check that no acknowledged write is lost
 	@CRASH_ROUNDS=$(ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_crash.py -m slow
@@ -169,31 +169,31 @@ hosts: $(READY) $(ANSIBLE)/.deps ## Lint the playbooks, and follow docs/operatin
 	@PATH="$(ANSIBLE)/bin:$$PATH" $(PY) -m pytest -q -s tests/e2e/test_hosts.py -m e2e $(ARGS)
 
 attacks: $(READY) ## Measure a client's performance alongside hostile tenants and a faulty replica; ARGS='--short delay ten-large' selects attacks
-	@$(PY) -m tests.attacks.run $(ARGS)
+	@$(PY) -m tests.campaigns.attacks.run $(ARGS)
 
 overload: $(READY) ## Offer real clusters three times their capacity, and check goodput, leases and recovery (10 minutes); ARGS='--duration 20 http' selects scenes
-	@$(PY) -m tests.overload.run $(ARGS)
+	@$(PY) -m tests.campaigns.overload.run $(ARGS)
 
 prices: $(READY) ## Search for the request that uses the most CPU time relative to its charge, for BUDGET=300 seconds; ARGS='--version 1'
-	@$(PY) -m tests.prices.run --budget $(BUDGET) $(ARGS)
+	@$(PY) -m tests.campaigns.prices.run --budget $(BUDGET) $(ARGS)
 
 fuzz: $(READY) ## Generate typed services with their releases, and check them against a model for BUDGET=300 seconds; ARGS='--seed 7'
-	@PYTHONHASHSEED=0 $(PY) -m tests.fuzz.run --budget $(BUDGET) $(ARGS)
+	@PYTHONHASHSEED=0 $(PY) -m tests.campaigns.fuzz.run --budget $(BUDGET) $(ARGS)
 
 mutants: $(READY) ## Weaken the protocol in known ways, and check that the tests catch each one; ARGS='--spread 10' runs a sample
-	@$(PY) -m tests.mutants.run $(ARGS)
+	@$(PY) -m tests.campaigns.mutants.run $(ARGS)
 
 twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2 rounds, in BUDGET=300 ways
-	@$(PY) -m bft.sim.run_twins --depth $(DEPTH) --budget $(BUDGET)
+	@$(PY) -m bft.sim.search.run_twins --depth $(DEPTH) --budget $(BUDGET)
 
 spec: $(READY) $(TLA2TOOLS) ## Check the TLA+ specification, and the simulator's runs against it (needs Java); TLA2TOOLS=/path/to/tla2tools.jar selects another TLC
-	@TLA2TOOLS=$(TLA2TOOLS) $(PY) -m tests.spec.run $(ARGS)
+	@TLA2TOOLS=$(TLA2TOOLS) $(PY) -m tests.consensus.spec.run $(ARGS)
 
 mutants-sim: $(READY) ## Measure how quickly the dense runs find past bugs; ARGS='--draw 40 --budget 60 --tries 1' for generated mutants, ARGS=--help
-	@$(PY) -m tests.mutants.seeds $(ARGS)
+	@$(PY) -m tests.campaigns.mutants.seeds $(ARGS)
 
 track-record: $(READY) ## Inject known bugs from other systems into the code, and check that each bug's scenario fails
-	@$(PY) -m tests.mutants.track_record
+	@$(PY) -m tests.campaigns.mutants.track_record
 
 bench: $(READY) ## Benchmark bft and etcd on this machine, and print a Markdown table (about 6 minutes); ARGS='--system pbft' skips etcd
 	@$(BIN)/bft bench suite $(ARGS)
@@ -205,10 +205,10 @@ clients: $(READY) $(GENERATOR)/.deps ## Run generated Go, Java, TypeScript and P
 	@GENERATOR=$(GENERATOR) $(PY) -m pytest -q tests/e2e/test_generated_clients.py -m slow $(ARGS)
 
 analysts: $(READY) $(ANALYSTS)/.deps ## Read every type of the SQL copy with DuckDB and pandas (needs PostgreSQL)
-	@PYTHONPATH=$(ANALYSTS) $(PY) -m pytest -q tests/sql/test_analysts.py -m slow $(ARGS)
+	@PYTHONPATH=$(ANALYSTS) $(PY) -m pytest -q tests/outside/sql/test_analysts.py -m slow $(ARGS)
 
 sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and Debian's golang-golang-x-mod-dev, or GOPATH)
-	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
+	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/outside/sumdb/main.go $(or $(ARCHIVE),$(error specify an archive with ARCHIVE=DIR))
 
 lock: build/dev.in build/docs.in build/web.in ## Update the lock files to the newest allowed dependencies, with hashes; UPGRADE= keeps the pinned versions (needs pip-tools)
 	@$(COMPILE) --output-file=$(LOCK) --extra=bench,dev,etcd,http,postgres,tracing build/dev.in
@@ -284,7 +284,7 @@ $(OTHER)-tests/.deps: $(LOCK) | $(OTHER)/bin/python
 
 $(LOWEST)/.deps: pyproject.toml | $(BIN)/pip
 	@test -e $(@D)/bin/pip || $(PY) -m venv $(@D)
-	@$(PY) -m tests.release.lowest > $(@D)/pins.txt
+	@$(PY) -m tests.project.release.lowest > $(@D)/pins.txt
 	@$(@D)/bin/python $(INSTALL) --no-compile --requirement $(@D)/pins.txt
 	@touch $@
 

@@ -14,9 +14,9 @@ from bft.cli.invocation import current_invocation
 from bft.cli.options import PATH, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ExitCode
-from bft_bench import compare as comparing
-from bft_bench.gateway import COLUMNS, GatewayOptions, measure, rows
 from bft_bench.options import BenchOptions
+from bft_bench.suites import compare as comparing
+from bft_bench.suites.gateway import COLUMNS, GatewayOptions, measure, rows
 from bft_bench.turns import check
 
 

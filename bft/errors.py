@@ -2,7 +2,7 @@
 
 There are four kinds of error, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core)
 is counted and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is also a `BftError`,
-but has a separate exit code.  A bug in bft itself is raised through `bft.invariants` and stops the replica.
+but has a separate exit code.  A bug in bft itself is raised through `bft.protocol.invariants` and stops the replica.
 
 An unexpected exception while opening a connection or reading a frame is treated as the peer's fault (see
 `rejection_reason`).
@@ -215,7 +215,7 @@ class ApplicationError(BftError):
     32 printable ASCII characters.  Replicas truncate `message` to 256 characters.
     """
 
-    _bft_refusal: Any = None  # the kind, the fields and the text, if `bft.rules.refusals` created the error
+    _bft_refusal: Any = None  # the kind, the fields and the text, if `bft.protocol.rules.refusals` created the error
 
     def __init__(self, code: str, message: str = "") -> None:
         super().__init__(message or code)

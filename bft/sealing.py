@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Final, TypeVar
 
 from bft.errors import ApplicationError, InvalidArgument, VerificationFailed
-from bft.rules.limits import SEALED_BYTES_MAX
+from bft.protocol.rules.limits import SEALED_BYTES_MAX
 from bft.service.sealed import Opening, Place, Seal, Sealed
 from bft_crypto.sealing import SealingKey, encrypt
 

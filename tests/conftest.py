@@ -10,8 +10,8 @@ import pytest
 from hypothesis import settings
 
 from bft.client.lies import LIES
-from bft.releases.search_path import Isolation
-from tests.programs import need
+from bft.common.releases.search_path import Isolation
+from tests.helpers.programs import need
 
 # Property tests are deterministic by default, so a failure means a change. HYPOTHESIS_PROFILE=explore searches.
 settings.register_profile("repeatable", derandomize=True, database=None, deadline=None, max_examples=60)
@@ -26,7 +26,7 @@ gc.set_threshold(50_000, 20, 100)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "needs(*programs): programs that the test runs; see tests/programs.py")
+    config.addinivalue_line("markers", "needs(*programs): programs that the test runs; see tests/helpers/programs.py")
     # After `gc.freeze` below, hypothesis may no longer see its own reference to its generator.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
 
@@ -52,7 +52,7 @@ def lies() -> Callable[[], set[str]]:
 def small_reserve() -> Iterator[None]:
     """Hundreds of replicas start in this process, and each would write 16 MiB of random bytes first."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("bft.storage.disk_space.RESERVE_BYTES", 4096)
+        patch.setattr("bft.replica.storage.disk_space.RESERVE_BYTES", 4096)
         yield
 
 

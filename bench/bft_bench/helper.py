@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
 
 from bft.errors import BftError, ConfigurationError, ExitCode
-from bft.ops import launcher
+from bft.ops.machines import launcher
 
 T = TypeVar("T")
 Step: TypeAlias = Callable[[str], None]  # reports progress to the user

@@ -6,8 +6,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
-from bft.config.settings import PROTOCOL, chosen_parameters, read_parameters
-from bft.config.table import Table
+from bft.common.config.settings import PROTOCOL, chosen_parameters, read_parameters
+from bft.common.config.table import Table
 from bft.errors import ConfigurationError
 from bft.protocol.parameters import Parameters
 from bft_bench.emulation.disk import SlowDisk

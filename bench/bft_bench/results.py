@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.errors import ConfigurationError
-from bft_bench.calls import Calls
+from bft_bench.load.calls import Calls
 from bft_bench.run import SCHEMA, Result
 
 RESULT_FILE: Final = "result.json"

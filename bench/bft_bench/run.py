@@ -9,18 +9,19 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, TypeVar
 
-from bft_bench import figures, machine
-from bft_bench.calls import Calls
-from bft_bench.costs import costs
-from bft_bench.events import Injection, RunEvents
+from bft_bench import machine
 from bft_bench.faults import Fault
+from bft_bench.figures import speed as figures
+from bft_bench.figures.costs import costs
+from bft_bench.figures.events import Injection, RunEvents
+from bft_bench.figures.usage import ResourceUse
 from bft_bench.helper import Step, together
 from bft_bench.janitor import workplace
-from bft_bench.load import LoadGenerator, connected
+from bft_bench.load.calls import Calls
+from bft_bench.load.processes import LoadGenerator, connected
 from bft_bench.options import BenchOptions
 from bft_bench.systems import Start, System, started
 from bft_bench.systems.statuses import Status
-from bft_bench.usage import ResourceUse
 from bft_bench.verdict import Check, Verdict, checks, verdict_of
 
 SCHEMA: Final = "bft-bench-run/7"

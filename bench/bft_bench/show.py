@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from bft.ops.escaping import plain
-from bft_bench.costs import BUSY_CORES
-from bft_bench.events import MISDEEDS
-from bft_bench.figures import PERCENTILES
+from bft.common.escaping import plain
+from bft_bench.figures.costs import BUSY_CORES
+from bft_bench.figures.events import MISDEEDS
+from bft_bench.figures.speed import PERCENTILES
 from bft_bench.verdict import Verdict
 
 _LOADED: Final = 0.85  # a load process that uses more than this fraction of a core may be the bottleneck

@@ -16,7 +16,7 @@ from typing import Any
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure
 from bft_bench import helper, machine
 from bft_bench.janitor import workplace
-from bft_bench.load import connected
+from bft_bench.load.processes import connected
 from bft_bench.options import BenchOptions
 from bft_bench.run import turn
 from bft_bench.systems import started

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 from bft.errors import VerificationFailed
 from bft.sim.linearizability.checks import Judgement
 from bft_bench.helper import for_each
-from bft_bench.load import LoadRecord
-from bft_bench.operations import Row, beginning_of, judge, name_of
+from bft_bench.load.operations import Row, beginning_of, judge, name_of
+from bft_bench.load.processes import LoadRecord
 from bft_bench.options import BenchOptions
 from bft_bench.systems import System
 from bft_bench.systems.pbft import PbftSystem

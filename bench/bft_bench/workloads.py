@@ -8,8 +8,8 @@ from functools import cache
 from itertools import accumulate
 from typing import Final
 
-from bft_bench.caller import Caller
 from bft_bench.invoices import Invoice, Invoices
+from bft_bench.load.caller import Caller
 
 _ZIPF_EXPONENT: Final = 0.99  # YCSB's default (Cooper et al., SoCC 2010)
 _CUSTOMERS: Final = 100

@@ -13,7 +13,7 @@ from bft.cli.output import examples, print_json, print_table, warn_of_retired
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from bft.proofs.audit import AuditLine, Gap
+    from bft.common.proofs.audit import AuditLine, Gap
 
 
 @click.command(
@@ -63,14 +63,14 @@ def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as
 def _is_since(line: "AuditLine | Gap", moment: "datetime") -> bool:
     from datetime import UTC
 
-    from bft.proofs.audit import Gap
+    from bft.common.proofs.audit import Gap
 
     return isinstance(line, Gap) or line.time_ns >= moment.replace(tzinfo=UTC).timestamp() * 10**9
 
 
 def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
+    from bft.common.proofs.audit import Gap
     from bft.ops.descriptions.commands import describe_audit_line, moment
-    from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
         return f"{line.first}-{line.last}", "", "", "the cluster evicted these lines before they were fetched"
@@ -79,8 +79,8 @@ def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
 
 
 def _document(line: "AuditLine | Gap") -> dict[str, Any]:
+    from bft.common.proofs.audit import Gap
     from bft.ops.descriptions.commands import describe_audit_line
-    from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
         return {"evicted": [line.first, line.last]}

@@ -98,8 +98,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 
     Everything in the file is signed by a quorum, so no replica can forge a backup.
     """
-    from bft.config import short_id
-    from bft.config.replica import FILE_NAME
+    from bft.common.config import short_id
+    from bft.common.config.replica import FILE_NAME
     from bft.ops.restore.backup import back_up_replica, take_backup
 
     began = time.monotonic()
@@ -180,10 +180,10 @@ def _opened(
     override: bool = False,
     near: Path | None = None,
 ) -> Iterator["BackedUpState"]:
+    from bft.common.proofs.epochs import load_epochs
     from bft.ops.journal.release_choice import Code
     from bft.ops.releases import release_folders_near
     from bft.ops.restore.backup import open_backups
-    from bft.proofs.epochs import load_epochs
 
     if not backups and archive is None:
         raise click.UsageError(
@@ -210,10 +210,10 @@ def _opened(
 
 def _describe(found: "BackedUpState") -> list[str]:
     """Describe what the backups contain and what they cannot prove."""
-    from bft.config import short_id
+    from bft.common.config import short_id
+    from bft.common.releases.runtime import python_version
     from bft.ops.descriptions.commands import moment
     from bft.protocol.quorum import Quorums
-    from bft.releases.runtime import python_version
 
     config = found.config
     later = found.seq - found.checkpoint
@@ -322,9 +322,9 @@ def restore(
     All keys and values, the policy and the agreed time are preserved. Writes made after the backup are lost, so
     revisions and offsets jump ahead, and a client that resumes from a lost revision or offset is told to read again.
     """
-    from bft.config import short_id
-    from bft.config.cards import SUFFIX, Card
-    from bft.journal.tree import edge_in
+    from bft.common.config import short_id
+    from bft.common.config.cards import SUFFIX, Card
+    from bft.execution.journal.tree import edge_in
     from bft.ops.founding.new_cluster import Terms, next_step
     from bft.ops.founding.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft.ops.kubernetes.namespaces import note_restore

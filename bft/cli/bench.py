@@ -188,10 +188,10 @@ def options_of(
     **same: Any,
 ) -> "BenchOptions":
     """Convert command-line options into `BenchOptions`.  Raises ConfigurationError if they are invalid."""
-    from bft_bench.caller import workload_named
     from bft_bench.emulation.disk import SlowDisk
     from bft_bench.emulation.network import Profile
     from bft_bench.faults import Fault
+    from bft_bench.load.caller import workload_named
     from bft_bench.options import BenchOptions, concurrency_for
     from bft_bench.systems import class_for
 
@@ -233,7 +233,7 @@ def _setting(text: str) -> tuple[str, int]:
 
 def _points_of(varied: Sequence[str], load: Mapping[str, Any]) -> "list[Point]":
     """Return the valid options of every combination.  Raises ConfigurationError or click.UsageError."""
-    from bft.config.settings import ALL_KEYS
+    from bft.common.config.settings import ALL_KEYS
     from bft_bench.faults import NONE
     from bft_bench.sweep import Point, label_of
     from bft_bench.vary import combinations
@@ -373,7 +373,7 @@ def report(directory: Path, *, p99_ms: float | None, suffix: str, as_json: bool)
 
 
 def _report(directory: Path, *, p99_ms: float | None, as_json: bool, suffix: str = "png") -> int:
-    from bft_bench.report import report as produce
+    from bft_bench.reports.report import report as produce
 
     found = produce(directory, p99_ms=p99_ms, suffix=suffix)
     if as_json:
@@ -415,8 +415,8 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, attacks: bool, out
     and a large store. If any run violated safety, the command prints no table and exits with 8.
     """
     _require_extra()
-    from bft_bench import attacks as attacking
-    from bft_bench.suite import SuiteOptions, markdown, measure
+    from bft_bench.suites import attacks as attacking
+    from bft_bench.suites.suite import SuiteOptions, markdown, measure
 
     sources = map(click.get_current_context().get_parameter_source, ("systems", "turns", "keys"))
     if attacks and click.core.ParameterSource.COMMANDLINE in sources:
@@ -466,8 +466,8 @@ def scale(
     temporary directory (TMPDIR). Exits with 8 if a key does not contain the value that was written.
     """
     _require_extra()
-    from bft_bench.scale import ROWS, ScaleOptions, measure
     from bft_bench.show import rate
+    from bft_bench.suites.scale import ROWS, ScaleOptions, measure
 
     with results_directory(out) as directory:
         document = asyncio.run(measure(systems, ScaleOptions(keys, value_size, duration), print_step))
@@ -500,8 +500,8 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     with 8 if a response is incorrect.
     """
     _require_extra()
-    from bft_bench import plots
-    from bft_bench.growth import measure, rows
+    from bft_bench.reports import plots
+    from bft_bench.suites.growth import measure, rows
 
     with results_directory(out) as directory:
         document = asyncio.run(measure(sorted(set(sizes)), directory, print_step))

@@ -36,8 +36,8 @@ def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
     from bft.ops.status.observation import open_present
 
     if metrics:
-        from bft.node.monitoring.metrics import certificate_exposition
         from bft.ops.doctor.expiry import expiries
+        from bft.replica.monitoring.metrics import certificate_exposition
 
         directory.stat()
         ends_s = {each.holder: each.not_after // 10**9 for each in expiries(directory)}

@@ -13,8 +13,8 @@ from bft.cli.hints import current_hints
 from bft.cli.invocation import current_invocation
 from bft.cli.options import PATH, Real, check_output_path, cluster_option
 from bft.cli.output import warn
+from bft.common.escaping import field, plain
 from bft.errors import BftError
-from bft.ops.escaping import field, plain
 
 if TYPE_CHECKING:
     from bft.client import Client, Entry, KeyValueClient, ProvenRefusal
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 Callback: TypeAlias = Callable[..., Any]  # the function of a command
-_REASON_BYTES_MAX: Final = 500  # duplicated from `bft.governance.pending_commands`, which is slow to import
+_REASON_BYTES_MAX: Final = 500  # duplicated from `bft.execution.governance.pending_commands`, which is slow to import
 _DAY_NS: Final = 86_400 * 10**9
 _TIMEOUT_S: Final = 30.0
 

@@ -28,15 +28,15 @@ from bft.cli.options import (
     settings_options,
 )
 from bft.cli.output import Group, examples, print_table, show_members, show_transfer, warn
-from bft.config.cluster import KEY_VALUE
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.escaping import plain
 from bft.errors import ExitCode
-from bft.ops.escaping import plain
+from bft.protocol.rules.limits import STORE_BYTES_MAX
+from bft.protocol.rules.versions import NEWEST
 from bft.protocol.voting import Obstacle
-from bft.rules.limits import STORE_BYTES_MAX
-from bft.rules.versions import NEWEST
 
 if TYPE_CHECKING:
-    from bft.config.status import JournalExtent
+    from bft.common.config.status import JournalExtent
     from bft.ops.directory import ClusterDirectory
     from bft.ops.governance.approvals import Administrator
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped
@@ -123,8 +123,8 @@ def init(
     If several organisations share the cluster, use `bft member init` and `bft cluster found` instead, so that no
     organisation holds another's keys.
     """
-    from bft.config import short_id
-    from bft.governance.policy import Policy
+    from bft.common.config import short_id
+    from bft.execution.governance.policy import Policy
     from bft.ops.founding.new_cluster import Terms, create_cluster, next_step
     from bft.ops.founding.owner_policy import owner_rules
     from bft.ops.founding.provisioning import MemberPlan
@@ -175,9 +175,9 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
     before you start a replica. A file NAME.crl next to a card is that member's revocation list, which the cluster
     enforces from its start.
     """
-    from bft.config.cards import Card
-    from bft.config.policy import load_policy
-    from bft.governance.versions import Versions
+    from bft.common.config.cards import Card
+    from bft.common.config.policy import load_policy
+    from bft.execution.governance.versions import Versions
     from bft.ops.founding import new_cluster
 
     try:
@@ -219,7 +219,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     has put on other machines are started through ssh and systemd instead.
     """
     require_linux()
-    from bft.config import short_id
+    from bft.common.config import short_id
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
     cluster, units = _open_with_units(directory)
@@ -609,7 +609,7 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
     """
     import asyncio
 
-    from bft.config import Address
+    from bft.common.config import Address
     from bft.ops.dashboard.server import serve
     from bft.ops.status.observation import open_present
 

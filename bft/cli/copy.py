@@ -79,7 +79,7 @@ def copy(
     """
     import asyncio
 
-    from bft.net.log_output import protect_output
+    from bft.common.net.log_output import protect_output
     from bft.ops.copy.copier import Copier, CopyOptions
     from bft.ops.copy.verification import verify_copy
 

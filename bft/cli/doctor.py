@@ -22,7 +22,7 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
     Polls every replica twice, one second apart, and also reports how far back the journal reaches. Exits with 7 if the
     cluster is not making progress. Otherwise, exits with 9 if the replicas' states differ.
     """
-    from bft.config import short_id
+    from bft.common.config import short_id
     from bft.ops.doctor.diagnosis import diagnose
     from bft.ops.status.observation import open_present
     from bft_crypto.names import OWNER

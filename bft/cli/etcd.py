@@ -12,7 +12,7 @@ from bft.cli.calls import as_administrator, as_client
 from bft.cli.gateways import UNIX, credentials_for, listener_options, needing_extra
 from bft.cli.options import PATH, Real, cluster_directory
 from bft.cli.output import examples
-from bft.config import Address
+from bft.common.config import Address
 
 if TYPE_CHECKING:
     from bft.gateways.etcd.importer import Imported

@@ -71,9 +71,9 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     Exits with 8 if FILE is not a valid proof.
     """
-    from bft.config import short_id
+    from bft.common.config import short_id
+    from bft.common.proofs.epochs import load_epochs
     from bft.ops.evidence import describe, verify_file
-    from bft.proofs.epochs import load_epochs
 
     proven = verify_file(file, load_epochs(cluster))
     warn_of_retired(proven.retired)

@@ -10,7 +10,7 @@ import click
 
 from bft.cli.calls import F
 from bft.cli.options import PATH
-from bft.config import Address
+from bft.common.config import Address
 from bft.errors import EnvironmentFailure
 from bft_crypto.extras import installation_advice
 
@@ -108,8 +108,8 @@ def credentials_for(
         raise click.UsageError("--admit requires TLS: pass --certificate and --key")
     if certificate is None or key is None:
         return None
+    from bft.common.proofs.epochs import load_epochs
     from bft.gateways.credentials import GatewayCredentials
-    from bft.proofs.epochs import load_epochs
 
     return GatewayCredentials(certificate, key, admitted, load_epochs(directory).current.authorities, http2=http2)
 

@@ -10,7 +10,7 @@ from bft.cli.calls import as_client
 from bft.cli.gateways import credentials_for, listener_options, needing_extra
 from bft.cli.options import Real, cluster_directory
 from bft.cli.output import examples
-from bft.config import Address
+from bft.common.config import Address
 
 _ORIGIN: Final = re.compile(r"https?://(?:[a-z0-9.-]+|\[[0-9a-f:]+\])(?::[0-9]+)?")
 

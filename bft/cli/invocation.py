@@ -9,8 +9,8 @@ from typing import Any, Final
 import click
 
 from bft.cli.hints import Hints
+from bft.common.escaping import plain
 from bft.errors import ApplicationError, BftError, Executed
-from bft.ops.escaping import plain
 
 _OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}
 # By the name of the SDK's public class, so that reporting an error does not have to import the SDK.

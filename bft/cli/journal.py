@@ -16,11 +16,11 @@ from bft.cli.output import Group, clear_progress, examples, on_trust, print_json
 from bft.errors import BftError, ExitCode, VerificationFailed
 
 if TYPE_CHECKING:
+    from bft.common.proofs.cosignatures import NoteKey
     from bft.ops.journal.archive.opening import ArchiveExtent
     from bft.ops.journal.sync import Synced
     from bft.ops.journal.verification import VerifiedArchive
     from bft.ops.journal.witnesses import Witness
-    from bft.proofs.cosignatures import NoteKey
 
 _STALE_NS: Final = 120 * 10**9
 _archive = click.argument("archive", metavar="DIR", type=PATH)
@@ -159,7 +159,7 @@ def _witness(key: str, url: str) -> "Witness":
 
 
 def _witness_key(text: str) -> "NoteKey":
-    from bft.proofs.cosignatures import NoteKey
+    from bft.common.proofs.cosignatures import NoteKey
 
     try:
         return NoteKey.parse(text, is_witness=True)
@@ -205,7 +205,7 @@ class _Follower:
     """Prints the progress of `sync --follow`: one line for each change, and each gap or problem only once."""
 
     def __init__(self, archive: Path, metrics: Path | None) -> None:
-        from bft.net.log_output import protect_output
+        from bft.common.net.log_output import protect_output
 
         protect_output()  # blocking on a slow reader of the output would let the archive fall behind
         self._archive = archive
@@ -264,9 +264,9 @@ def verify(
     Exits with 8 if anything was modified or the replicas signed two different histories, and with 13 if the archive is
     valid but has a gap.
     """
+    from bft.common.proofs.journal_roots import signers_of
     from bft.ops.journal.archive.opening import trusted_epochs
     from bft.ops.journal.verification import verify_archive
-    from bft.proofs.journal_roots import signers_of
 
     keys = list(map(_witness_key, witnesses))
     epochs = trusted_epochs(archive, cluster, warn)

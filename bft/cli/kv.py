@@ -27,9 +27,9 @@ from bft.cli.calls import (
 )
 from bft.cli.options import PATH, OperandCommand, Real, check_output_path, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
+from bft.cli.transaction_parser import CONDITIONS, OPERATIONS, parse_transaction
+from bft.common.escaping import as_bytes, field
 from bft.errors import ApplicationError, ExitCode, InvalidArgument
-from bft.ops.escaping import as_bytes, field
-from bft.ops.transaction_parser import CONDITIONS, OPERATIONS, parse_transaction
 
 if TYPE_CHECKING:
     import asyncio

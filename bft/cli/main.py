@@ -15,8 +15,8 @@ import click
 from bft import __version__
 from bft.cli.hints import Hints
 from bft.cli.invocation import Invocation, code_of, current_invocation
+from bft.common.escaping import plain
 from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
-from bft.ops.escaping import plain
 
 _INTERRUPTED: Final = 130  # 128 + SIGINT, as in shells
 # These commands spend most of their time importing, which creates many objects and hardly any garbage.  With these
@@ -27,7 +27,7 @@ _COLLECTOR_THRESHOLDS: Final = (100_000, 1, 1)
 # heading -> name -> (module, attribute, summary).  Modules are imported on demand so that `bft --help` is fast.
 _SECTIONS: Final = {
     "Run a cluster": {
-        "dev": ("bft.cli.dev", "dev", "Run your own service while you write it."),
+        "dev": ("bft.cli.dev.command", "dev", "Run your own service while you write it."),
         "cluster": ("bft.cli.cluster", "cluster", "Create, start, monitor and stop a cluster."),
         "replica": ("bft.cli.replica", "replica", "Run one replica in the foreground."),
         "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster and suggest remedies."),

@@ -101,7 +101,7 @@ def show_card(path: Path) -> None:
     Anyone can create a card with any name, so compare the fingerprint with the card's owner. Use a different channel
     from the one through which you received the card. The comment in the file proves nothing.
     """
-    from bft.config.cards import Card
+    from bft.common.config.cards import Card
     from bft.ops.descriptions.commands import describe_card
 
     card = Card.load(path)
@@ -173,7 +173,7 @@ def admit(card: Path, **options: Any) -> None:
     is how the others can help a member that has lost everything. Each approver should confirm the fingerprint with the
     card's owner.
     """
-    from bft.config.cards import Card
+    from bft.common.config.cards import Card
 
     _propose(card=Card.load(card), **options)
 
@@ -267,7 +267,7 @@ def _propose(
     policy_file: Path | None = None,
     **asked: Any,
 ) -> None:
-    from bft.governance.pending_commands import CommandKind
+    from bft.execution.governance.pending_commands import CommandKind
     from bft.ops.governance.membership import planned, policy_beside, warn_of_journal
 
     async def propose(own: "Administrator") -> None:

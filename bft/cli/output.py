@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from bft.cli.invocation import current_invocation
-from bft.ops.escaping import plain
+from bft.common.escaping import plain
 
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from bft.config import ClusterConfig
+    from bft.common.config import ClusterConfig
 
 _REDRAW_S: Final = 0.1
 
@@ -124,7 +124,7 @@ def on_trust(trusted: Iterable[str]) -> list[str]:
 
 def show_members(config: "ClusterConfig") -> None:
     """Print the members of an epoch, and the fingerprint that they should compare with each other."""
-    from bft.config import short_id
+    from bft.common.config import short_id
 
     rows = [
         (

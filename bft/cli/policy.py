@@ -46,7 +46,7 @@ def show(*, as_json: bool, target: Target) -> None:
     """Print the current policy in the format that `apply` reads. An ordinary client sees only its own rights."""
     import tomli_w
 
-    from bft.config.policy import policy_document
+    from bft.common.config.policy import policy_document
 
     found = as_member(target, lambda own: own.admin.policy())
     document = {"revision": found.revision} | policy_document(found)
@@ -67,8 +67,8 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, reason: str, target: Targ
     from FILE is removed. Lowering a limit does not delete data; it only prevents the store from growing. FILE is
     rejected unless its `revision` is the current one, because an outdated file would undo more recent changes.
     """
-    from bft.config.policy import load_policy
-    from bft.governance.pending_commands import CommandKind
+    from bft.common.config.policy import load_policy
+    from bft.execution.governance.pending_commands import CommandKind
     from bft.ops.descriptions.commands import describe_policy_change
     from bft.ops.descriptions.policy_effects import policy_effects
     from bft.ops.governance.policy_file import change_from_file, check_suspended, check_tables

@@ -9,7 +9,7 @@ from bft.cli.output import examples, print_json
 from bft.errors import BftError, ServiceError
 
 if TYPE_CHECKING:
-    from bft.governance.pending_commands import PendingCommand
+    from bft.execution.governance.pending_commands import PendingCommand
     from bft.ops.governance.approvals import Administrator
 
 _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
@@ -21,7 +21,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def proposals(*, with_closed: bool, as_json: bool, target: Target) -> None:
     """Show the members' open proposals, including everything that you would sign by approving them."""
-    from bft.governance.pending_commands import CommandKind
+    from bft.execution.governance.pending_commands import CommandKind
     from bft.ops.descriptions.commands import describe_command, effects_of, identifier, reason_of, state, summary
 
     async def show(own: "Administrator") -> None:
@@ -69,13 +69,13 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     """
     import asyncio
 
-    from bft.governance.pending_commands import CommandKind
-    from bft.governance.releases import ReleaseCommand
+    from bft.common.proofs.changes import MemberChange
+    from bft.execution.governance.pending_commands import CommandKind
+    from bft.execution.governance.releases import ReleaseCommand
     from bft.ops.descriptions.commands import identifier, summary
     from bft.ops.governance.membership import warn_of_journal
     from bft.ops.releases import premature, reason_to_refuse
     from bft.ops.status.observation import observe, open_present
-    from bft.proofs.changes import MemberChange
 
     if yes and not identifiers:
         raise click.UsageError("--yes requires the ids of the proposals to approve: run `bft proposals` to list them")

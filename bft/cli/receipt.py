@@ -13,17 +13,17 @@ from bft.cli.calls import Target, as_text, target_options
 from bft.cli.journal_reading import archive_keys_option, open_for_reading
 from bft.cli.options import PATH, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
-from bft.config.cluster import KEY_VALUE
-from bft.contract.canonical import loads, readable_call
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.escaping import as_bytes, field, shortened
 from bft.errors import OtherFormat, VerificationFailed
-from bft.ops.escaping import as_bytes, field, shortened
+from bft.protocol.contract.canonical import loads, readable_call
 
 if TYPE_CHECKING:
     from bft.client import Client
-    from bft.proofs.epochs import Epochs
-    from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
-    from bft.proofs.receipt import Receipt, Verified
-    from bft.proofs.state_proof import ProvenState
+    from bft.common.proofs.epochs import Epochs
+    from bft.common.proofs.event_receipt import EventReceipt, VerifiedEvent
+    from bft.common.proofs.receipt import Receipt, Verified
+    from bft.common.proofs.state_proof import ProvenState
 
 _POSITION: Final = click.IntRange(1, (1 << 64) - 1)
 _DEPTH_MAX: Final = 8  # levels of nested arrays
@@ -78,7 +78,7 @@ def get(
     """
     import asyncio
 
-    from bft.proofs.epochs import load_epochs
+    from bft.common.proofs.epochs import load_epochs
 
     if (seq is None) == (offset is None) or (prefix and seq) or (choose and offset):
         raise click.UsageError(
@@ -154,7 +154,7 @@ def make(
 
 
 def _save(found: "Receipt | EventReceipt", out: Path, epochs: "Epochs", *, as_json: bool) -> None:
-    from bft.proofs.event_receipt import EventReceipt
+    from bft.common.proofs.event_receipt import EventReceipt
 
     found.save(out)
     if isinstance(found, EventReceipt):
@@ -186,10 +186,10 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     Requires only cluster.toml. If cluster.epochs is in the same directory, the command also warns about signers that
     have since been retired. Exits with 8 if FILE is not a valid proof.
     """
-    from bft.proofs.epochs import load_epochs
-    from bft.proofs.event_receipt import EventReceipt, is_event_receipt
-    from bft.proofs.receipt import Receipt
-    from bft.proofs.state_proof import StateProof, is_state_proof
+    from bft.common.proofs.epochs import load_epochs
+    from bft.common.proofs.event_receipt import EventReceipt, is_event_receipt
+    from bft.common.proofs.receipt import Receipt
+    from bft.common.proofs.state_proof import StateProof, is_state_proof
 
     epochs = load_epochs(cluster)
     config = epochs.current
@@ -217,7 +217,7 @@ def page(out: Path) -> None:
 
     from bft_crypto.files import replace
 
-    replace(out, (files("bft.proofs") / "verify.html").read_bytes(), mode=None)
+    replace(out, (files("bft.common.proofs") / "verify.html").read_bytes(), mode=None)
     click.echo(f"{out}: open the file in a browser, and drop a proof and cluster.toml on the page")
 
 
@@ -236,8 +236,8 @@ def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
 
 def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
     """Return the operation and its result as readable text."""
-    from bft.contract.results import Ok
     from bft.ops.journal.descriptions import call_text, describe_call, json_text
+    from bft.protocol.contract.results import Ok
 
     result = verified.result
     value = result.value if isinstance(result, Ok) else b""
@@ -276,7 +276,7 @@ def _show_event(verified: "VerifiedEvent", *, as_json: bool) -> None:
 
 
 def _show_rows(verified: "Verified | VerifiedEvent", rows: dict[str, str]) -> None:
-    from bft.config import short_id
+    from bft.common.config import short_id
 
     signers = ", ".join(map(str, verified.signers))
     click.echo(
@@ -294,7 +294,7 @@ def _show_rows(verified: "Verified | VerifiedEvent", rows: dict[str, str]) -> No
 
 def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     from bft.cli.output import print_json
-    from bft.config import short_id
+    from bft.common.config import short_id
     from bft.kv import decode_entry, stored_key
 
     key = proven.key
@@ -338,7 +338,7 @@ def _vouching(proven: "Verified | VerifiedEvent | ProvenState") -> dict[str, Any
 
 def document(verified: "Verified") -> dict[str, Any]:
     """Return the JSON representation of a verified result, with bytes encoded in base64."""
-    from bft.contract.results import Ok
+    from bft.protocol.contract.results import Ok
 
     result = verified.result
     return _vouching(verified) | {
@@ -378,7 +378,7 @@ def _shown(data: bytes) -> str:
 
 def _unpacked(data: bytes) -> Any:
     """Decode a MessagePack array or integer.  Return None for anything else."""
-    from bft.messagepack import unpack_bounded
+    from bft.protocol.messagepack import unpack_bounded
 
     try:
         value = unpack_bounded(data, array_max=len(data))

@@ -27,9 +27,9 @@ def run(directory: Path) -> int:
     such as BFT_LISTEN_PEER=0.0.0.0:7100 override the settings in DIR/replica.toml.
     """
     require_linux()
-    from bft.node import run as run_replica
-    from bft.ops.placement import refuse_if_in_pods
-    from bft.storage.first_start import Marker
+    from bft.ops.machines.placement import refuse_if_in_pods
+    from bft.replica import run as run_replica
+    from bft.replica.storage.first_start import Marker
 
     if not Marker.of(directory).is_unused:  # the replica has been started before, possibly in a pod
         refuse_if_in_pods(directory.absolute().parent)
@@ -47,7 +47,7 @@ def ready(directory: Path) -> int:
     If it is not ready, the command prints the reason and exits with 7. It queries /readyz on the replica's admin port,
     and is intended as a container's health check.
     """
-    from bft.config import load_replica
+    from bft.common.config import load_replica
     from bft.ops.status.observation import why_not_ready
 
     reason = why_not_ready(load_replica(directory).listen_admin)
@@ -122,7 +122,7 @@ def override(directory: Path, digest: str, replaces: str | None) -> None:
     `bft release` to get the digest. To cancel an override, replace the release with itself.
     """
     require_linux()
-    from bft.governance.versions import is_code_digest
+    from bft.execution.governance.versions import is_code_digest
     from bft.ops import releases
 
     for name, value in (("DIGEST", digest), ("--replaces", replaces)):

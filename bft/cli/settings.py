@@ -7,7 +7,7 @@ import click
 from bft.cli.calls import Target, admin_options, as_member, proposal_options
 from bft.cli.options import assignments
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.ops.escaping import plain
+from bft.common.escaping import plain
 
 if TYPE_CHECKING:
     from bft.ops.founding.settings import Setting
@@ -52,8 +52,8 @@ def set_(values: dict[str, Any], *, valid_ns: int, reason: str, target: Target) 
 
     Lowering the history limit permanently removes old history. Lowering the lease limit does not end existing leases.
     """
-    from bft.governance.pending_commands import CommandKind
-    from bft.governance.settings import encode_settings
+    from bft.execution.governance.pending_commands import CommandKind
+    from bft.execution.governance.settings import encode_settings
 
     for key, value in values.items():
         if type(value) is not int or value < 0:

@@ -16,8 +16,8 @@ from bft.cli.output import examples, print_json, print_table
 from bft.errors import ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
-    from bft.sim.campaign import SeedResult, Summary
     from bft.sim.options import SimOptions
+    from bft.sim.search.campaign import SeedResult, Summary
 
 
 @click.command(
@@ -89,9 +89,9 @@ def sim(  # noqa: PLR0917 - click passes them by name
 
     If a property is violated, the command prints how to reproduce the violation and exits with 1.
     """
-    from bft.sim.campaign import Draw, run_seeds
     from bft.sim.dense import dense_size
     from bft.sim.options import RunKind
+    from bft.sim.search.campaign import Draw, run_seeds
 
     if list_behaviours:
         _print_behaviours(as_json=as_json)
@@ -134,7 +134,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
 def _run_campaign(
     running: Iterator[SeedResult], *, total: int, budget: float | None, fail_fast: bool, as_json: bool
 ) -> int:
-    from bft.sim.campaign import Summary, within
+    from bft.sim.search.campaign import Summary, within
 
     started = time.monotonic()
     results: list[SeedResult] = []
@@ -218,7 +218,7 @@ def _print_json(summary: Summary) -> None:
 
 def _shrink_one(options: SimOptions, *, seconds: float) -> int:
 
-    from bft.sim.shrinking import attempt, report_of, shrink
+    from bft.sim.search.shrinking import attempt, report_of, shrink
 
     failure = attempt(options)
     if failure is None:

@@ -8,8 +8,8 @@ import click
 from bft.cli.calls import Target, client_options
 from bft.cli.options import OperandCommand
 from bft.cli.output import examples, print_table
+from bft.common.escaping import plain, shortened
 from bft.errors import ApplicationError
-from bft.ops.escaping import plain, shortened
 
 if TYPE_CHECKING:
     from bft.client import TableInfo, TableRow
@@ -103,7 +103,7 @@ def _print_pages(
     **selection: Any,
 ) -> int:
     """Print each page as it arrives, and return the number of rows."""
-    from bft.rules.limits import PAGE_ROWS_MAX
+    from bft.protocol.rules.limits import PAGE_ROWS_MAX
 
     count = 0
     while count != limit:

@@ -25,14 +25,13 @@ from bft.client._errors import (
     UpgradeRefused,
 )
 from bft.client._feeds import Change, Progress
-from bft.client._kv import KeyValueClient, ProvenEntry
 from bft.client._result import Consistency, Read, Result
 from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
 from bft.client._status import ClientStatus, ReplicaStatus
-from bft.config import ClusterConfig
-from bft.contract.events import EventsGone, Offset, ServiceEvent
-from bft.contract.results import NotOk, Ok
+from bft.client.store.keys import KeyValueClient, ProvenEntry
+from bft.common.config import ClusterConfig
+from bft.common.proofs.envelope import Provenance
 from bft.errors import (
     ApplicationError,
     BftError,
@@ -66,7 +65,8 @@ from bft.kv import (
     TxnOperation,
     TxnResult,
 )
-from bft.proofs.envelope import Provenance
+from bft.protocol.contract.events import EventsGone, Offset, ServiceEvent
+from bft.protocol.contract.results import NotOk, Ok
 
 if TYPE_CHECKING:
     from bft.client.on_demand import (

@@ -16,7 +16,7 @@ from weakref import WeakSet
 from bft.client._client import Client
 from bft.client._errors import ClientClosed, closed_error
 from bft.client._held_leases import CLEAN_UP_S
-from bft.net.forks import OwningProcess
+from bft.common.net.forks import OwningProcess
 
 _FAILING_S: Final = 2.0  # how long calls get to notice that the client has closed, before they are cancelled
 _PAUSE_S: Final = 2.0  # how long a fork waits for a thread to pause

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from bft.client._deadline_timer import DeadlineTimer
-from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, closed_error, with_addresses
 from bft.client._fast_reads import Agreed, FastReader
 from bft.client._held_leases import HeldLeases
@@ -24,15 +23,16 @@ from bft.client._status import ReplicaStatus
 from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
 from bft.client.lies import CLUSTER, LIES, LieKind
-from bft.codec import Limits, MessageType, WatchAnswer, decode_body
-from bft.codec.replies import open_early_reply, open_refusal, open_replies
-from bft.codec.signer import KeySigner
-from bft.config import ClusterConfig
-from bft.contract.canonical import DECLARATIONS
+from bft.client.protocol.dispatcher import Dispatcher
+from bft.common.codec import Limits, MessageType, WatchAnswer, decode_body
+from bft.common.codec.replies import open_early_reply, open_refusal, open_replies
+from bft.common.codec.signer import KeySigner
+from bft.common.config import ClusterConfig
+from bft.common.net.connection import ConnectionSettings
+from bft.common.net.forks import OwningProcess
+from bft.common.proofs.epochs import Epochs
 from bft.errors import BftError, NoQuorum, RolledBack, Timeout
-from bft.net.connection import ConnectionSettings
-from bft.net.forks import OwningProcess
-from bft.proofs.epochs import Epochs
+from bft.protocol.contract.canonical import DECLARATIONS
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
 

@@ -7,7 +7,7 @@ import bft
 from bft.errors import ApplicationError, BftError, ExitCode, VerificationFailed
 
 if TYPE_CHECKING:
-    from bft.config import ClusterConfig
+    from bft.common.config import ClusterConfig
 
 DISK_FULL: Final = "disk_full"  # the ApplicationError code for a call that was refused for lack of disk space
 

@@ -12,16 +12,16 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
-from bft.client._call_queue import CallQueue
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._errors import ReplicasDisagree
+from bft.client.protocol.call_queue import CallQueue
 from bft.client.protocol.disagreement import CrossCheck, OnContradicted
 from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
-from bft.codec import Query, QueryAnswer, encode_frame
-from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
-from bft.contract.canonical import DESCRIBE
-from bft.contract.results import abridge
+from bft.common.codec import Query, QueryAnswer, encode_frame
+from bft.common.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
+from bft.protocol.contract.canonical import DESCRIBE
+from bft.protocol.contract.results import abridge
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.quorum import Quorums
 

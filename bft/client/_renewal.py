@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 from bft.client.identity import ClientIdentity, watch_identity
-from bft.config import ClusterConfig
+from bft.common.config import ClusterConfig
 from bft_crypto.certificates import InvalidCertificate, verify_issued
 
 POLL_S: Final = 0.5  # how often a client checks the files

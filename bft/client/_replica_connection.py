@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from bft.client._retry import Backoff
-from bft.config import ClusterConfig
-from bft.net.connection import ConnectionSettings, Frames, TlsConnection
-from bft.net.forks import OwningProcess
-from bft.net.resolver import unanswered
-from bft.net.tcp import explain
+from bft.common.config import ClusterConfig
+from bft.common.net.connection import ConnectionSettings, Frames, TlsConnection
+from bft.common.net.forks import OwningProcess
+from bft.common.net.resolver import unanswered
+from bft.common.net.tcp import explain
 
 PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 2.0

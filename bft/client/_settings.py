@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from bft.client._retry import RetryPolicy
-from bft.codec.sizes import WATCHES
+from bft.common.codec.sizes import WATCHES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

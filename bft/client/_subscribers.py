@@ -18,8 +18,8 @@ from bft.client._errors import DISK_FULL
 from bft.client._feeds import Feed, Progress, TopicFeed
 from bft.client._result import Read
 from bft.client._watch import PAUSE_S, ClientWatches
-from bft.contract.events import ACCEPTS_USERS, ServiceEvent
 from bft.errors import ApplicationError, Overloaded, Timeout
+from bft.protocol.contract.events import ACCEPTS_USERS, ServiceEvent
 
 _log: Final = logging.getLogger("bft.client")
 

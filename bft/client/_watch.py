@@ -14,13 +14,13 @@ from typing import Any, Final, Generic, Protocol
 from msgspec import Struct
 
 from bft.client._errors import ReplicasDisagree
-from bft.client._event_merger import EventMerger, T
 from bft.client._feeds import Feed, position_of
 from bft.client._ports import ReplicaConnections
 from bft.client.protocol.disagreement import OnContradicted
-from bft.codec import Watch, WatchAnswer, WatchProgress, encode_frame
-from bft.contract.results import NotOk, Ok, decode_result
+from bft.client.protocol.event_merger import EventMerger, T
+from bft.common.codec import Watch, WatchAnswer, WatchProgress, encode_frame
 from bft.errors import ApplicationError, BftError, Overloaded
+from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.messages import ReplicaId
 from bft.protocol.quorum import Quorums
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
-from bft.config import ClusterConfig
+from bft.common.config import ClusterConfig
 
 
 async def advance_to_checkpoint(order_nothing: Callable[[], Awaitable[int]], cluster: ClusterConfig) -> int:

@@ -11,9 +11,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.codec import alpn_protocols
+from bft.common.codec import alpn_protocols
+from bft.common.net.watched_files import WatchedFiles
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.net.watched_files import WatchedFiles
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, ExpiredCertificate, InvalidCertificate, Role, Subject, require_valid
 from bft_crypto.keys import InvalidKey, PrivateKey

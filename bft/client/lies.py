@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from bft.config import ClusterConfig
+from bft.common.config import ClusterConfig
 from bft.protocol.messages import ReplicaId
 
 REPEAT_S: Final = 600.0  # a liar must not be able to flood the log or keep the disk busy

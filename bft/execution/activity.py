@@ -4,7 +4,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from bft.contract.canonical import readable_call
+from bft.protocol.contract.canonical import readable_call
 
 Occasion: TypeAlias = Literal["call", "query", "timer"]
 _SHOWN_MAX = 100

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from bft.messagepack import pack_strict, unpack
+from bft.execution.state.store import SystemRecords
+from bft.execution.state.system_records import SystemRecord
+from bft.protocol.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Evidence, ReplicaId, Seq
-from bft.state.store import SystemRecords
-from bft.state.system_records import SystemRecord
 
 
 class Convictions(Mapping[ReplicaId, Seq]):

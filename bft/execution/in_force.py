@@ -5,22 +5,22 @@ from functools import cache
 from hashlib import sha256
 from typing import Final
 
-from bft.bounds import Bounds
-from bft.contract.state_machine import StateMachine
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.releases import Override, Releases, Successor
+from bft.execution.governance.settings import encode_settings
+from bft.execution.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.execution.own_release import OwnRelease, ReleaseStore, encode_declarations
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
-from bft.governance.policy import Policy
-from bft.governance.releases import Override, Releases, Successor
-from bft.governance.settings import encode_settings
-from bft.governance.versions import UnknownVersion, UpgradeCommand, Versions
+from bft.execution.state.store import Store, SystemRecords
+from bft.execution.state.system_records import SystemRecord
+from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
-from bft.rules.refusals import RefusalKind
-from bft.rules.versions import NEWEST, RULES, Rules
-from bft.state.store import Store, SystemRecords
-from bft.state.system_records import SystemRecord
-from bft.values.declarations import declarations_of
+from bft.protocol.rules.bounds import Bounds
+from bft.protocol.rules.refusals import RefusalKind
+from bft.protocol.rules.versions import NEWEST, RULES, Rules
+from bft.protocol.values.declarations import declarations_of
 
 
 class InForce:

@@ -6,9 +6,9 @@ from typing import NamedTuple, Protocol
 
 import msgspec.json
 
-from bft.contract.state_machine import StateMachine
+from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.messages import Seq
-from bft.values.declarations import Declarations
+from bft.protocol.values.declarations import Declarations
 
 
 class Inherited(NamedTuple):

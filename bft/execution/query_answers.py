@@ -8,11 +8,11 @@ request, and the replica answers from its state at that time, charging the clien
 
 from typing import Final
 
+from bft.consensus.scheduling.cost import Tenant
 from bft.protocol.messages import Digest
 from bft.protocol.parameters import Parameters
-from bft.rules.limits import RESULT_BYTES_MAX
-from bft.rules.prices import RESULT_BYTE_COST, SMALL
-from bft.scheduling.cost import Tenant
+from bft.protocol.rules.limits import RESULT_BYTES_MAX
+from bft.protocol.rules.prices import RESULT_BYTE_COST, SMALL
 
 _SMALL_QUERY: Final = SMALL // 2  # the cost up to which the bound on delay holds
 _REPEATS_MAX: Final = 8

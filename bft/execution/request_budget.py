@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Final
 
-from bft.rules.limits import OPERATION_WORK_MAX
-from bft.rules.prices import Prices
+from bft.protocol.rules.limits import OPERATION_WORK_MAX
+from bft.protocol.rules.prices import Prices
 
 
 class RequestBudget:

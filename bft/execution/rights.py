@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from bft.contract.grants import ROOT
-from bft.contract.results import are_ok
 from bft.execution.in_force import InForce
+from bft.protocol.contract.grants import ROOT
+from bft.protocol.contract.results import are_ok
 
 _SERVED_MAX: Final = 16_384  # names
 

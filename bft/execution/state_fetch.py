@@ -5,14 +5,14 @@ from hashlib import sha256
 from itertools import islice
 from typing import Final
 
-from bft.state.nodes import HASH_BYTES
-from bft.state.snapshot import Snapshot
-from bft.state.store import Store
-from bft.state.transfer import StateSync
+from bft.execution.state.nodes import HASH_BYTES
+from bft.execution.state.snapshot import Snapshot
+from bft.execution.state.store import Store
+from bft.execution.state.transfer import StateSync
 
 
 class StateFetch:
-    """Runs at most one state transfer at a time.  `bft.core.recovery.state_transfer` decides whom to ask and when.
+    """Runs at most one state transfer at a time.  `bft.consensus.recovery.state_transfer` decides whom to ask and when.
 
     `adopt` has the same meaning as for `HeldCheckpoints`.  Any method may raise StateDamage.
     """

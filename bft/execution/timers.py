@@ -4,11 +4,11 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from bft.contract.state_machine import Context, DueTimes
 from bft.execution.activity import Activity
+from bft.execution.state.system_records import SystemRecord
 from bft.execution.workspace import Workspace
-from bft.rules.limits import DUE_WORK_MAX, TIMER_PAUSES_S
-from bft.state.system_records import SystemRecord
+from bft.protocol.contract.state_machine import Context, DueTimes
+from bft.protocol.rules.limits import DUE_WORK_MAX, TIMER_PAUSES_S
 
 _PAUSE: Final = struct.Struct(">BQ")  # the number of consecutive failures, and the end of the pause
 _NO_PAUSE: Final = 0, 0

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import Final, NamedTuple, Protocol, cast, runtime_checkable
 
+from bft.common.net.tcp import keep_alive
 from bft.gateways import limits
 from bft.gateways.limits import Exhausted, Holdings, Limited, current
-from bft.net.tcp import keep_alive
 
 _GOAWAY_S: Final = 5.0  # how long the client has to close an idle connection
 _log: Final = logging.getLogger(__name__)

@@ -12,8 +12,8 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from bft.common.net.watched_files import WatchedFiles
 from bft.errors import ConfigurationError
-from bft.net.watched_files import WatchedFiles
 from bft_crypto import tls
 from bft_crypto.certificates import Authority, InvalidCertificate
 from bft_crypto.keys import InvalidKey

@@ -21,14 +21,14 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
-from bft.config import Address
+from bft.common.config import Address
+from bft.common.net.listener import Listener
+from bft.common.net.strangers import STRANGER_BYTES, Strangers
+from bft.common.net.tcp import BACKLOG, is_expired, listen, listen_on_each
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.gateways.connections import Served
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.limits import Holdings, Limits
-from bft.net.listener import Listener
-from bft.net.tcp import BACKLOG, is_expired, listen, listen_on_each
-from bft.rounds.strangers import STRANGER_BYTES, Strangers
 
 HANDSHAKES_MAX: Final = 512  # concurrent TLS handshakes: half of a process's default limit on file descriptors
 HANDSHAKE_TIMEOUT_S: Final = 5.0

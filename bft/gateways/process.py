@@ -8,10 +8,10 @@ from time import monotonic
 from typing import Final
 
 from bft.client import Client, on_demand  # noqa: F401 (as for `KeyValue`)
+from bft.common.net.log_output import protect_output
+from bft.common.net.tcp import allow_open_files
 from bft.gateways.credentials import GatewayCredentials
 from bft.kv import KeyValue  # noqa: F401 (a gateway leaves nothing to import later, when the files may be newer)
-from bft.net.log_output import protect_output
-from bft.net.tcp import allow_open_files
 
 GRACE_S: Final = 10.0  # for calls in flight at shutdown
 POSITIONS_S: Final = 3.0  # before the grace period, for telling watchers and subscribers where to resume

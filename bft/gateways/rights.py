@@ -7,15 +7,15 @@ from typing import Final, TypeVar
 
 from bft.client import Client
 from bft.client.admin import Admin
-from bft.config.cluster import KEY_VALUE
-from bft.contract.grants import Grants
-from bft.contract.wording import sentence_for
+from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, Timeout
+from bft.execution.governance.policy import Policy
 from bft.gateways.shared_read import SharedRead
-from bft.governance.policy import Policy
 from bft.kv.permissions import permit_keys
-from bft.rules.messages import fields_of
-from bft.rules.refusals import DENIED
+from bft.protocol.contract.grants import Grants
+from bft.protocol.contract.wording import sentence_for
+from bft.protocol.rules.messages import fields_of
+from bft.protocol.rules.refusals import DENIED
 
 _SMALL_BYTES: Final = 1024  # any request adds about this much to the journal
 
@@ -24,7 +24,7 @@ Permit = Callable[[Grants | None], None]  # raises ApplicationError; None means 
 
 
 def reworded(refusal: ApplicationError) -> ApplicationError:
-    """Return a refusal from `bft.rules.refusals` as the SDK would report it if it came from the replicas."""
+    """Return a refusal from `bft.protocol.rules.refusals` as the SDK would report it if it came from the replicas."""
     return ApplicationError(refusal.code, sentence_for(refusal.code, fields_of(refusal)))
 
 

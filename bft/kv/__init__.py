@@ -81,9 +81,9 @@ from bft.kv.types import (
     TxnResult,
     as_bytes,
     as_seconds,
-    prefix_end,
 )
-from bft.rules.limits import (
+from bft.protocol.contract.stores import prefix_end
+from bft.protocol.rules.limits import (
     KEY_BYTES_MAX,
     LEASE_MAX,
     RANGE_BYTES_MAX,

@@ -14,7 +14,6 @@ from typing import Annotated, Any, Final, SupportsIndex
 
 from msgspec import Meta, Raw
 
-from bft.contract.events import Offset
 from bft.kv.types import (
     CasResult,
     Compare,
@@ -44,8 +43,9 @@ from bft.kv.types import (
     as_seconds,
     within_prefix,
 )
-from bft.messagepack import pack_strict, typed_reader
-from bft.rules.limits import (
+from bft.protocol.contract.events import Offset
+from bft.protocol.messagepack import pack_strict, typed_reader
+from bft.protocol.rules.limits import (
     ANSWER_BYTES_MAX,
     ITEM_OVERHEAD_BYTES,
     KEY_BYTES_MAX,

@@ -12,11 +12,10 @@ from collections.abc import Iterator
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from bft.contract.stores import ReadStore, ReadWriteStore
 from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
-from bft.kv.types import prefix_end
-from bft.rules.limits import CLOCK_ERROR_NS, TIME_NS_MAX, TTL_NS_MAX
-from bft.rules.refusals import RefusalKind
+from bft.protocol.contract.stores import ReadStore, ReadWriteStore, prefix_end
+from bft.protocol.rules.limits import CLOCK_ERROR_NS, TIME_NS_MAX, TTL_NS_MAX
+from bft.protocol.rules.refusals import RefusalKind
 from bft_crypto.names import tenant_of
 
 _LEASE: Final = struct.Struct(">q")

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from bft.contract.grants import Grants
-from bft.contract.stores import ReadStore
 from bft.kv.records import COMPACTION_OF_TENANT, FLOORS, INDEX, LOG, NUMBER, SEGMENTS, StoreHead, position_of, within
 from bft.kv.types import first_position
-from bft.messagepack import typed_reader
-from bft.rules.limits import INDEXED_BYTES
+from bft.protocol.contract.grants import Grants
+from bft.protocol.contract.stores import ReadStore
+from bft.protocol.messagepack import typed_reader
+from bft.protocol.rules.limits import INDEXED_BYTES
 from bft_crypto.names import tenant_of
 
 Change = tuple[bytes, bytes, bytes | None]  # an event: key, stored entry, and the previous stored entry, if any

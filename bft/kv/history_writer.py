@@ -22,8 +22,6 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from bft.contract.state_machine import Context
-from bft.contract.stores import ReadStore
 from bft.kv.history import (
     Change,
     Floor,
@@ -51,8 +49,10 @@ from bft.kv.records import (
     within,
 )
 from bft.kv.types import first_position
-from bft.messagepack import pack, typed_reader
-from bft.rules.limits import (
+from bft.protocol.contract.state_machine import Context
+from bft.protocol.contract.stores import ReadStore
+from bft.protocol.messagepack import pack, typed_reader
+from bft.protocol.rules.limits import (
     COMPACTED_GRACE_NS,
     HISTORY_ACCOUNTS_MAX,
     HISTORY_EXCESS_WORK,
@@ -69,7 +69,7 @@ from bft.rules.limits import (
     PART_EVENTS_MAX,
     SHORT_VALUE_BYTES_MAX,
 )
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.refusals import RefusalKind
 from bft_crypto.names import tenant_of
 
 _SHARED: Final = ""  # the account that further tenants share once there are `HISTORY_ACCOUNTS_MAX` accounts

@@ -20,8 +20,8 @@ from bft.kv.records import (
 )
 from bft.kv.table import KeyTable
 from bft.kv.types import first_position, last_position
-from bft.rules.limits import SHORT_VALUE_BYTES_MAX
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.limits import SHORT_VALUE_BYTES_MAX
+from bft.protocol.rules.refusals import RefusalKind
 
 
 def begin(table: KeyTable, asked: op.ImportBegin) -> bool:

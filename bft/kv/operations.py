@@ -5,8 +5,8 @@ from typing import Annotated, Final, TypeAlias, get_args
 from msgspec import Meta, Struct
 
 from bft.kv.types import Opcode, Relation, Target
-from bft.messagepack import typed_reader
-from bft.rules.limits import (
+from bft.protocol.messagepack import typed_reader
+from bft.protocol.rules.limits import (
     IMPORTED_HOLDER_LENGTH_MAX,
     IMPORTED_REVISION_MAX,
     KEY_BYTES_MAX,
@@ -18,8 +18,8 @@ from bft.rules.limits import (
     TXN_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
 )
-from bft.rules.refusals import RefusalKind
-from bft.rules.versions import NEWEST, RULES, Rules
+from bft.protocol.rules.refusals import RefusalKind
+from bft.protocol.rules.versions import NEWEST, RULES, Rules
 
 _Natural: TypeAlias = Annotated[int, Meta(ge=0)]
 _Lease: TypeAlias = Annotated[int, Meta(ge=-LEASE_MAX - 1, le=LEASE_MAX)]

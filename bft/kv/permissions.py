@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from bft.contract.grants import ROOT, Access, Grants
 from bft.errors import ApplicationError
 from bft.kv import operations as op
 from bft.kv.table import KeyTable
-from bft.rules.refusals import RefusalKind
+from bft.protocol.contract.grants import ROOT, Access, Grants
+from bft.protocol.rules.refusals import RefusalKind
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)

@@ -2,7 +2,6 @@
 
 from itertools import groupby, islice
 
-from bft.contract.store_hooks import Changes
 from bft.kv import operations as op
 from bft.kv.records import TABLE, entry_of, header_of, is_tombstone, size_of, within
 from bft.kv.table import KeyTable
@@ -19,7 +18,8 @@ from bft.kv.types import (
     last_position,
     revision_at,
 )
-from bft.rules.limits import (
+from bft.protocol.contract.store_hooks import Changes
+from bft.protocol.rules.limits import (
     ANSWER_BYTES_MAX,
     ITEM_OVERHEAD_BYTES,
     PAGE_WORK_MAX,

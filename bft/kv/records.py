@@ -34,8 +34,8 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from bft.kv.types import Entry, EventKind, revision_at
-from bft.messagepack import typed_reader
-from bft.rules.limits import SHORT_VALUE_BYTES_MAX
+from bft.protocol.messagepack import typed_reader
+from bft.protocol.rules.limits import SHORT_VALUE_BYTES_MAX
 
 HEAD: Final = b"c"
 TABLE: Final = b"k"

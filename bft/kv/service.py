@@ -6,9 +6,6 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from bft.contract.state_machine import Context, ReadContext, StateMachine
-from bft.contract.store_hooks import Changes, PollResult, Quiet, StoreHooks
-from bft.contract.stores import ReadStore
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
 from bft.kv.expiry import leases_by_tenant, next_turn_ns
@@ -17,9 +14,12 @@ from bft.kv.permissions import permit
 from bft.kv.records import TABLE, UNCOUNTED, value_key
 from bft.kv.table import KeyTable, end_batch, head_of, review_history
 from bft.kv.types import Events, LeaseResult, NewLease
-from bft.messagepack import pack
-from bft.rules.limits import HISTORY_BYTES, KEY_VALUE_SETTINGS, LEASES_PER_TENANT
-from bft.rules.refusals import RefusalKind
+from bft.protocol.contract.state_machine import Context, ReadContext, StateMachine
+from bft.protocol.contract.store_hooks import Changes, PollResult, Quiet, StoreHooks
+from bft.protocol.contract.stores import ReadStore
+from bft.protocol.messagepack import pack
+from bft.protocol.rules.limits import HISTORY_BYTES, KEY_VALUE_SETTINGS, LEASES_PER_TENANT
+from bft.protocol.rules.refusals import RefusalKind
 
 _Handler = Callable[[KeyTable, Any], Any]
 _READS: Final[dict[type, _Handler]] = {

@@ -12,7 +12,7 @@ from msgspec import Raw, Struct
 from bft.kv import encoding
 from bft.kv import operations as op
 from bft.kv.types import Opcode, TxnResult
-from bft.messagepack import typed_reader
+from bft.protocol.messagepack import typed_reader
 
 _read_txn: Final = typed_reader(tuple[bool, list[Raw], int])
 _read_scalar: Final = typed_reader(int | bool | None)  # type: ignore[arg-type]  # a union is not a class

@@ -14,8 +14,6 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from bft.contract.state_machine import Context, ReadContext
-from bft.contract.stores import ReadStore, ReadWriteStore
 from bft.kv.expiry import Expiry, StoredLease
 from bft.kv.history import Change, History
 from bft.kv.history_writer import HistoryWriter, Retention, part_of, require_room
@@ -38,8 +36,10 @@ from bft.kv.records import (
     within,
 )
 from bft.kv.types import Entry, EventKind, first_position, last_position, revision_at
-from bft.messagepack import pack
-from bft.rules.limits import (
+from bft.protocol.contract.state_machine import Context, ReadContext
+from bft.protocol.contract.stores import ReadStore, ReadWriteStore
+from bft.protocol.messagepack import pack
+from bft.protocol.rules.limits import (
     COUNT_WORK_MAX,
     EXPIRED_PER_BATCH,
     EXPIRING_TENANTS_PER_BATCH,
@@ -54,7 +54,7 @@ from bft.rules.limits import (
     SPENT_EVENTS,
     SPENT_WORK,
 )
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.refusals import RefusalKind
 
 
 def head_of(store: ReadStore) -> StoreHead:

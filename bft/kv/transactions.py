@@ -10,8 +10,8 @@ from bft.kv.permissions import permit
 from bft.kv.records import entry_of, size_of
 from bft.kv.table import KeyTable
 from bft.kv.types import Entry, RangeResult, Relation, Target, TxnPart, TxnResult
-from bft.rules.limits import ITEM_OVERHEAD_BYTES, TXN_DEPTH_MAX, TXN_RESULT_BYTES_MAX
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.limits import ITEM_OVERHEAD_BYTES, TXN_DEPTH_MAX, TXN_RESULT_BYTES_MAX
+from bft.protocol.rules.refusals import RefusalKind
 
 _RELATIONS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
     Relation.EQUAL: eq,

@@ -9,7 +9,8 @@ from typing import Final, Self, SupportsIndex
 from msgspec import Struct
 
 from bft.kv.lone_start import warns_of_lone_start
-from bft.rules.limits import (
+from bft.protocol.contract.stores import prefix_end
+from bft.protocol.rules.limits import (
     RANGE_LIMIT_MAX,
     WRITE_NUMBER_BITS,
 )
@@ -40,12 +41,6 @@ def as_bytes(data: bytes | str) -> bytes:
 def as_seconds(duration: float | timedelta) -> float:
     """Return a duration in seconds."""
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
-
-
-def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the exclusive end of the range of keys that start with `prefix`, or None if it has no upper bound."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
 def within_prefix(prefix: bytes | str, start: bytes | str, end: bytes | str | None) -> tuple[bytes, bytes | None]:

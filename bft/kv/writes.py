@@ -6,8 +6,8 @@ from bft.kv import operations as op
 from bft.kv.records import header_of, owner_of
 from bft.kv.table import KeyTable
 from bft.kv.types import CasResult, DeleteRangeResult, DeleteResult, LeaseResult, RevokeResult
-from bft.rules.limits import ALARMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.limits import ALARMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX
+from bft.protocol.rules.refusals import RefusalKind
 
 
 class Write(Struct, frozen=True, gc=False):

@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bft.config import Address, ClusterConfig, load_replica
+from bft.common.config import Address, ClusterConfig, load_replica
+from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft.errors import BftError, EnvironmentFailure
-from bft.ops import hosts
-from bft.ops.placement import Placement
-from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
+from bft.ops.machines import hosts
+from bft.ops.machines.placement import Placement
 from bft_crypto.certificates import Certificate, InvalidCertificate
 
 CLUSTER_FILE: Final = "cluster.toml"

@@ -6,23 +6,23 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple
 
-from bft.codec import Limits
-from bft.codec.auth import Authenticator
-from bft.config import load_replica
-from bft.core.evidence import proofs_in
+from bft.common.codec import Limits
+from bft.common.codec.auth import Authenticator
+from bft.common.config import load_replica
+from bft.common.proofs.envelope import Provenance
+from bft.common.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs
+from bft.common.proofs.evidence import EvidenceFile, ProvenFault
+from bft.consensus.evidence import proofs_in
 from bft.errors import ConfigurationError, NoQuorum, OtherFormat, VerificationFailed
 from bft.ops.directory import ClusterDirectory
-from bft.ops.launcher import replica_environment
+from bft.ops.machines.launcher import replica_environment
 from bft.ops.progress import Report, ignore
 from bft.ops.status.observation import Observation, check_certificate, observe
-from bft.proofs.envelope import Provenance
-from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs
-from bft.proofs.evidence import EvidenceFile, ProvenFault
 from bft.protocol.messages import Checkpoint, Evidence, ViewChange
 from bft.protocol.quorum import Quorums
-from bft.storage.records import decode_records, of_epoch
-from bft.storage.wal_format import Identity
-from bft.storage.wal_segments import load, read
+from bft.replica.storage.records import decode_records, of_epoch
+from bft.replica.storage.wal_format import Identity
+from bft.replica.storage.wal_segments import load, read
 
 
 class VerifiedEvidence(NamedTuple):

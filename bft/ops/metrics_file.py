@@ -14,8 +14,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from bft.client.lie_metrics import lie_exposition, split_exposition
 from bft.client.lies import LIES
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
-from bft.ops.escaping import plain
 from bft.ops.progress import Report
 
 _WRITING: Final = threading.Lock()

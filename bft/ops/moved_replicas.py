@@ -1,4 +1,4 @@
-"""Writes and explains the local overrides of the replicas' addresses (`bft.config.address_overrides`)."""
+"""Writes and explains the local overrides of the replicas' addresses (`bft.common.config.address_overrides`)."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -6,15 +6,15 @@ from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
-from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, load_replica, read_file
-from bft.config.address_overrides import ADDRESSES_FILE, PORTS, Override, Port
-from bft.config.replica import FILE_NAME
-from bft.config.table import read_toml
+from bft.common.config import Address, ClusterConfig, ReplicaEntry, dump_replica, load_replica, read_file
+from bft.common.config.address_overrides import ADDRESSES_FILE, PORTS, Override, Port
+from bft.common.config.replica import FILE_NAME
+from bft.common.config.table import read_toml
+from bft.common.proofs.epochs import known_epochs
 from bft.errors import EnvironmentFailure, InvalidArgument
 from bft.ops.directory import ClusterDirectory, replicas_by_key
 from bft.ops.founding.new_cluster import shared_addresses
 from bft.ops.founding.provisioning import addresses_from
-from bft.proofs.epochs import known_epochs
 from bft_crypto import files
 
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from bft.protocol.messages import Authenticated, Batch, Outcome, Request, Statement, ViewChange
 from bft.protocol.parameters import Parameters
-from bft.rules.limits import ITEM_FOOTPRINT_BYTES, MESSAGE_FOOTPRINT_BYTES
+from bft.protocol.rules.limits import ITEM_FOOTPRINT_BYTES, MESSAGE_FOOTPRINT_BYTES
 
 STATEMENT_BYTES: Final = 640  # for a signed vote, including its copy in the payload of an enclosing statement
 PAYLOAD_FACTOR_MAX: Final = 2 + ITEM_FOOTPRINT_BYTES // 2  # per byte on the wire; reached with empty operations

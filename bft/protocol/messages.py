@@ -55,7 +55,8 @@ class _Cached(Generic[T]):
 class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
     """A statement whose signature, and all nested signatures, have been verified or were created locally.
 
-    Only ``bft.codec.auth`` and a ``Signer`` construct this type, so the core only has to check what a statement means.
+    Only ``bft.common.codec.auth`` and a ``Signer`` construct this type, so the core only has to check what a statement
+    means.
     """
 
     message: M_co
@@ -342,7 +343,7 @@ class Evidence(Struct, frozen=True, gc=False):
     """Two conflicting statements signed by the same replica, which prove that it is faulty.
 
     Verifying the evidence requires only the replicas' public keys.  A correct replica never signs both statements,
-    regardless of timing.  ``bft.core.evidence`` defines which statements conflict.
+    regardless of timing.  ``bft.consensus.evidence`` defines which statements conflict.
     """
 
     first: Authenticated[Statement]
@@ -359,7 +360,7 @@ class Evidence(Struct, frozen=True, gc=False):
 
 
 class DiskRoom(IntEnum):
-    """How much space is left on a disk (see `bft.scheduling.disk_guard`)."""
+    """How much space is left on a disk (see `bft.consensus.scheduling.disk_guard`)."""
 
     AMPLE = 0
     TIGHT = 1  # enough for the state, and for a short WAL

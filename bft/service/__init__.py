@@ -5,14 +5,18 @@ Results depend on this package: tests/golden/test_executions.py tells whether a 
 
 from msgspec import Meta
 
-from bft.contract.events import EventRetention, Offset, ServiceEvent
-from bft.contract.grants import ROOT, Access, Grants
-from bft.contract.state_machine import Context, DueTimes, ReadContext, StateMachine
-from bft.contract.stores import ReadStore, ReadWriteStore
-from bft.contract.users import ACT_FOR_USERS
 from bft.errors import ApplicationError
-from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
-from bft.rules.refusals import DENIED
+from bft.protocol.contract.events import EventRetention, Offset, ServiceEvent
+from bft.protocol.contract.grants import ROOT, Access, Grants
+from bft.protocol.contract.state_machine import Context, DueTimes, ReadContext, StateMachine
+from bft.protocol.contract.stores import ReadStore, ReadWriteStore
+from bft.protocol.contract.users import ACT_FOR_USERS
+from bft.protocol.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
+from bft.protocol.rules.refusals import DENIED
+from bft.protocol.values.marks import retired, since
+from bft.protocol.values.newer_values import OlderClassWarning, Unknown
+from bft.protocol.values.scalars import places
+from bft.protocol.values.schema import Record
 from bft.service.key_directory import KeyDirectory
 from bft.service.pages import Item, Page
 from bft.service.sealed import Opening, PublicKey, Seal, Sealed
@@ -21,10 +25,6 @@ from bft.service.time_zones import TimeZones
 from bft.service.timers import Timer, timer
 from bft.service.topics import Topic, TopicEvent
 from bft.service.typed import Service, operation, query
-from bft.values.marks import retired, since
-from bft.values.newer_values import OlderClassWarning, Unknown
-from bft.values.scalars import places
-from bft.values.schema import Record
 from bft_crypto.names import tenant_of
 
 __all__ = [

@@ -10,8 +10,9 @@ from typing import Any, ClassVar, Final, get_type_hints
 import msgspec.json
 from msgspec import UNSET, Struct, defstruct
 
-from bft.contract.call_stack import own_code
-from bft.contract.canonical import (
+from bft.errors import ApplicationError
+from bft.protocol.contract.call_stack import own_code
+from bft.protocol.contract.canonical import (
     BACKSLASH,
     checking_work_of,
     dumps,
@@ -21,18 +22,17 @@ from bft.contract.canonical import (
     malformed_call,
     strings_in,
 )
-from bft.contract.state_machine import ReadContext
-from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX
-from bft.rules.refusals import TypedRefusal
+from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.rules.limits import DIGITS_MAX
+from bft.protocol.rules.refusals import TypedRefusal
+from bft.protocol.values.call_encoding import encode_call
+from bft.protocol.values.codec import Codec
+from bft.protocol.values.marks import require_version
+from bft.protocol.values.newer_values import as_json, has_received_newer, holds_newer
+from bft.protocol.values.python_values import require_python_type
+from bft.protocol.values.scalars import SCALARS, Writer, scalar_writer, with_scalars, writer_for
+from bft.protocol.values.schema import Mismatch, Schema, summary_of, without_later_fields
 from bft.service.usage import earlier_member
-from bft.values.call_encoding import encode_call
-from bft.values.codec import Codec
-from bft.values.marks import require_version
-from bft.values.newer_values import as_json, has_received_newer, holds_newer
-from bft.values.python_values import require_python_type
-from bft.values.scalars import SCALARS, Writer, scalar_writer, with_scalars, writer_for
-from bft.values.schema import Mismatch, Schema, summary_of, without_later_fields
 
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 

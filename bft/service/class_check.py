@@ -1,6 +1,6 @@
 """Finds the parts of a service's class that can be loaded, but do not do what their author meant.
 
-No result depends on this module.  It judges only new releases (`bft.releases.check`), so it may become stricter.
+No result depends on this module.  It judges only new releases (`bft.common.releases.check`), so it may become stricter.
 """
 
 import re
@@ -10,7 +10,7 @@ from inspect import get_annotations, iscoroutinefunction, isfunction, signature,
 from types import CodeType
 from typing import Any, Final, get_origin
 
-from bft.contract.state_machine import StateMachine
+from bft.protocol.contract.state_machine import StateMachine
 from bft.service.calls import Method
 from bft.service.tables import Index, Migration, Table
 from bft.service.topics import Topic

@@ -9,12 +9,12 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta
 
-from bft.contract.state_machine import Context, ReadContext
-from bft.rules.refusals import TypedRefusal
+from bft.protocol.contract.state_machine import Context, ReadContext
+from bft.protocol.rules.refusals import TypedRefusal
+from bft.protocol.values.marks import require_version
 from bft.service.sealed import PublicKey
 from bft.service.tables import Table
 from bft.service.typed import Operation, Service, operation, query
-from bft.values.marks import require_version
 
 
 class KeyDirectory(Service):

@@ -2,9 +2,9 @@
 
 from typing import Final, NamedTuple
 
-from bft.contract.stores import ReadStore, ReadWriteStore
-from bft.messagepack import pack_strict, typed_reader
-from bft.rules.limits import MIGRATION_ROWS_MAX, SET_ASIDE_LISTED_MAX
+from bft.protocol.contract.stores import ReadStore, ReadWriteStore
+from bft.protocol.messagepack import pack_strict, typed_reader
+from bft.protocol.rules.limits import MIGRATION_ROWS_MAX, SET_ASIDE_LISTED_MAX
 
 _PREFIX: Final = b"$migrations/"
 _SET_ASIDE: Final = b"$set-aside/"

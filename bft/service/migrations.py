@@ -12,10 +12,15 @@ or the next version of the service converts it.  Version 2 of execution waits at
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from bft.contract.state_machine import Context
-from bft.contract.stores import ReadStore
-from bft.contract.typed_hooks import MigrationReport
-from bft.rules.limits import MIGRATION_RETRY_DOUBLINGS_MAX, MIGRATION_ROWS_MAX, MIGRATION_WORK_MAX, TIMER_RETRY_NS
+from bft.protocol.contract.state_machine import Context
+from bft.protocol.contract.stores import ReadStore
+from bft.protocol.contract.typed_hooks import MigrationReport
+from bft.protocol.rules.limits import (
+    MIGRATION_RETRY_DOUBLINGS_MAX,
+    MIGRATION_ROWS_MAX,
+    MIGRATION_WORK_MAX,
+    TIMER_RETRY_NS,
+)
 from bft.service.migration_progress import Progress, keys_set_aside, list_as_set_aside, note_progress, progress_of
 from bft.service.tables import Table
 

@@ -4,12 +4,12 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, TypeVar
 
-from bft.contract.canonical import work_of
-from bft.contract.state_machine import ReadContext
-from bft.rules.limits import PAGE_ROW_BYTES_MAX, PAGE_WORK_MAX, STORE_KEY_BYTES_MAX
-from bft.rules.refusals import TypedRefusal
-from bft.values.scalars import scalars_in
-from bft.values.schema import Record
+from bft.protocol.contract.canonical import work_of
+from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.rules.limits import PAGE_ROW_BYTES_MAX, PAGE_WORK_MAX, STORE_KEY_BYTES_MAX
+from bft.protocol.rules.refusals import TypedRefusal
+from bft.protocol.values.scalars import scalars_in
+from bft.protocol.values.schema import Record
 
 K = TypeVar("K")
 V = TypeVar("V")

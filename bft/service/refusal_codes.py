@@ -8,7 +8,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from bft.errors import ApplicationError
-from bft.rules.refusals import TypedRefusal
+from bft.protocol.rules.refusals import TypedRefusal
 from bft.service.tables import Table
 
 

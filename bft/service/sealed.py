@@ -8,13 +8,13 @@ from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Meta
 
-from bft.contract.call_stack import own_code, uncounted
-from bft.contract.canonical import NAME, dumps_in_order, loads, values_in, work_of
-from bft.contract.state_machine import ReadContext
-from bft.rules.limits import MEMBERS_MAX, SEALED_BYTES_MAX
-from bft.rules.refusals import TypedRefusal
-from bft.values.codec import Codec
-from bft.values.schema import Mismatch, Record, conform
+from bft.protocol.contract.call_stack import own_code, uncounted
+from bft.protocol.contract.canonical import NAME, dumps_in_order, loads, values_in, work_of
+from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.rules.limits import MEMBERS_MAX, SEALED_BYTES_MAX
+from bft.protocol.rules.refusals import TypedRefusal
+from bft.protocol.values.codec import Codec
+from bft.protocol.values.schema import Mismatch, Record, conform
 from bft_crypto.digests import tagged
 
 T = TypeVar("T")

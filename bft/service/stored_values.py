@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
 
-from bft.contract.state_machine import ReadContext, StateMachine
+from bft.protocol.contract.state_machine import ReadContext, StateMachine
 from bft.service import timers
 from bft.service.tables import Index, Table
 from bft.service.typed import Service

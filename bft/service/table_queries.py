@@ -10,19 +10,19 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Raw
 from msgspec.structs import asdict
 
-from bft.contract.canonical import dumps_in_order, malformed_call, work_of
-from bft.contract.grants import ALL_TABLES
-from bft.contract.state_machine import ReadContext
-from bft.contract.typed_hooks import TablesOfRoles
-from bft.contract.users import ACT_FOR_USERS, split_roles, split_user
-from bft.rules.limits import SELECTED_PARTS_MAX
-from bft.rules.refusals import TypedRefusal, quoted_name
+from bft.protocol.contract.canonical import dumps_in_order, malformed_call, work_of
+from bft.protocol.contract.grants import ALL_TABLES
+from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.contract.typed_hooks import TablesOfRoles
+from bft.protocol.contract.users import ACT_FOR_USERS, split_roles, split_user
+from bft.protocol.rules.limits import SELECTED_PARTS_MAX
+from bft.protocol.rules.refusals import TypedRefusal, quoted_name
+from bft.protocol.values.table_calls import page_size
 from bft.service.calls import Method
 from bft.service.migrations import report_on
 from bft.service.pages import after_cursor, page_of
 from bft.service.table_selection import Part, index_range, key_as_json, key_parts
 from bft.service.tables import Index, Table, split_stamp
-from bft.values.table_calls import page_size
 
 _Parts = Annotated[tuple[Part, ...], Meta(max_length=SELECTED_PARTS_MAX)]
 _AnyTable = Table[Any, Any]

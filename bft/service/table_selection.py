@@ -11,15 +11,15 @@ from typing import Annotated, Any, Final, TypeAlias
 
 from msgspec import Meta
 
-from bft.contract.canonical import dumps, work_of
-from bft.contract.state_machine import ReadContext
 from bft.errors import ApplicationError
-from bft.rules.limits import DIGITS_MAX, STORE_KEY_BYTES_MAX
-from bft.rules.refusals import RefusalKind, TypedRefusal, quoted_name
+from bft.protocol.contract.canonical import dumps, work_of
+from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.rules.limits import DIGITS_MAX, STORE_KEY_BYTES_MAX
+from bft.protocol.rules.refusals import RefusalKind, TypedRefusal, quoted_name
+from bft.protocol.values.keys import sortable
+from bft.protocol.values.scalars import TYPE_OF_FORMAT, scalar_writer, value_in
+from bft.protocol.values.schema import Mismatch, conform
 from bft.service.tables import Index, Table
-from bft.values.keys import sortable
-from bft.values.scalars import TYPE_OF_FORMAT, scalar_writer, value_in
-from bft.values.schema import Mismatch, conform
 
 Part: TypeAlias = Annotated[str, Meta(max_length=2 * STORE_KEY_BYTES_MAX)] | int | None  # with room for base64
 

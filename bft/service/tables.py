@@ -12,18 +12,18 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin, overload
 
-from bft.contract.call_stack import own_code, resume_counting, stop_counting, uncounted, uncounted_steps
-from bft.contract.state_machine import Context, ReadContext
-from bft.contract.stores import ReadStore
-from bft.rules.limits import STORE_KEY_BYTES_MAX
-from bft.rules.refusals import TypedRefusal
+from bft.protocol.contract.call_stack import own_code, resume_counting, stop_counting, uncounted, uncounted_steps
+from bft.protocol.contract.state_machine import Context, ReadContext
+from bft.protocol.contract.stores import ReadStore
+from bft.protocol.rules.limits import STORE_KEY_BYTES_MAX
+from bft.protocol.rules.refusals import TypedRefusal
+from bft.protocol.values.codec import Codec
+from bft.protocol.values.keys import KeyPart, key_part, sortable
+from bft.protocol.values.marks import require_version
+from bft.protocol.values.table_calls import page_size
 from bft.service.migration_progress import progress_of
 from bft.service.pages import Page, after_cursor, page_of
 from bft.service.usage import used_as
-from bft.values.codec import Codec
-from bft.values.keys import KeyPart, key_part, sortable
-from bft.values.marks import require_version
-from bft.values.table_calls import page_size
 
 K = TypeVar("K")
 V = TypeVar("V")

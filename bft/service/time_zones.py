@@ -5,7 +5,7 @@ from datetime import tzinfo
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from bft.contract.state_machine import ReadContext
+from bft.protocol.contract.state_machine import ReadContext
 
 if TYPE_CHECKING:
     from importlib.resources.abc import Traversable

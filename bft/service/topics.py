@@ -3,14 +3,14 @@
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
 
-from bft.contract.call_stack import uncounted
-from bft.contract.events import Offset, ServiceEvent
-from bft.contract.state_machine import Context
+from bft.protocol.contract.call_stack import uncounted
+from bft.protocol.contract.events import Offset, ServiceEvent
+from bft.protocol.contract.state_machine import Context
+from bft.protocol.values.codec import Codec
+from bft.protocol.values.keys import escaped, unescaped
+from bft.protocol.values.marks import require_version
+from bft.protocol.values.newer_values import Unknown
 from bft.service.usage import used_as
-from bft.values.codec import Codec
-from bft.values.keys import escaped, unescaped
-from bft.values.marks import require_version
-from bft.values.newer_values import Unknown
 
 if TYPE_CHECKING:
     import bft  # the proxies of a client return the receipts of the SDK

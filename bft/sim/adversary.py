@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from typing import Any
 
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import ClientRequest, Event, Received
-from bft.governance.pending_commands import CommandKind
+from bft.consensus.effects import Broadcast, Effect, Send
+from bft.consensus.events import ClientRequest, Event, Received
+from bft.execution.governance.pending_commands import CommandKind
 from bft.protocol.messages import (
     Authenticated,
     Batch,

@@ -10,7 +10,7 @@ from random import Random
 from typing import Literal
 
 from bft.protocol.parameters import Parameters
-from bft.rules.limits import OPERATION_WORK_MAX
+from bft.protocol.rules.limits import OPERATION_WORK_MAX
 
 _LIMITS = Parameters(n=4)
 # Just within the limits: 10 kB without a session, and 55 kB or 500,000 units of work for a small request.

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from typing import Any
 
-from bft.core.effects import CatchingUp, EvidenceFound, Rejected, ViewChangeStarted
-from bft.core.events import ClientRequest, Event, Received
-from bft.core.replica import Replica
+from bft.consensus.effects import CatchingUp, EvidenceFound, Rejected, ViewChangeStarted
+from bft.consensus.events import ClientRequest, Event, Received
+from bft.consensus.replica import Replica
 from bft.protocol.messages import Authenticated
 
 

@@ -173,8 +173,8 @@ def with_throttle(options: SimOptions) -> SimOptions:
     interval_ns = options.parameters.status_interval_ns
     limits = {"journal_bytes_max": chance.choice((3, 6000)), "journal_lasts_ns": 10 * interval_ns}
     constants = {
-        "scheduling.journal_guard.DEBT_BYTES_MAX": chance.choice((0, 0, 600)),
-        "scheduling.journal_guard.FREE_BYTES_PER_S": chance.choice((300, 600, 1200)) * SECOND // interval_ns,
+        "consensus.scheduling.journal_guard.DEBT_BYTES_MAX": chance.choice((0, 0, 600)),
+        "consensus.scheduling.journal_guard.FREE_BYTES_PER_S": chance.choice((300, 600, 1200)) * SECOND // interval_ns,
     }
     return replace(
         options, limits=(*options.limits, *limits.items()), constants=(*options.constants, *constants.items())

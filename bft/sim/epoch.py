@@ -10,16 +10,17 @@ import random
 from collections.abc import Sequence
 from typing import Protocol
 
-from bft.codec import QueryAnswer
+from bft.common.codec import QueryAnswer
+from bft.common.net.in_transit import LARGE_BYTES
 from bft.protocol.messages import CheckpointCertificate, ClientKey, ReplicaId, Seq
 from bft.protocol.quorum import Quorums
-from bft.rounds.epoch_end import Succession
-from bft.rounds.in_transit import LARGE_BYTES
+from bft.replica.rounds.epoch_end import Succession
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.clients import LyingReplies
 from bft.sim.behaviours.combinators import Together
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.checkers.invariants import Checker
+from bft.sim.clients.queries import Readers
 from bft.sim.liar import Liar, LiarsReplica
 from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.dialling import Dialling
@@ -28,7 +29,6 @@ from bft.sim.machine.network import FIRST_NEWCOMER, Address, SimulatedNetwork
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
-from bft.sim.queries import Readers
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
 
-from bft.codec import MessageType
-from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse
-from bft.sim.clients import SimulatedClient
+from bft.common.codec import MessageType
+from bft.consensus.scheduling.disk_guard import RESERVE_BYTES, DiskUse
+from bft.sim.clients.correct import SimulatedClient
 from bft.sim.coverage import ActiveFaults, Occasion
 from bft.sim.epoch import Epoch
 from bft.sim.liar import MOVES
@@ -564,7 +564,7 @@ class Faults:
         if not self.is_healed and host.is_serving:
             self._note(f"{host.id} is about to stop")
             host.transfer_leadership()
-            until_ns = self._scheduler.now_ns + host.parameters.thresholds.handover_ns * 8 // 5  # as in `bft.node`
+            until_ns = self._scheduler.now_ns + host.parameters.thresholds.handover_ns * 8 // 5  # as in `bft.replica`
             self._stop_when_allowed(host, host.incarnation, until_ns)
 
     def _stop_when_allowed(self, host: Host, incarnation: int, until_ns: int) -> None:

@@ -13,13 +13,13 @@ from functools import partial
 from hashlib import sha256
 from typing import Final
 
-from bft.codec import Begin
-from bft.config import Address, ClusterConfig, ReplicaEntry
-from bft.node.first_start import is_too_late, refusal_of
+from bft.common.codec import Begin
+from bft.common.config import Address, ClusterConfig, ReplicaEntry
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.first_start import FirstStartOrder
 from bft.ops.governance.first_start import Position, Timing, has_started, judge_timing
-from bft.proofs.epochs import Epochs
-from bft.proofs.first_start import FirstStartOrder
 from bft.protocol.messages import ClientKey
+from bft.replica.first_start import is_too_late, refusal_of
 from bft.sim.checkers.acceptance import quorum_of
 from bft.sim.epoch import Epoch
 from bft.sim.machine.hosts import Host

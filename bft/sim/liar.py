@@ -18,13 +18,13 @@ from typing import Any, ClassVar, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Probe, Records
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import Event, Received
-from bft.core.new_view import headers
-from bft.core.replica import Replica
+from bft.common.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, Probe, Records
+from bft.consensus.effects import Broadcast, Effect, Send
+from bft.consensus.events import Event, Received
+from bft.consensus.new_view import headers
+from bft.consensus.replica import Replica
 from bft.errors import InvalidMessage
-from bft.governance.releases import IsApproved, Override, Runs
+from bft.execution.governance.releases import IsApproved, Override, Runs
 from bft.protocol.messages import (
     NULL_BATCH,
     NULL_DIGEST,
@@ -63,7 +63,7 @@ from bft.protocol.messages import (
     ViewChangeAck,
 )
 from bft.protocol.quorum import Quorums
-from bft.rules.limits import CLOCK_ERROR_NS, CODE_DIGITS
+from bft.protocol.rules.limits import CLOCK_ERROR_NS, CODE_DIGITS
 from bft.sim.behaviours.base import Behaviour, receivers
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.machine.hosts import Host

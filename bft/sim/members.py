@@ -11,11 +11,11 @@ import random
 from collections import defaultdict
 from typing import Final
 
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
-from bft.governance.policy import Policy, Rule
+from bft.common.net.remote import Remote
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
+from bft.execution.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
-from bft.rounds.remote import Remote
-from bft.rules.limits import STORE_BYTES_MAX, VALID_NS_MAX
+from bft.protocol.rules.limits import STORE_BYTES_MAX, VALID_NS_MAX
 from bft.service import ApplicationError
 from bft.sim.signatures.symbolic import (
     SymbolicAuthority,

@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 
-from bft.codec import (
+from bft.common.codec import (
     AskEventReceipt,
     AskJournal,
     AskReceipt,

@@ -8,10 +8,10 @@ from dataclasses import dataclass, fields, is_dataclass
 from enum import StrEnum
 from typing import Any
 
-from bft.governance.versions import FIRST, Versions
+from bft.execution.governance.versions import FIRST, Versions
 from bft.protocol.parameters import Parameters
-from bft.rules.limits import STORE_BYTES_MAX
-from bft.rules.versions import NEWEST, RULES
+from bft.protocol.rules.limits import STORE_BYTES_MAX
+from bft.protocol.rules.versions import NEWEST, RULES
 from bft.sim.attacks import RequestStream, Sabotage, draw_sabotage, draw_tenants
 from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM
@@ -178,7 +178,9 @@ class SimOptions:
     byzantine_clients: tuple[str, ...] = ()  # any number of behaviours, active to the end
     twins: tuple[int, ...] = ()  # replicas that run twice: two correct cores, two disks, one key
     rounds: tuple[Round, ...] = ()  # the successive partitions of a Twins scenario; see `bft.sim.twins`
-    omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
+    omitted: tuple[
+        str, ...
+    ] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.search.shrinking`
     outsiders: int = 0  # the number of replicas, including faulty ones, that are not healed after the fault phase
     liars_stop: bool = False  # the liars stop after the fault phase, so the correct replicas lose their votes
     timely: bool = False  # use production parameters, and check the guarantees in `bft.sim.checkers.delay`

@@ -11,18 +11,18 @@ import random
 from collections.abc import Sequence
 from hashlib import sha256
 
-from bft.contract.results import Ok, decode_result
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.releases import ReleaseCommand, encode_files
 from bft.execution.own_release import encode_declarations
-from bft.governance.pending_commands import CommandKind
-from bft.governance.releases import ReleaseCommand, encode_files
-from bft.sim.clients import SimulatedClient
+from bft.protocol.contract.results import Ok, decode_result
+from bft.protocol.values.declarations import declarations_of
+from bft.sim.clients.correct import SimulatedClient
 from bft.sim.faults import Faults
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.observed_state import UPGRADED
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.typed_service import PREDECESSOR, SUCCESSOR, NextRegisters
-from bft.values.declarations import declarations_of
 
 
 class Rollout:

@@ -14,9 +14,9 @@ import time
 from functools import partial
 from pathlib import Path
 
-from bft.config import load_replica
+from bft.common.config import load_replica
 from bft.errors import BftError, ConfigurationError
-from bft.node import run
+from bft.replica import run
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.lie_counter import LieCounter
 from bft.sim.behaviours.replica import ByzantineReplica, ByzantineState

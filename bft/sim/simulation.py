@@ -11,10 +11,11 @@ from functools import partial
 from typing import Any
 
 from bft.client.protocol.collector import AcceptedOutcome
-from bft.codec import WatchAnswer, WatchProgress
-from bft.core.replica import Replica
-from bft.governance.pending_commands import CommandKind
-from bft.governance.settings import encode_settings
+from bft.common.codec import WatchAnswer, WatchProgress
+from bft.consensus.replica import Replica
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.settings import encode_settings
+from bft.execution.state.blocks import StateDamage
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -25,8 +26,8 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Beginning
 from bft.protocol.quorum import Quorums
-from bft.rounds.epoch_end import Succession
-from bft.rules.limits import TIMEOUTS
+from bft.protocol.rules.limits import TIMEOUTS
+from bft.replica.rounds.epoch_end import Succession
 from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.combinators import Together
@@ -35,7 +36,8 @@ from bft.sim.byzantine import parse
 from bft.sim.byzantine_clients import parse as parse_client
 from bft.sim.checkers.accountability import AccountabilityChecker
 from bft.sim.checkers.invariants import Checker
-from bft.sim.clients import ByzantineClient, SimulatedClient
+from bft.sim.clients.correct import ByzantineClient, SimulatedClient
+from bft.sim.clients.watchers import Watchers
 from bft.sim.coverage import Occasion
 from bft.sim.epoch import Epoch
 from bft.sim.faults import Faults
@@ -58,8 +60,6 @@ from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
 from bft.sim.small_limits import replaced
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
-from bft.sim.watchers import Watchers
-from bft.state.blocks import StateDamage
 
 _JOURNAL_TIMEOUT_NS = 200 * SECOND  # two passes of the scrub, and the longest pause of the fetch
 _SETTLED_EVERY_NS = 100 * MS
@@ -201,7 +201,7 @@ class Simulation:
         """Put the run's small limits in force.  A run that has any also checks the state tree."""
         names: dict[str, object] = dict(self._first_options.constants)
         if names:
-            names["state.working_tree.WorkingTree"] = CheckedTree
+            names["execution.state.working_tree.WorkingTree"] = CheckedTree
         return replaced(names)
 
     def _violation(self, what: str) -> Violation:

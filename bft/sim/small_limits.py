@@ -15,83 +15,94 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final
 
-from bft.rounds.accounts import ResourceLimits
+from bft.replica.rounds.accounts import ResourceLimits
 from bft.sim.options import SimOptions
 
-SIMULATED_PACKAGES: Final = ("core", "execution", "journal", "rounds", "scheduling", "state")
+#: The packages and modules below `bft` that the simulator runs.
+SIMULATED_CODE: Final = (
+    "common.net.allowance",
+    "common.net.clock",
+    "common.net.greeting",
+    "common.net.in_transit",
+    "common.net.remote",
+    "common.net.strangers",
+    "consensus",
+    "execution",
+    "replica.rounds",
+)
 _KIB: Final = 1 << 10
 _SCALED: Final = 0.4  # the fraction of dense runs with small capacities
 _SMALL_NODES: Final = 0.3  # the fraction of those that also have small nodes, and churn
 
 #: A key is a constant's path below `bft`.  These limits multiply the blocks of a state, so few runs use them.
 TREE_SHAPE: Final[dict[str, tuple[int, ...]]] = {
-    "rules.limits.NODE_BYTES_MAX": (150, 150, 400),
-    "rules.limits.PART_ENTRIES_MIN": (2, 2, 3),
-    "rules.limits.INLINE_VALUE_BYTES_MAX": (40, 200),
-    "rules.limits.LONG_KEY_BYTES": (100,),  # the key of a system record must never be long
-    "rules.limits.EVEN_LONG_KEYS_MAX": (1, 64),
-    "rules.limits.EVEN_HEIGHT_MAX": (1, 3),
-    "rules.limits.PAID_NODES_MAX": (2, 16),
+    "protocol.rules.limits.NODE_BYTES_MAX": (150, 150, 400),
+    "protocol.rules.limits.PART_ENTRIES_MIN": (2, 2, 3),
+    "protocol.rules.limits.INLINE_VALUE_BYTES_MAX": (40, 200),
+    "protocol.rules.limits.LONG_KEY_BYTES": (100,),  # the key of a system record must never be long
+    "protocol.rules.limits.EVEN_LONG_KEYS_MAX": (1, 64),
+    "protocol.rules.limits.EVEN_HEIGHT_MAX": (1, 3),
+    "protocol.rules.limits.PAID_NODES_MAX": (2, 16),
 }
 
 #: An account's value limits the bytes of each of its resources.
 CAPACITIES: Final[dict[str, tuple[int, ...]]] = {
-    "core.early_replies._BATCH_BYTES_MAX": (300,),
-    "core.equivocation.NEW_VIEWS_MAX": (1, 2),
-    "core.liveness.slow_primary._RELAXED_MAX": (1, 2),
-    "core.recovery.retransmission._COPIES_REMEMBERED": (1, 4),
-    "core.recovery.retransmission._DOUBLINGS": (1, 2),
+    "consensus.early_replies._BATCH_BYTES_MAX": (300,),
+    "consensus.equivocation.NEW_VIEWS_MAX": (1, 2),
+    "consensus.liveness.slow_primary._RELAXED_MAX": (1, 2),
+    "consensus.recovery.retransmission._COPIES_REMEMBERED": (1, 4),
+    "consensus.recovery.retransmission._DOUBLINGS": (1, 2),
     "execution.query_answers._COUNTED_MAX": (1,),
     "execution.query_answers._REPEATS_MAX": (1, 2),
-    "journal.sizes.RUN_HASHES_MAX": (3,),  # the checker reads the hashes of a segment as one run
-    "journal.kept._REMOVED_AT_ONCE": (1,),
-    "journal.kept._UNPROVEN_MAX": (1, 2),
-    "journal.sizes.CHUNK_BYTES": (300, 1000),
-    "journal.segments._HEADS_CACHED": (1,),
-    "journal.segments._SUBTREES_CACHED": (1,),
-    "rounds.accounts.PEER_MAX": (2 * _KIB, 16 * _KIB),
-    "rounds.accounts.TENANTS_MAX": (4 * _KIB, 16 * _KIB),
-    "rounds.accounts.TENANT_MAX": (2 * _KIB, 8 * _KIB),
-    "rounds.accounts._NOTICED_BYTES": (100,),
-    "rounds.connections._SESSIONS_PER_CLIENT_MAX": (1,),
-    "rounds.gate._LARGE_BYTES": (100,),
-    "rounds.hash_fetch._SEGMENTS_PER_STEP": (1, 2),
-    "rounds.hash_fetch._RANGES_MAX": (1, 2),
-    "rounds.in_transit.LARGE_BYTES": (400,),
-    "rounds.in_transit.REMEMBERED_MAX": (1,),
-    "rounds.journal_signatures._KEPT": (2,),
-    "rounds.outgoing.LATE_BYTES_MAX": (0, 40 * _KIB),
-    "rounds.outgoing.SYNCS_MAX": (0, 1),
-    "rounds.outgoing._LARGE_BYTES": (8,),
-    "rounds.outgoing._REPLIES_BYTES_MAX": (200,),
-    "rounds.saves.LAG_BYTES_MAX": (_KIB, 8 * _KIB),
-    "rounds.saves._MEASURED_EVERY_BYTES": (2 * _KIB,),
-    "rounds.turns.UNWRITABLE_BYTES": (100,),
-    "rounds.watches.RECHECKED_MAX": (1,),
-    "rules.limits.DUE_WORK_MAX": (1,),
-    "rules.limits.RECORDED_BYTES_MAX": (0, 2 * _KIB),
-    "scheduling.disk_guard.TRANSIENT_BYTES": (8 * _KIB,),
-    "scheduling.disk_guard._ALL_TENANTS_BYTES": (400,),
-    "scheduling.disk_guard._FREE_RESULT_BYTES": (200,),
-    "scheduling.disk_guard._SMALL_WRITE_BYTES": (200,),
-    "scheduling.disk_guard._TENANT_BYTES": (300,),
-    "scheduling.disk_guard._UNDERESTIMATED_BYTES": (50,),
-    "state.blocks.CACHE_BYTES_MAX": (12 * _KIB, 32 * _KIB),
-    "state.garbage.WAITING_BYTES_MAX": (80, 400),
-    "state.garbage._BACKLOG_SHARE": (2,),
-    "state.garbage._NAMES_MIN": (1,),
-    "state.keyspace._REMEMBERED_BYTES_MAX": (4,),
-    "state.remnants._CACHED_NODES_MAX": (1, 4),
-    "state.remnants._SWEPT_BYTES_MIN": (1, 8 * _KIB),
-    "state.remnants._UNFINISHED_MAX": (1, 2),
-    "state.scrub._NAMES_AT_A_TIME": (1, 3),
-    "state.store._HASHED_A_BATCH": (1, 3),
-    "state.transfer._SEARCHED_BYTES_MAX": (1, 16 * _KIB),
-    "state.working_tree.CHANGED_BYTES_MAX": (6 * _KIB, 12 * _KIB),
-    "state.working_tree.CHANGED_NODES_MAX": (2, 4, 8),
-    "state.working_tree._ADMITTED_ONE_IN": (2, 3),
-    "state.working_tree._BORROWED_AHEAD_BYTES": (0, 2 * _KIB),
-    "state.working_tree._HOT_KEYS_MAX": (1, 3),
+    "execution.journal.sizes.RUN_HASHES_MAX": (3,),  # the checker reads the hashes of a segment as one run
+    "execution.journal.kept._REMOVED_AT_ONCE": (1,),
+    "execution.journal.kept._UNPROVEN_MAX": (1, 2),
+    "execution.journal.sizes.CHUNK_BYTES": (300, 1000),
+    "execution.journal.segments._HEADS_CACHED": (1,),
+    "execution.journal.segments._SUBTREES_CACHED": (1,),
+    "replica.rounds.accounts.PEER_MAX": (2 * _KIB, 16 * _KIB),
+    "replica.rounds.accounts.TENANTS_MAX": (4 * _KIB, 16 * _KIB),
+    "replica.rounds.accounts.TENANT_MAX": (2 * _KIB, 8 * _KIB),
+    "replica.rounds.accounts._NOTICED_BYTES": (100,),
+    "replica.rounds.connections._SESSIONS_PER_CLIENT_MAX": (1,),
+    "replica.rounds.gate._LARGE_BYTES": (100,),
+    "replica.rounds.hash_fetch._SEGMENTS_PER_STEP": (1, 2),
+    "replica.rounds.hash_fetch._RANGES_MAX": (1, 2),
+    "common.net.in_transit.LARGE_BYTES": (400,),
+    "common.net.in_transit.REMEMBERED_MAX": (1,),
+    "replica.rounds.journal_signatures._KEPT": (2,),
+    "replica.rounds.outgoing.LATE_BYTES_MAX": (0, 40 * _KIB),
+    "replica.rounds.outgoing.SYNCS_MAX": (0, 1),
+    "replica.rounds.outgoing._LARGE_BYTES": (8,),
+    "replica.rounds.outgoing._REPLIES_BYTES_MAX": (200,),
+    "replica.rounds.saves.LAG_BYTES_MAX": (_KIB, 8 * _KIB),
+    "replica.rounds.saves._MEASURED_EVERY_BYTES": (2 * _KIB,),
+    "replica.rounds.turns.UNWRITABLE_BYTES": (100,),
+    "replica.rounds.watches.RECHECKED_MAX": (1,),
+    "protocol.rules.limits.DUE_WORK_MAX": (1,),
+    "protocol.rules.limits.RECORDED_BYTES_MAX": (0, 2 * _KIB),
+    "consensus.scheduling.disk_guard.TRANSIENT_BYTES": (8 * _KIB,),
+    "consensus.scheduling.disk_guard._ALL_TENANTS_BYTES": (400,),
+    "consensus.scheduling.disk_guard._FREE_RESULT_BYTES": (200,),
+    "consensus.scheduling.disk_guard._SMALL_WRITE_BYTES": (200,),
+    "consensus.scheduling.disk_guard._TENANT_BYTES": (300,),
+    "consensus.scheduling.disk_guard._UNDERESTIMATED_BYTES": (50,),
+    "execution.state.blocks.CACHE_BYTES_MAX": (12 * _KIB, 32 * _KIB),
+    "execution.state.garbage.WAITING_BYTES_MAX": (80, 400),
+    "execution.state.garbage._BACKLOG_SHARE": (2,),
+    "execution.state.garbage._NAMES_MIN": (1,),
+    "execution.state.keyspace._REMEMBERED_BYTES_MAX": (4,),
+    "execution.state.remnants._CACHED_NODES_MAX": (1, 4),
+    "execution.state.remnants._SWEPT_BYTES_MIN": (1, 8 * _KIB),
+    "execution.state.remnants._UNFINISHED_MAX": (1, 2),
+    "execution.state.scrub._NAMES_AT_A_TIME": (1, 3),
+    "execution.state.store._HASHED_A_BATCH": (1, 3),
+    "execution.state.transfer._SEARCHED_BYTES_MAX": (1, 16 * _KIB),
+    "execution.state.working_tree.CHANGED_BYTES_MAX": (6 * _KIB, 12 * _KIB),
+    "execution.state.working_tree.CHANGED_NODES_MAX": (2, 4, 8),
+    "execution.state.working_tree._ADMITTED_ONE_IN": (2, 3),
+    "execution.state.working_tree._BORROWED_AHEAD_BYTES": (0, 2 * _KIB),
+    "execution.state.working_tree._HOT_KEYS_MAX": (1, 3),
 }
 
 
@@ -127,8 +138,10 @@ def _draw_constants(chance: random.Random, *, has_small_nodes: bool) -> dict[str
     drawn = _draw_half(chance, CAPACITIES)
     if has_small_nodes:
         drawn |= {path: chance.choice(values) for path, values in TREE_SHAPE.items()}
-    if "state.blocks.CACHE_BYTES_MAX" in drawn:  # otherwise the changed nodes would always borrow the whole cache
-        drawn.setdefault("state.working_tree._BORROWED_AHEAD_BYTES", 0)
+    if (
+        "execution.state.blocks.CACHE_BYTES_MAX" in drawn
+    ):  # otherwise the changed nodes would always borrow the whole cache
+        drawn.setdefault("execution.state.working_tree._BORROWED_AHEAD_BYTES", 0)
     return drawn
 
 
@@ -163,6 +176,6 @@ def _modules_with(path: str) -> list[ModuleType]:
     if name.startswith("_"):
         return [home]
     value = getattr(home, name)
-    prefixes = tuple([f"bft.{package}." for package in (*SIMULATED_PACKAGES, "sim")])
-    modules = [module for loaded, module in sys.modules.items() if loaded.startswith(prefixes)]
+    prefixes = tuple([f"bft.{package}." for package in (*SIMULATED_CODE, "sim")])
+    modules = [module for loaded, module in sys.modules.items() if f"{loaded}.".startswith(prefixes)]
     return [module for module in modules if vars(module).get(name) is value]

@@ -6,8 +6,8 @@ import hashlib
 from collections.abc import Callable
 from typing import Any, get_args
 
-from bft.core.effects import Broadcast, Effect, Persist, Record, Send
-from bft.core.events import ClientRequest, Event, Received
+from bft.consensus.effects import Broadcast, Effect, Persist, Record, Send
+from bft.consensus.events import ClientRequest, Event, Received
 from bft.protocol.messages import (
     Authenticated,
     Batch,

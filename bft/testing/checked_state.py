@@ -1,7 +1,7 @@
 """The replicated state as the harness and `bft dev` run it: with checks for mistakes that a replica has to accept."""
 
-from bft.contract.state_machine import StateMachine
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.state_machine import StateMachine
 from bft.testing.mistakes.watcher import MistakeWatcher
 from bft.testing.nondeterminism.watch import DeterminismWatch
 

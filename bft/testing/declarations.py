@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-from bft.releases.importer import loaded
+from bft.common.releases.importer import loaded
+from bft.protocol.values.declarations import Declarations, conflicts_between, declarations_of
 from bft.service import StateMachine
 from bft.testing.releases import findings_of, name_of, saved_release
-from bft.values.declarations import Declarations, conflicts_between, declarations_of
 
 
 class DeclarationsDiffer(AssertionError):

@@ -22,17 +22,17 @@ from pathlib import Path
 from traceback import format_exception
 from typing import Any, NamedTuple
 
-from bft.contract.loader import load_service
-from bft.contract.results import Ok, decode_result
+from bft.common.releases.check import check_release
+from bft.common.releases.dependencies import ZONES_ADVICE
+from bft.common.releases.importer import LoadedService, loaded
+from bft.common.releases.search_path import RELEASE_PATH
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
-from bft.messagepack import pack_strict, unpack
-from bft.releases.check import check_release
-from bft.releases.dependencies import ZONES_ADVICE
-from bft.releases.importer import LoadedService, loaded
-from bft.releases.search_path import RELEASE_PATH
+from bft.execution.state.tree_keys import application_key
+from bft.protocol.contract.loader import load_service
+from bft.protocol.contract.results import Ok, decode_result
+from bft.protocol.messagepack import pack_strict, unpack
 from bft.service import StateMachine
-from bft.state.tree_keys import application_key
 from bft.testing.harness import grant, set_version
 from bft.testing.machine_zones import report_machine_zones, reported_zone
 from bft.testing.nondeterminism.watch import NotDeterministic

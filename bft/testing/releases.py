@@ -5,10 +5,10 @@ from functools import cache
 from pathlib import Path
 from types import ModuleType
 
-from bft.contract.loader import ServiceNotFound
-from bft.contract.state_machine import StateMachine
-from bft.releases.check import Findings, check_release
-from bft.releases.release import Release, find_release
+from bft.common.releases.check import Findings, check_release
+from bft.common.releases.release import Release, find_release
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.protocol.contract.state_machine import StateMachine
 
 
 def name_of(service: type[StateMachine]) -> str:

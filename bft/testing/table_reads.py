@@ -4,12 +4,12 @@ from typing import Any
 
 import msgspec.json
 
-from bft.client.tables import PAGE_TOO_LARGE, TablePage, encode_query
-from bft.contract.grants import ALL_TABLES
-from bft.contract.state_machine import ReadContext
+from bft.client.typed.tables import PAGE_TOO_LARGE, TablePage, encode_query
 from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
-from bft.values.table_calls import PAGE, page_size
+from bft.protocol.contract.grants import ALL_TABLES
+from bft.protocol.contract.state_machine import ReadContext
+from bft.protocol.values.table_calls import PAGE, page_size
 
 
 def read_tables(state: ReplicatedState, query: bytes, answer: Any) -> Any:

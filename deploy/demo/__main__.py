@@ -22,8 +22,8 @@ from rich.console import Console
 
 import bft
 from bft.errors import BftError
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft.ops.status.observation import observe, open_present
 from deploy.demo.load import DemoLoad
 from deploy.demo.show import Show

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import click
 
+from bft.common.escaping import plain
 from bft.errors import BftError, EnvironmentFailure, ExitCode
-from bft.ops.escaping import plain
-from bft.ops.placement import refuse_if_in_pods
+from bft.ops.machines.placement import refuse_if_in_pods
 from bft.ops.running.lifecycle import NotReady, ReplicaStopped
 from bft.ops.status.observation import open_present
-from bft.storage.scratch import scratch_directory
+from bft.replica.storage.scratch import scratch_directory
 from deploy.hosts.installer import Installer
 from deploy.hosts.playbooks import Playbooks
 

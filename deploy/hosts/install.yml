@@ -80,11 +80,13 @@
           - "{{ bft_environment }}/bin/python"
           - -Ic
           - |
-            import sys, bft.node
+            import sys
             try:
+                import bft.replica
+                from bft.common.releases.importer import loaded
+            except ModuleNotFoundError:  # 0.4
+                import bft.node
                 from bft.releases.importer import loaded
-            except ModuleNotFoundError:  # 0.3
-                from bft.config.release_import import loaded
             with loaded(sys.argv[1]): pass
           - "{{ bft_service }}"
       changed_when: false

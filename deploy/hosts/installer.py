@@ -8,16 +8,18 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from bft.config import Address, ReplicaEntry, load_replica, short_id
-from bft.config.address_overrides import ADDRESSES_FILE
-from bft.config.replica import FIRST_START
+from bft.common.config import Address, ReplicaEntry, load_replica, short_id
+from bft.common.config.address_overrides import ADDRESSES_FILE
+from bft.common.config.replica import FIRST_START
+from bft.common.escaping import plain
+from bft.common.releases.kept import KEPT_RELEASES, keep, kept_at
+from bft.common.releases.release import Release
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
-from bft.ops import ssh
 from bft.ops.directory import ClusterDirectory, replicas_by_key
-from bft.ops.escaping import plain
 from bft.ops.governance.reconfiguration import expected_replicas
 from bft.ops.governance.release_upgrade import ReleaseUpgrade
-from bft.ops.hosts import CURRENT, SUDO, add_directories
+from bft.ops.machines import ssh
+from bft.ops.machines.hosts import CURRENT, SUDO, add_directories
 from bft.ops.progress import Report
 from bft.ops.releases import release_with
 from bft.ops.running.rolling_restart import RollingRestart
@@ -27,10 +29,8 @@ from bft.ops.status.observation import administrator_of, check_certificate, obse
 from bft.ops.status.releases import approved_releases, release_of
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
-from bft.releases.kept import KEPT_RELEASES, keep, kept_at
-from bft.releases.release import Release
-from bft.storage.files import sync_directory
-from bft.storage.first_start import Marker
+from bft.replica.storage.files import sync_directory
+from bft.replica.storage.first_start import Marker
 from deploy.hosts import plan, probe, software, survey
 from deploy.hosts.plan import Placed, Replica, Step
 from deploy.hosts.playbooks import Playbooks

@@ -16,11 +16,11 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.config import Address, ReplicaEntry
-from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.common.config import Address, ReplicaEntry
+from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure, Outdated
-from bft.ops.escaping import plain
-from bft.ops.hosts import DIRECTORY_NAME, REPLICAS, Unit
+from bft.ops.machines.hosts import DIRECTORY_NAME, REPLICAS, Unit
 from bft.protocol.quorum import Quorums
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
 

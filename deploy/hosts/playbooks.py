@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from bft.errors import EnvironmentFailure
-from bft.ops import ssh
+from bft.ops.machines import ssh
 
 _SOME_HOSTS_FAILED: Final = (2, 4)
 _DEFAULTS: Final = {

@@ -96,7 +96,11 @@ def why_unreachable(address: tuple[str, int]) -> str:
 def _main(asked: dict[str, list[tuple[str, int]]]) -> None:
     python = _python()
     previous = _environment("previous")
-    newest = "from bft.rules.versions import NEWEST; print(NEWEST)"
+    newest = (
+        "try: from bft.protocol.rules.versions import NEWEST\n"
+        "except ModuleNotFoundError: from bft.rules.versions import NEWEST\n"  # 0.4
+        "print(NEWEST)"
+    )
     directories = filter(Path.is_dir, Path("/var/lib/bft").glob("replica-*"))
     with ThreadPoolExecutor(max_workers=32) as pool:
         dial_errors = list(pool.map(why_unreachable, asked["dial"]))

@@ -10,13 +10,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bft.config.cluster import KEY_VALUE
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.releases.release import Release
 from bft.errors import ConfigurationError, EnvironmentFailure, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_with
 from bft.ops.status.releases import Approved
-from bft.releases.release import Release
 
 CHECKOUT: Final = Path(__file__).resolve().parents[2]
 LIBRARIES: Final = "requirements.txt"  # in the member's directory

@@ -14,11 +14,11 @@ from typing import Annotated, Final
 
 import msgspec
 
-from bft.config import Address
+from bft.common.config import Address
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
-from bft.ops import ssh
-from bft.ops.escaping import plain
-from bft.ops.hosts import SUDO
+from bft.ops.machines import ssh
+from bft.ops.machines.hosts import SUDO
 from bft_crypto.certificates import Certificate, InvalidCertificate
 from deploy.hosts import probe
 

@@ -28,9 +28,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import bft
-from bft.config import Address, ClusterConfig, ReplicaEntry, load_cluster
-from bft.contract.results import Ok
+from bft.common.config import Address, ClusterConfig, ReplicaEntry, load_cluster
 from bft.errors import VerificationFailed
+from bft.protocol.contract.results import Ok
 from bft.protocol.parameters import Parameters
 from bft.service import ApplicationError, Context, ReadWriteStore, StateMachine
 

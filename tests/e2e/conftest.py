@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.governance.versions import FIRST
+from bft.execution.governance.versions import FIRST
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, make, make_patient, stop
 from tests.e2e.shop import SERVICE, ShopCode, make_shop

@@ -18,10 +18,10 @@ import tomli_w
 
 from bft.cli import main
 from bft.client import Client
-from bft.config.settings import PROTOCOL
+from bft.common.config.settings import PROTOCOL
 from bft.errors import BftError
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 
 _WAIT_MAX_S = 240
 ROOT = Path(__file__).parents[2]

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from bft.config import ClusterConfig, load_cluster
-from bft.ops import launcher
+from bft.common.config import ClusterConfig, load_cluster
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, kill, wait_until
 
 LIAR: Final = 0  # the primary of view 0

@@ -13,25 +13,25 @@ import pytest
 import bft
 from bft.client.admin import BadResponse, inspect
 from bft.client.identity import load_identity
-from bft.codec import Limits, MessageType
-from bft.config import Address, ClusterConfig, load_cluster
-from bft.config.cards import Card
+from bft.common.codec import Limits, MessageType
+from bft.common.config import Address, ClusterConfig, load_cluster
+from bft.common.config.cards import Card
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.envelope import statement_in
+from bft.common.proofs.receipt import Receipt, Voucher
 from bft.errors import ExitCode
-from bft.governance.pending_commands import CommandKind
-from bft.governance.policy import Policy, PolicyChange
-from bft.messagepack import pack
-from bft.ops import launcher
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.policy import Policy, PolicyChange
 from bft.ops.directory import ADMINISTRATOR_KEY, local_epochs
 from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import add_identity
 from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft.ops.governance.approvals import Administrator
-from bft.proofs.changes import MemberChange
-from bft.proofs.envelope import statement_in
-from bft.proofs.receipt import Receipt, Voucher
+from bft.ops.machines import launcher
+from bft.protocol.messagepack import pack
 from bft.protocol.messages import Request
-from bft.rules.limits import PROPOSALS_PER_MEMBER_MAX
-from bft.storage.directory import begin
+from bft.protocol.rules.limits import PROPOSALS_PER_MEMBER_MAX
+from bft.replica.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.digests import sha256

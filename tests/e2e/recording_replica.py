@@ -11,12 +11,12 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from bft.codec import Limits, MessageType, decode_body
-from bft.core.evidence import conflict
-from bft.node import run
+from bft.common.codec import Limits, MessageType, decode_body
+from bft.consensus.evidence import conflict
 from bft.protocol.messages import Proposal, Statement
-from bft.rounds.accounts import AccountedConnection, Frame
-from bft.rounds.gate import Gate
+from bft.replica import run
+from bft.replica.rounds.accounts import AccountedConnection, Frame
+from bft.replica.rounds.gate import Gate
 
 FRAMES: Final = "frames"
 _HEAD: Final = struct.Struct(">IIB")

@@ -4,8 +4,8 @@ import sys
 from pathlib import Path
 from unittest.mock import patch
 
-from bft.core.replica import Replica
-from bft.node import run
+from bft.consensus.replica import Replica
+from bft.replica import run
 
 
 def _ignore(*_: object) -> None:

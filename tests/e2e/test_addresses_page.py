@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bft.ops.directory import local_epochs
-from bft.ops.launcher import LOG_FILE
+from bft.ops.machines.launcher import LOG_FILE
 from tests.e2e.harness import ROOT, ProcessCluster, wait_until
 from tests.e2e.transcript import Transcript
 

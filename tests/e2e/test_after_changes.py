@@ -21,7 +21,7 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops.directory import replicas_by_key
 from bft.ops.free_addresses import free_base_port
-from bft.ops.hosts import add_directories
+from bft.ops.machines.hosts import add_directories
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, stop, wait_until
 from tests.unit.cli.commands import COMMANDS

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from bft.config.replica import FIRST_START
+from bft.common.config.replica import FIRST_START
 from bft.errors import ExitCode
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from bft.protocol.parameters import Thresholds
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
 from tests.e2e.recovery import recovery_state

@@ -16,9 +16,9 @@ import pytest
 from bft import NotAuthorised, RolledBack, kv, sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from tests.archives import files_in
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, set_protocol, stop, wait_until
 from tests.e2e.transcript import Transcript
+from tests.helpers.archives import files_in
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from bft.core.effects import ViewChangeCause
-from tests.attacks.hostile import RELAYED_BYTES
-from tests.attacks.table import VICTIM
-from tests.attacks.target import Phase, Target
+from bft.consensus.effects import ViewChangeCause
+from tests.campaigns.attacks.hostile import RELAYED_BYTES
+from tests.campaigns.attacks.table import VICTIM
+from tests.campaigns.attacks.target import Phase, Target
 from tests.e2e.harness import wait_until
 
 pytestmark = pytest.mark.e2e

@@ -21,7 +21,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.sealing import SealingKey, unseal
 from tests.e2e.harness import ROOT, ProcessCluster, serving, wait_until
 from tests.e2e.transcript import Transcript, example
-from tests.unit.proofs.chromium import Tab, chromium
+from tests.unit.common.proofs.chromium import Tab, chromium
 
 pytestmark = pytest.mark.e2e
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.errors import ExitCode
+from bft.execution.state.blocks import Blocks
 from bft.kv import stored_key
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
-from bft.state.blocks import Blocks
-from bft.storage.backup import verify
+from bft.ops.machines import launcher
+from bft.replica.storage.backup import verify
 from tests.e2e.harness import ProcessCluster, make, set_protocol, stop
 
 pytestmark = pytest.mark.e2e

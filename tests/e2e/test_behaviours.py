@@ -7,7 +7,7 @@ import pytest
 
 from bft.client import connect
 from bft.errors import ExitCode
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, load, read_back
 
 pytestmark = pytest.mark.e2e

@@ -16,11 +16,11 @@ import pytest
 from bft.cli import main
 from bft.client import connect
 from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
-from bft.ops import launcher
-from bft_bench import gateway, suite
-from bft_bench.scale import ROWS
+from bft.ops.machines import launcher
+from bft_bench.suites import gateway, suite
+from bft_bench.suites.scale import ROWS
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, redirected, wait_until
-from tests.hosts.loopback import LoopbackHosts, loopback_hosts
+from tests.outside.hosts.loopback import LoopbackHosts, loopback_hosts
 
 pytestmark = pytest.mark.e2e
 LIGHT = ("--warmup", "0", "--clients", "1", "--concurrency", "4", "--keys", "50")
@@ -120,7 +120,7 @@ def test_a_run_of_several_tenants_with_a_full_history_is_found_safe(tmp_path):
 # Every Python process of the run loads the module, so that the replicas acknowledge and then lose some writes.
 FORGETFUL = """
 import sys
-if "bft.node" in sys.orig_argv:
+if "bft.replica" in sys.orig_argv:
     import msgpack
     from bft.kv import KeyValue
     honest = KeyValue.apply
@@ -307,7 +307,7 @@ def test_an_unfit_workload_fails_before_the_measurement(tmp_path, monkeypatch, s
 @pytest.mark.needs("etcd", "etcdctl")
 async def test_the_suite_times_both_our_command_and_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(suite, "CASES", [case for case in suite.CASES if case.is_command])
-    monkeypatch.setattr("bft_bench.scale.SYSTEMS", ())
+    monkeypatch.setattr("bft_bench.suites.scale.SYSTEMS", ())
     document = await suite.measure(suite.SuiteOptions(("pbft", "etcd"), turns=1, keys=0), tmp_path, lambda _: None)
     case = document["cases"][0]
     assert all(case["figures"][system][name] > 0 for system in ("pbft", "etcd") for name in case["rows"])

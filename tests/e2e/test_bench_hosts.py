@@ -15,7 +15,7 @@ from bft.errors import EnvironmentFailure, ExitCode
 from bft_bench import janitor
 from bft_bench.hosts import connection, installations
 from tests.e2e.harness import redirected, wait_until
-from tests.hosts.loopback import ADDRESSES, LoopbackHosts, loopback_hosts
+from tests.outside.hosts.loopback import ADDRESSES, LoopbackHosts, loopback_hosts
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

@@ -14,7 +14,7 @@ from subprocess import PIPE, Popen
 import pytest
 
 import bft
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft_crypto.revocation import ENTRIES_MAX
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, load, read_back, wait_until

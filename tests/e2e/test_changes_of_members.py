@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from bft.ops import launcher
 from bft.ops.governance import approvals
+from bft.ops.machines import launcher
 from bft.protocol.parameters import Parameters
 from tests.e2e.harness import ROOT, wait_until
 from tests.e2e.transcript import Transcript

@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 
 from bft.client import connect
-from bft.codec import FIRST_WIRE_VERSION, Hello, alpn_protocols, encode_frame
-from bft.config import load_cluster
-from bft.config.first_values import first_values
+from bft.common.codec import FIRST_WIRE_VERSION, Hello, alpn_protocols, encode_frame
+from bft.common.config import load_cluster
+from bft.common.config.first_values import first_values
 from bft.errors import ExitCode
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, Role
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, kill, load, make_patient, read_back, wait_until

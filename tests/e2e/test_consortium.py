@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
 from tests.e2e.harness import ROOT, wait_until

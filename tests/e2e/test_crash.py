@@ -14,15 +14,15 @@ from pathlib import Path
 import pytest
 
 from bft.client import Client, connect
-from bft.codec import Limits
-from bft.config import load_cluster
-from bft.core.effects import Accepted, AcceptedAgain, CheckpointTaken, Prepared
+from bft.common.codec import Limits
+from bft.common.config import load_cluster
+from bft.consensus.effects import Accepted, AcceptedAgain, CheckpointTaken, Prepared
 from bft.errors import ExitCode
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from bft.protocol.messages import Commit, Prepare, PrePrepare, Statement
-from bft.storage import wal_segments as segments
-from bft.storage.records import decode_record
-from bft.storage.wal_format import PAGE, Identity, read_content
+from bft.replica.storage import wal_segments as segments
+from bft.replica.storage.records import decode_record
+from bft.replica.storage.wal_format import PAGE, Identity, read_content
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from bft.client import connect
-from bft.core.effects import ViewChangeCause
+from bft.consensus.effects import ViewChangeCause
 from tests.e2e.harness import ProcessCluster, causes_of_view_changes, kill, make_patient, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -15,7 +15,7 @@ import bft
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until
-from tests.unit.proofs.chromium import chromium
+from tests.unit.common.proofs.chromium import chromium
 
 pytestmark = pytest.mark.e2e
 

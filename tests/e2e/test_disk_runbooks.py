@@ -12,13 +12,13 @@ import pytest
 
 import bft
 from bft.errors import ApplicationError
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.machines import launcher
 from bft.ops.status.health import cluster_status
 from bft.ops.status.observation import observe
 from tests.e2e.harness import ROOT, ProcessCluster, wait_until
 from tests.e2e.transcript import Transcript
-from tests.unit.storage.full_disks import fill
+from tests.unit.replica.storage.full_disks import fill
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

@@ -9,12 +9,12 @@ import pytest
 
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import make, stop
-from tests.etcd.cases import CASES
-from tests.etcd.client import OPTIONS, Case, normalised
+from tests.outside.etcd.cases import CASES
+from tests.outside.etcd.client import OPTIONS, Case, normalised
 
 pytestmark = pytest.mark.e2e
 
-ANSWERS = json.loads((Path(__file__).parents[1] / "etcd" / "answers-3.4.23.json").read_text())
+ANSWERS = json.loads((Path(__file__).parents[1] / "outside" / "etcd" / "answers-3.4.23.json").read_text())
 
 
 @pytest.fixture(scope="module")

@@ -14,8 +14,8 @@ from bft.gateways.etcd import messages as m
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import ProcessCluster
 from tests.e2e.histories import CORRECT, prepare, running, until
-from tests.etcd.client import METHODS, path_of
-from tests.etcd.histories import Call, outcome_of, violations
+from tests.outside.etcd.client import METHODS, path_of
+from tests.outside.etcd.histories import Call, outcome_of, violations
 
 pytestmark = pytest.mark.e2e
 

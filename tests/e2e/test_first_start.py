@@ -14,14 +14,14 @@ import pytest
 
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import load_identity
-from bft.codec import Begin
-from bft.config import load_cluster, load_replica
+from bft.common.codec import Begin
+from bft.common.config import load_cluster, load_replica
+from bft.common.proofs.first_start import FirstStartOrder
 from bft.errors import ExitCode
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft.ops.status.observation import fetch_json, why_not_ready
-from bft.proofs.first_start import FirstStartOrder
-from bft.storage.first_start import Marker
+from bft.replica.storage.first_start import Marker
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
 from tests.e2e.harness import ENVIRONMENT, ProcessCluster, make, wait_until

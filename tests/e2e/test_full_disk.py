@@ -13,7 +13,7 @@ from bft.client import Client, connect
 from bft.errors import ApplicationError
 from bft.kv import DeleteResult
 from tests.e2e.harness import ProcessCluster, kill, load, make_patient, read_back, set_protocol, wait_until
-from tests.unit.storage.full_disks import fill
+from tests.unit.replica.storage.full_disks import fill
 
 pytestmark = pytest.mark.e2e
 

@@ -1,4 +1,4 @@
-"""Clients from OpenAPI Generator call a real gateway.  `make clients` runs this, with the programs in tests/clients."""
+"""Clients from OpenAPI Generator call a real gateway.  `make clients` runs the programs in tests/outside/clients."""
 
 import os
 import shutil
@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from bft.ops.free_addresses import free_base_port
-from tests.clients import showroom
 from tests.e2e.harness import make, serving, stop
+from tests.outside.clients import showroom
 
 GENERATOR = os.environ.get("GENERATOR", "")  # a virtual environment with the generator and the Python client's needs
 pytestmark = [

@@ -15,7 +15,7 @@ import pytest
 
 from bft import kv
 from bft.client import Client, ClientSettings, connect
-from bft.config import Address, ClusterConfig
+from bft.common.config import Address, ClusterConfig
 from bft.errors import BftError, Overloaded, Timeout
 from bft.sim.linearizability.checks import check, check_by_witness
 from bft.sim.linearizability.history import (
@@ -32,7 +32,7 @@ from bft_bench.emulation.network import Links, Profile, proxied
 from bft_bench.emulation.proxy import LinkProxy
 from tests.e2e.harness import ProcessCluster
 from tests.e2e.histories import CLIENTS, CORRECT, LIAR, Processes, prepare, running, until
-from tests.recorder import Recorder
+from tests.helpers.recorder import Recorder
 
 ROUNDS: Final = int(os.environ.get("HISTORY_ROUNDS", "25"))  # for the slow tests
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from bft.common.releases.importer import loaded
 from bft.errors import ExitCode
-from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import Versions
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.releases import command_for
-from bft.releases.importer import loaded
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
 

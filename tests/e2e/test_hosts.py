@@ -14,7 +14,7 @@ import bft
 from bft.errors import ExitCode
 from tests.e2e.harness import ROOT, ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
-from tests.hosts.machines import Network, kill, network_in, offer_wheels
+from tests.outside.hosts.machines import Network, kill, network_in, offer_wheels
 from tests.upgrade.releases import OLD_VERSION, old_release, old_sources
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(2400)]
@@ -81,7 +81,7 @@ def await_line(process: subprocess.Popen[str], text: str) -> None:
 @contextmanager
 def beside_a_writer(network: Network) -> Iterator[None]:
     """Fails if a write fails or is lost."""
-    writer = network.start(f"PYTHONPATH={ROOT} python -m tests.kubelet.writer prod")
+    writer = network.start(f"PYTHONPATH={ROOT} python -m tests.outside.kubelet.writer prod")
     yield
     output, _ = writer.communicate("\n")
     assert writer.returncode == 0, output

@@ -59,7 +59,7 @@ def test_the_wheel_contains_the_sealing_module_and_its_types(wheel: Path) -> Non
 
 def test_the_installed_command_writes_the_verifier_page(installed: Path, tmp_path: Path) -> None:
     subprocess.run([installed / "bft", "receipt", "page", "--out", "page.html"], cwd=tmp_path, check=True)
-    assert (tmp_path / "page.html").read_bytes() == (ROOT / "bft" / "proofs" / "verify.html").read_bytes()
+    assert (tmp_path / "page.html").read_bytes() == (ROOT / "bft" / "common" / "proofs" / "verify.html").read_bytes()
 
 
 def test_the_manuals_first_commands_work_alongside_user_modules(installed: Path, tmp_path: Path) -> None:

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import ROOT, wait_until
-from tests.kubelet.images import Images
-from tests.kubelet.node import CNI_PLUGINS, Node, running_node
-from tests.programs import need, skip_unless_required
+from tests.helpers.programs import need, skip_unless_required
+from tests.outside.kubelet.images import Images
+from tests.outside.kubelet.node import CNI_PLUGINS, Node, running_node
 
 PAGE = ROOT / "docs" / "operating" / "kubernetes.md"
 IMAGE = "registry.example/bft"
@@ -248,7 +248,7 @@ STEPS: list[Callable[[Operator], None]] = [
 @contextmanager
 def writing(operator: Operator) -> Iterator[Callable[[], list[str]]]:
     """Yields a function for the writes since its last call and their longest wait.  Fails if a write is lost."""
-    with operator.start("exec python -m tests.kubelet.writer prod") as writer:
+    with operator.start("exec python -m tests.outside.kubelet.writer prod") as writer:
 
         def figures() -> list[str]:
             assert writer.stdin is not None

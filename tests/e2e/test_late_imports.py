@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from bft.config import Address, load_replica
+from bft.common.config import Address, load_replica
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ENVIRONMENT, make, wait_until
 
@@ -23,7 +23,7 @@ PROGRAMS = ["replica-0", "etcd", "http"]
 PAGES = ["/healthz", "/livez", "/readyz", "/health", "/version", "/status", "/metrics", "/openapi.json"]
 COMPUTED = "a computed name"
 # `bft` loads the SDK for applications, and the loader imports the service before the replica serves.
-IMPORTS_BY_NAME = {("bft", COMPUTED), ("bft.contract.loader", COMPUTED)}
+IMPORTS_BY_NAME = {("bft", COMPUTED), ("bft.protocol.contract.loader", COMPUTED)}
 
 
 class Program(NamedTuple):
@@ -91,7 +91,7 @@ def test_serving_a_write_and_the_monitoring_pages_imports_none_of_our_modules(pr
         with closing(HTTPConnection(address.host, address.port)) as connection:
             connection.request("GET", page)
             connection.getresponse().read()
-    assert "bft.net.tcp" in at_start
+    assert "bft.common.net.tcp" in at_start
     assert imported(log) == at_start
 
 

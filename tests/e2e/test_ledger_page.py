@@ -10,8 +10,8 @@ import pytest
 
 from tests.e2e.harness import ENVIRONMENT, ROOT
 from tests.e2e.transcript import Transcript
-from tests.unit.proofs.vectors import Vector
-from tests.unit.proofs.verifiers import by_page
+from tests.unit.common.proofs.vectors import Vector
+from tests.unit.common.proofs.verifiers import by_page
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("curl", "sqlite3", "node"), pytest.mark.timeout(600)]
 

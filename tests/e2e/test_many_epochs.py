@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 import bft
-from bft.proofs.epochs import PROOFS_SENT_MAX
+from bft.common.proofs.epochs import PROOFS_SENT_MAX
 from tests.e2e.harness import ProcessCluster
 
 

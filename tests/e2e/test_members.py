@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from bft.client import connect
-from bft.ops import launcher
+from bft.common.proofs.epochs import Epochs, load_epochs
 from bft.ops.free_addresses import free_base_port
-from bft.proofs.epochs import Epochs, load_epochs
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, kill, load, read_back, stop, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bft.protocol.parameters import Parameters
-from tests.attacks.memory import Siege, play
+from tests.campaigns.attacks.memory import Siege, play
 
 pytestmark = pytest.mark.e2e
 BATCHES = 30  # in each of three views: nine times the budget

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from bft.errors import ExitCode, ServiceError
-from bft.governance.versions import Versions
+from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.trial.upgrade_trial import try_upgrade
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
 

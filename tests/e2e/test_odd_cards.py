@@ -6,8 +6,8 @@ from typing import Final
 
 import pytest
 
-from bft.config import Address
-from bft.config.cards import Card, CardReplica
+from bft.common.config import Address
+from bft.common.config.cards import Card, CardReplica
 from bft.ops.founding.provisioning import MemberPlan, create_member
 from bft_crypto.key_files import open_key
 from bft_crypto.keys import PrivateKey

@@ -8,15 +8,15 @@ from typing import Final
 
 import pytest
 
-from bft.config import load_replica
+from bft.common.config import load_replica
 from bft.errors import ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import observe
-from bft.storage import release_note
+from bft.replica.storage import release_note
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
-from tests.programs import skip_unless_required
+from tests.helpers.programs import skip_unless_required
 from tests.upgrade import changelog, scenario
 from tests.upgrade.mixed_cluster import PATIENT
 from tests.upgrade.releases import NEW, OLD_EXECUTION, ROOT, MissingHistory, Release, old_release
@@ -107,5 +107,5 @@ def test_only_data_of_0_2_is_refused_while_an_inactive_service_release_is_instal
 
 @pytest.mark.timeout(900)
 def test_the_benchmarks_comparison_code_loads_on_0_3_0(old: Release):
-    script = "import bft_bench.systems.pbft, bft_bench.turns, bft_bench.worker"
+    script = "import bft_bench.systems.pbft, bft_bench.turns, bft_bench.load.worker"
     old.with_service(ROOT / "bench").run("-c", script)

@@ -5,8 +5,8 @@ import os
 import pytest
 
 import bft
-from bft.ops import launcher
-from bft.storage import wal_segments as segments
+from bft.ops.machines import launcher
+from bft.replica.storage import wal_segments as segments
 from tests.e2e.harness import ROOT, ProcessCluster, kill, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e

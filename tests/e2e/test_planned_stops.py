@@ -7,10 +7,10 @@ from itertools import cycle
 import pytest
 
 from bft.client import connect
-from bft.core.effects import ViewChangeCause
+from bft.common.net.tcp import allow_open_files
+from bft.consensus.effects import ViewChangeCause
 from bft.errors import ExitCode
-from bft.net.tcp import allow_open_files
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, causes_of_view_changes, load, make_patient, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 workers use CPU time

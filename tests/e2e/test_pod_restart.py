@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from bft.config import load_replica
+from bft.common.config import load_replica
 from bft.errors import ExitCode
-from bft.ops import launcher
 from bft.ops.kubernetes import rollout
 from bft.ops.kubernetes.kubectl import Pod
-from bft.ops.placement import Placement
+from bft.ops.machines import launcher
+from bft.ops.machines.placement import Placement
 from bft.ops.status.observation import why_not_ready
 from tests.e2e.harness import ProcessCluster, kill
 from tests.e2e.shop import ShopCode, call

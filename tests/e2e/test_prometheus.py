@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ROOT, ProcessCluster, kill, wait_until
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ROOT, ProcessCluster, wait_until
 from tests.e2e.transcript import Transcript
 from tests.e2e.writer import writing

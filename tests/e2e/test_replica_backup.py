@@ -15,8 +15,8 @@ import bft
 from bft.client import connect
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from bft.storage import data_copy
-from bft.storage.records import RecordType
+from bft.replica.storage import data_copy
+from bft.replica.storage.records import RecordType
 from tests.e2e.harness import ROOT, ProcessCluster, kill, load, make, set_protocol, stop, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -9,9 +9,9 @@ from urllib.request import urlopen
 import pytest
 
 from bft.errors import ExitCode
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call
 from tests.e2e.transcript import Transcript

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.config import Address
+from bft.common.config import Address
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.diagnosis import diagnose
 from bft.ops.free_addresses import free_base_port

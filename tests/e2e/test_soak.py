@@ -19,13 +19,13 @@ from typing import Final
 import pytest
 
 from bft.client import Client, connect
-from bft.config import Address
+from bft.common.config import Address
+from bft.common.net.connection import SILENT_TICKS_MAX, TICK_S
 from bft.kv import Event, EventKind
-from bft.net.connection import SILENT_TICKS_MAX, TICK_S
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.provisioning import PORTS_APART
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, kill, stop, wait_until
 from tests.integration.proxy import Proxy, proxy
 

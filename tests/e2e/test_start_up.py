@@ -12,8 +12,8 @@ from tests.e2e.harness import ENVIRONMENT, make
 pytestmark = [pytest.mark.e2e, pytest.mark.essential]
 
 # Only our own modules are counted, because the others differ between versions of Python and of the libraries.
-CLIENT_MODULES = 126
-KV_GET_MODULES = 136
+CLIENT_MODULES = 131
+KV_GET_MODULES = 141
 ADVICE = "find the new imports with `python -X importtime`, and raise the number only if a client needs them"
 UNUSED_LIBRARIES = {"aiohttp", "lmdb", "lz4", "opentelemetry", "prometheus_client", "rich", "structlog", "yaml"}
 
@@ -53,7 +53,14 @@ def test_kv_get_loads_no_library_that_it_does_not_use(kv_get):
 
 
 @pytest.mark.parametrize(
-    "module", ["client._journal", "client._lease", "proofs.receipt", "proofs.state_proof", "values.schema"]
+    "module",
+    [
+        "client._journal",
+        "client.store.lease",
+        "common.proofs.receipt",
+        "common.proofs.state_proof",
+        "protocol.values.schema",
+    ],
 )
 def test_kv_get_loads_no_feature_that_it_does_not_use(kv_get, module):
     assert find_spec(f"bft.{module}") is not None
@@ -66,14 +73,14 @@ def test_the_annotations_of_a_feature_resolve_before_its_first_use():
 
 
 def test_the_blocking_client_loads_no_code_that_executes_a_service():
-    assert "bft.contract.state_machine" not in modules_after("import bft.sync")
+    assert "bft.protocol.contract.state_machine" not in modules_after("import bft.sync")
 
 
 def test_a_replica_of_the_key_value_store_does_not_load_the_typed_framework():
-    assert "bft.service" not in modules_after("import bft.node.run; from bft.kv import KeyValue")
+    assert "bft.service" not in modules_after("import bft.replica.run; from bft.kv import KeyValue")
 
 
 def test_a_replica_binds_all_public_names_before_a_service_runs():
     """Otherwise the first call that uses one would need more frames than it does on the other replicas."""
-    script = "import bft.node.run; assert {*vars(bft.kv)} >= {*bft.kv.__all__}"
+    script = "import bft.replica.run; assert {*vars(bft.kv)} >= {*bft.kv.__all__}"
     subprocess.run([sys.executable, "-c", script], env=ENVIRONMENT, check=True)

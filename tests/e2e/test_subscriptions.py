@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 async def test_a_subscription_delivers_each_event_once_across_crashes_and_epoch_changes(tmp_path, monkeypatch):
     code = tmp_path / "code"  # the whole package `tests` is too large for a release
     code.mkdir()
-    shutil.copy(ROOT / "tests" / "emitter.py", code)
+    shutil.copy(ROOT / "tests" / "helpers" / "emitter.py", code)
     monkeypatch.setenv("PYTHONPATH", str(code))
     monkeypatch.syspath_prepend(code)
     cluster = ProcessCluster(tmp_path / "c")

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
-from bft.governance.versions import Versions
-from bft.ops import launcher
+from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft.ops.status.observation import observe
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
-from tests.releases import code_digest
+from tests.helpers.releases import code_digest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

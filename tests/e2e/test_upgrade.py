@@ -8,10 +8,10 @@ from unittest import mock
 import pytest
 
 from bft.errors import ExitCode
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call
-from tests.releases import code_digest
+from tests.helpers.releases import code_digest
 
 pytestmark = pytest.mark.e2e
 

@@ -10,8 +10,8 @@ from urllib.request import urlopen
 import pytest
 
 from bft.errors import ExitCode
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.machines import launcher
 from bft.ops.running import supervisor
 from bft.ops.status.observation import observe
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until

@@ -23,8 +23,8 @@ from typing import NamedTuple
 from unittest import mock
 
 from bft.cli import main
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from tests.e2e.harness import ENVIRONMENT, ROOT, redirected
 
 _WAITS = ("waiting for the approvals of ", "waiting: ")

@@ -14,8 +14,8 @@ from unittest.mock import patch
 
 import msgspec
 
-from bft.config.cluster import KEY_VALUE
-from bft.config.status import Counters, CountersByName, Refusals, ReportedStatus
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.config.status import Counters, CountersByName, Refusals, ReportedStatus
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, make, make_patient, stop, wait_until

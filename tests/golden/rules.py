@@ -1,4 +1,4 @@
-"""Every refusal, price and limit in `bft.rules`, as lines of text."""
+"""Every refusal, price and limit in `bft.protocol.rules`, as lines of text."""
 
 from collections.abc import Iterator, Mapping
 from enum import EnumType
@@ -6,8 +6,8 @@ from types import FunctionType
 
 from msgspec.structs import asdict
 
-from bft.rules import limits, messages, prices, refusals
-from bft.rules.versions import RULES
+from bft.protocol.rules import limits, messages, prices, refusals
+from bft.protocol.rules.versions import RULES
 from bft_crypto.certificates import CERTIFICATE_BYTES_MAX
 from bft_crypto.names import NAME_LENGTH_MAX, OWNER
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX

@@ -10,13 +10,13 @@ from unittest.mock import patch
 import pytest
 
 from bft import ApplicationError, kv, sync
+from bft.common.proofs.epochs import load_epochs
 from bft.ops.founding.new_cluster import Terms
 from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.free_addresses import free_base_port
 from bft.ops.restore.backup import open_backups, restore_alone
-from bft.proofs.epochs import load_epochs
 from bft.protocol.parameters import Parameters
-from bft.storage.recent_results import RecentResults
+from bft.replica.storage.recent_results import RecentResults
 from tests.e2e.harness import ProcessCluster, stop
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN

@@ -10,17 +10,17 @@ import msgspec
 import pytest
 from msgspec import inspect as kinds
 
-from bft.governance import policy
+from bft.execution.governance import policy
 from bft.kv import Opcode
 from bft.protocol.messages import RequestKind
-from bft.rules.limits import KEY_VALUE_SETTINGS, TIMEOUTS
-from bft.rules.prices import Prices
-from bft.rules.versions import NEWEST, RULES, Rules
+from bft.protocol.rules.limits import KEY_VALUE_SETTINGS, TIMEOUTS
+from bft.protocol.rules.prices import Prices
+from bft.protocol.rules.versions import NEWEST, RULES, Rules
+from bft.protocol.values.codec import Codec
+from bft.protocol.values.keys import key_part
+from bft.protocol.values.marks import leaves_of
+from bft.protocol.values.scalars import SCALARS
 from bft.service import Index
-from bft.values.codec import Codec
-from bft.values.keys import key_part
-from bft.values.marks import leaves_of
-from bft.values.scalars import SCALARS
 from tests.golden import interface
 from tests.golden.executions.depot.samples import SAMPLES
 from tests.golden.promises import unrecorded

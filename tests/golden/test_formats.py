@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from bft import proofs
-from bft.codec import MessageType
+from bft.common import proofs
+from bft.common.codec import MessageType
+from bft.common.proofs.envelope import ProofKind
 from bft.errors import BftError
-from bft.governance.pending_commands import CommandKind
-from bft.proofs.envelope import ProofKind
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.state.system_records import SystemRecord
 from bft.protocol.messages import ReplyStatus, RequestKind
-from bft.state.system_records import SystemRecord
-from bft.storage.records import RecordType
+from bft.replica.storage.records import RecordType
 from tests.golden.examples import examples
 from tests.golden.files import GOLDEN, RELEASES, formats_in, newest
-from tests.unit.proofs.vectors import Vector
-from tests.unit.proofs.verifiers import by_page
+from tests.unit.common.proofs.vectors import Vector
+from tests.unit.common.proofs.verifiers import by_page
 
 pytestmark = pytest.mark.essential
 
@@ -82,7 +82,7 @@ def test_every_type_has_a_golden_file(kinds, name: str) -> None:
 
 
 def test_every_kind_of_proof_has_a_golden_file() -> None:
-    modules = [import_module(each.name) for each in pkgutil.iter_modules(proofs.__path__, "bft.proofs.")]
+    modules = [import_module(each.name) for each in pkgutil.iter_modules(proofs.__path__, "bft.common.proofs.")]
     kinds = {value for module in modules for value in vars(module).values() if isinstance(value, ProofKind)}
     assert len(kinds) >= 4
     missing = {kind.magic for kind in kinds if not any(kind.begins(path.read_bytes()) for path in RECORDED.values())}

@@ -1,4 +1,4 @@
-"""Everything that affects a result is in `bft.rules`, and none of it changes after its release."""
+"""Everything that affects a result is in `bft.protocol.rules`, and none of it changes after its release."""
 
 import ast
 import re
@@ -11,8 +11,8 @@ from string import Formatter
 import pytest
 
 import bft
-from bft.rules.refusals import RefusalKind, TypedRefusal
-from bft.rules.versions import RULES
+from bft.protocol.rules.refusals import RefusalKind, TypedRefusal
+from bft.protocol.rules.versions import RULES
 from tests.golden import rules
 from tests.golden.executions.compare import path_of
 from tests.golden.promises import recorded_files
@@ -21,15 +21,28 @@ pytestmark = pytest.mark.essential
 
 PRODUCT = Path(bft.__file__).parent
 # The code that computes results.
-PACKAGES = ("contract", "execution", "governance", "kv", "service", "state", "values")
-MODULES = ("config/cards.py", "config/members.py", "node/member_keys.py", "proofs/changes.py")
+PACKAGES = (
+    "execution",
+    "execution/governance",
+    "execution/state",
+    "kv",
+    "protocol/contract",
+    "protocol/values",
+    "service",
+)
+MODULES = (
+    "common/config/cards.py",
+    "common/config/members.py",
+    "common/proofs/member_keys.py",
+    "common/proofs/changes.py",
+)
 EXECUTION = [
     *[path for package in PACKAGES for path in (PRODUCT / package).glob("*.py")],
     *[PRODUCT / name for name in MODULES],
 ]
 # Constants in it that affect no result.  Add one only if replicas with different values would still agree.
 NOT_RULES = {
-    "config/cards.py": "_MADE_NS_END",  # the range of a signed number
+    "common/config/cards.py": "_MADE_NS_END",  # the range of a signed number
     "execution/activity.py": "_SHOWN_MAX",
     "execution/event_log.py": "_MATCHED_BYTES",
     "execution/executor.py": "_REFUSAL_BYTES",
@@ -38,27 +51,29 @@ NOT_RULES = {
     "execution/rights.py": "_SERVED_MAX",
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
-    "governance/policy.py": "_GRANTS_MAX",
-    "governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
+    "execution/governance/policy.py": "_GRANTS_MAX",
+    "execution/governance/releases.py": "_DIGEST_BYTES",  # the size of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
-    "contract/call_stack.py": "_FRAMEWORK_DEPTH _STORE_DEPTH",
-    "contract/canonical.py": "BACKSLASH _QUOTE",
-    "values/encoder.py": "_NUMBER_END",  # follows from a limit
-    "values/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
+    "protocol/contract/call_stack.py": "_FRAMEWORK_DEPTH _STORE_DEPTH",
+    "protocol/contract/canonical.py": "BACKSLASH _QUOTE",
+    "protocol/values/encoder.py": "_NUMBER_END",  # follows from a limit
+    "protocol/values/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
     "service/migrations.py": "_SHOWN_KEY_BYTES",
-    "contract/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
-    "values/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
+    "protocol/contract/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
+    "protocol/values/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
     "service/typed.py": "_HEAD_BYTES_MAX",
-    "state/blocks.py": "CACHE_BYTES_MAX _OFFERED_PART",
-    "state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
-    "state/keyspace.py": "_KEY_CREDIT _PUT_DEBIT _REMEMBERED_BYTES_MAX",
-    "state/merkle_proof.py": "_HEIGHT_MAX PROOF_PARTS_MAX",
-    "state/nodes.py": "HASH_BYTES GENERATION_BYTES NAME_BYTES NODE_MEMORY_BYTES ENTRY_MEMORY_BYTES _LENGTH_BYTES",
-    "state/remnants.py": "PAGE_BYTES _UNFINISHED_MAX _SWEPT_BYTES_MIN _CACHED_NODES_MAX",
-    "state/scrub.py": "_NAMES_AT_A_TIME _VISIT_BYTES",
-    "state/store.py": "_HASHED_A_BATCH",
-    "state/transfer.py": "_SEARCHED_BYTES_MAX _VISIT_BYTES",
-    "state/working_tree.py": (
+    "execution/state/blocks.py": "CACHE_BYTES_MAX _OFFERED_PART",
+    "execution/state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
+    "execution/state/keyspace.py": "_KEY_CREDIT _PUT_DEBIT _REMEMBERED_BYTES_MAX",
+    "execution/state/merkle_proof.py": "_HEIGHT_MAX PROOF_PARTS_MAX",
+    "execution/state/nodes.py": (
+        "HASH_BYTES GENERATION_BYTES NAME_BYTES NODE_MEMORY_BYTES ENTRY_MEMORY_BYTES _LENGTH_BYTES"
+    ),
+    "execution/state/remnants.py": "PAGE_BYTES _UNFINISHED_MAX _SWEPT_BYTES_MIN _CACHED_NODES_MAX",
+    "execution/state/scrub.py": "_NAMES_AT_A_TIME _VISIT_BYTES",
+    "execution/state/store.py": "_HASHED_A_BATCH",
+    "execution/state/transfer.py": "_SEARCHED_BYTES_MAX _VISIT_BYTES",
+    "execution/state/working_tree.py": (
         "CHANGED_BYTES_MAX CHANGED_NODES_MAX _USUAL_NODE_BYTES _BORROWED_AHEAD_BYTES _NEARLY_FULL "
         "_ADMITTED_ONE_IN _HOT_KEYS_MAX HOT_BYTES_MAX"
     ),
@@ -118,14 +133,14 @@ def place(path: Path, node: ast.expr | ast.stmt) -> str:
 
 
 def test_every_refusal_is_defined_in_the_rules_package() -> None:
-    encoder = PRODUCT / "contract" / "results.py"
+    encoder = PRODUCT / "protocol" / "contract" / "results.py"
     made = [
         place(path, call)
         for path in EXECUTION
         for call in calls_in(path, "ApplicationError", "encode_error")
         if path != encoder
     ]
-    assert made == [], "add the refusal to bft/rules/refusals.py"
+    assert made == [], "add the refusal to bft/protocol/rules/refusals.py"
 
 
 def test_refusal_fields_contain_no_hard_coded_text() -> None:
@@ -152,7 +167,7 @@ def test_every_price_is_defined_in_the_rules_package() -> None:
             indexes = {node.slice for node in ast.walk(charge) if isinstance(node, ast.Subscript)}
             numbers = [node for node in ast.walk(charge) if isinstance(node, ast.Constant) and type(node.value) is int]
             charged += [place(path, number) for number in numbers if number not in indexes]
-    assert charged == [], "add the price to bft/rules/prices.py"
+    assert charged == [], "add the price to bft/protocol/rules/prices.py"
 
 
 def test_every_limit_is_defined_in_the_rules_package() -> None:
@@ -173,4 +188,4 @@ def test_every_limit_is_defined_in_the_rules_package() -> None:
             defined += [
                 f"{relative}: {name}" for name in numbers if name not in NOT_RULES.get(str(relative), "").split()
             ]
-    assert defined == [], "move the number to bft/rules, or to NOT_RULES if no result depends on it"
+    assert defined == [], "move the number to bft/protocol/rules, or to NOT_RULES if no result depends on it"

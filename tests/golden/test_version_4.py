@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.rules.versions import RULES
+from bft.protocol.rules.versions import RULES
 from tests.golden.executions.compare import RECORDINGS, difference
 
 

@@ -14,11 +14,11 @@ from unittest.mock import patch
 from msgpack import unpackb
 
 from bft.execution.executor import BatchExecutor
+from bft.execution.governance.admin_commands import AdminCommands
 from bft.execution.in_force import _encoded_declarations
-from bft.governance.admin_commands import AdminCommands
 from bft.kv import KeyValue
-from bft.rules.prices import Prices
-from bft.rules.versions import NEWEST, Rules
+from bft.protocol.rules.prices import Prices
+from bft.protocol.rules.versions import NEWEST, Rules
 from bft.service import Service
 from tests.golden.executions.compare import RECORDINGS
 from tests.golden.files import GOLDEN

@@ -2,8 +2,8 @@
 
 import pytest
 
-from bft.node import Node
-from bft.node.node import NextEpoch
+from bft.replica import Node
+from bft.replica.node import NextEpoch
 
 
 async def ending(node: Node) -> NextEpoch:

@@ -7,12 +7,12 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from bft.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
-from bft.config import ClusterConfig
-from bft.contract.results import encode_ok
-from bft.net.connection import ConnectionSettings, TlsConnection
-from bft.net.listener import Listener
-from bft.net.tcp import listen
+from bft.common.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
+from bft.common.config import ClusterConfig
+from bft.common.net.connection import ConnectionSettings, TlsConnection
+from bft.common.net.listener import Listener
+from bft.common.net.tcp import listen
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import (
     Authenticated,
     BatchResult,

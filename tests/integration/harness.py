@@ -17,23 +17,32 @@ from bft import NoQuorum, Timeout
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import ClientIdentity, load_identity
-from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, WatchAnswer, decode_body, encode_frame
-from bft.codec.signer import KeySigner
-from bft.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
-from bft.contract.results import Ok, decode_result
-from bft.core.effects import Effect
-from bft.core.events import Event, Instant
-from bft.core.replica import Replica
-from bft.governance.pending_commands import CommandKind
-from bft.governance.policy import Policy
-from bft.governance.versions import FIRST, Versions
+from bft.common.codec import (
+    FrameSplitter,
+    Hello,
+    Limits,
+    MessageType,
+    QueryAnswer,
+    WatchAnswer,
+    decode_body,
+    encode_frame,
+)
+from bft.common.codec.signer import KeySigner
+from bft.common.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
+from bft.consensus.effects import Effect
+from bft.consensus.events import Event, Instant
+from bft.consensus.replica import Replica
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.versions import FIRST, Versions
 from bft.kv import decode_get, encode_get
-from bft.node import Node
-from bft.node.identity import OwnIdentity
 from bft.ops.free_addresses import free_base_port
+from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
-from bft.storage.directory import begin
+from bft.replica import Node
+from bft.replica.identity import OwnIdentity
+from bft.replica.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from bft.config import Address
+from bft.common.config import Address
 
 _ROUNDS_OF_AN_ACCEPT = 4
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import Event, Thread
 
-from bft.config import Address
+from bft.common.config import Address
 
 _RESET = struct.pack("ii", 1, 0)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.client._direct.admin_connection import connected
-from bft.codec import Inspect, MessageType, encode_frame
+from bft.common.codec import Inspect, MessageType, encode_frame
 from bft.errors import InvalidMessage
 from bft.kv import encode_put
 from bft.protocol.messages import Refusal

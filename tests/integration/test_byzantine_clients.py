@@ -6,10 +6,10 @@ import time
 
 from msgspec.structs import replace
 
-from bft.codec import encode_frame
+from bft.common.codec import encode_frame
+from bft.consensus.scheduling.request_pool import ENTRY_BYTES
 from bft.kv import encode_put
 from bft.protocol.messages import Authenticated, Request
-from bft.scheduling.request_pool import ENTRY_BYTES
 from bft.sim.byzantine_clients import NAMES, ClientContext, parse
 from bft.sim.members import Members
 from bft_crypto.ca import CertificateAuthority

@@ -15,10 +15,10 @@ import pytest
 
 import bft
 import bft_crypto
-from bft.governance.versions import Versions
-from bft.node import Node
-from bft.node.monitoring.spare_time import SpareTime
-from bft.rules.versions import NEWEST
+from bft.execution.governance.versions import Versions
+from bft.protocol.rules.versions import NEWEST
+from bft.replica import Node
+from bft.replica.monitoring.spare_time import SpareTime
 from bft.service import Context, Service, Table, operation
 from tests.integration.fake_replicas import until
 from tests.integration.harness import KEY_VALUE, PATIENT, make_cluster, running_cluster
@@ -66,8 +66,8 @@ async def fewest_calls(act: Callable[[], Awaitable[object]], nodes: Sequence[Nod
 @pytest.mark.parametrize("case", RECORDED)
 async def test_the_python_call_count_is_within_ten_percent_of_the_baseline(case: str, tmp_path: Path, monkeypatch):
     clock = SimpleNamespace(monotonic_ns=monotonic_ns, time_ns=time_ns, thread_time_ns=lambda: 0)
-    monkeypatch.setattr("bft.node.node.time", clock)
-    monkeypatch.setattr("bft.net.schedule.time", clock)
+    monkeypatch.setattr("bft.replica.node.time", clock)
+    monkeypatch.setattr("bft.common.net.schedule.time", clock)
     monkeypatch.setattr(SpareTime, "expected_ns", lambda _: sys.maxsize)  # no thread decides how rounds interleave
     monkeypatch.setattr("bft.client.protocol.congestion._TARGET_S", _SLOWDOWN)  # a slow answer splits no bundle
     is_typed = case.startswith("typed")

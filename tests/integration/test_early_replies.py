@@ -4,7 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack
 
 import bft
-from bft.core import effects as fx
+from bft.consensus import effects as fx
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.kv import KVService
 from bft.gateways.etcd.messages import RangeRequest

@@ -12,7 +12,7 @@ import three_phase_commit
 import two_phase_commit as tpc
 
 import bft
-from bft.config import ClusterConfig
+from bft.common.config import ClusterConfig
 from tests.integration.harness import make_cluster, running_cluster
 
 pytestmark = pytest.mark.e2e

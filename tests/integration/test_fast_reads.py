@@ -12,9 +12,10 @@ import pytest
 import bft
 import bft.client
 from bft import kv
-from bft.contract.results import encode_ok
+from bft.common.proofs.state_proof import StateProof
 from bft.execution.replicated_state import ReplicatedState
-from bft.proofs.state_proof import StateProof
+from bft.execution.state.tree_keys import application_key
+from bft.protocol.contract.results import encode_ok
 from bft.sim.linearizability.checks import check
 from bft.sim.linearizability.history import (
     Action,
@@ -25,8 +26,9 @@ from bft.sim.linearizability.history import (
     RangeAction,
     RecordedCall,
 )
-from bft.state.tree_keys import application_key
-from tests.altered_reads import AlteredReads
+from tests.helpers.altered_reads import AlteredReads
+from tests.helpers.recorder import Recorder
+from tests.helpers.restored import snapshot_of
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,
@@ -37,8 +39,6 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
-from tests.recorder import Recorder
-from tests.restored import snapshot_of
 
 KEYS = [b"a", b"b"]
 

@@ -13,11 +13,11 @@ from unittest.mock import patch
 import pytest
 
 import bft
-from bft.config import Address
-from bft.node import Node
+from bft.common.config import Address
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.health import Verdict, judge
 from bft.protocol.parameters import SECOND
+from bft.replica import Node
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.unit.ops.reports import down, up
@@ -44,7 +44,7 @@ class BreakableNodes:
         self._stacks = [AsyncExitStack() for _ in range(n)]
 
     async def start(self, replica: int) -> None:
-        with patch("bft.node.node.time", self.clocks[replica]):
+        with patch("bft.replica.node.time", self.clocks[replica]):
             node = running(replica_config(self.directory, replica))
             self.nodes[replica] = await self._stacks[replica].enter_async_context(node)
 

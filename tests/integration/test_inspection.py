@@ -8,8 +8,8 @@ import pytest
 
 from bft.cli import main
 from bft.client.admin import BadResponse, inspect
+from bft.common.net.connection import TlsConnection
 from bft.errors import ExitCode
-from bft.net.connection import TlsConnection
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status import observation
 from tests.integration.harness import identity_of, make_cluster, running_cluster

@@ -4,8 +4,8 @@ from contextlib import AsyncExitStack, aclosing
 
 import bft
 from bft import kv
-from bft.contract.results import Ok, decode_result
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.results import Ok, decode_result
 from bft.service import StateMachine
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running

@@ -11,11 +11,11 @@ import pytest
 
 import bft
 from bft import kv
-from bft.contract.results import Ok, decode_result, encode_error, encode_ok
-from bft.contract.store_hooks import PollResult
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.results import Ok, decode_result, encode_error, encode_ok
+from bft.protocol.contract.store_hooks import PollResult
 from bft.service import StateMachine
-from tests.altered_reads import AlteredReads
+from tests.helpers.altered_reads import AlteredReads
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.sdk_clients import client_of
 

@@ -15,20 +15,20 @@ import pytest
 
 import bft
 from bft.client.admin import discover
-from bft.config import ClusterConfig
-from bft.config.cards import CardReplica
-from bft.core.replica import Replica
-from bft.governance.pending_commands import CommandKind
+from bft.common.config import ClusterConfig
+from bft.common.config.cards import CardReplica
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs, store_beside
+from bft.consensus.replica import Replica
+from bft.execution.governance.pending_commands import CommandKind
 from bft.kv import encode_put
-from bft.messagepack import pack
-from bft.node import Node
-from bft.node.run import serve
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs, store_beside
+from bft.protocol.messagepack import pack
+from bft.replica import Node
+from bft.replica.run import serve
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
-from tests.unit.proofs.epochs import FOUR, ClusterWithKeys
+from tests.unit.common.proofs.epochs import FOUR, ClusterWithKeys
 
 
 class Rotated:
@@ -133,7 +133,7 @@ async def test_unanswered_discovery_keeps_the_known_epochs_and_leaks_no_task(rot
 
 async def test_discovery_returns_as_soon_as_a_quorum_confirms_the_known_epoch(rotated, monkeypatch):
     monkeypatch.setattr("bft.client._direct.discovery._WAIT_S", 3600)
-    monkeypatch.setattr("bft.net.connection.TICK_S", 3600)
+    monkeypatch.setattr("bft.common.net.connection.TICK_S", 3600)
     address = rotated.epochs.current.replicas[0].client
     async with rotated.replicas(b"") as replicas, asyncio.timeout(60):
         replicas.close_port(0)

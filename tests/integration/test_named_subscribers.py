@@ -9,14 +9,14 @@ import pytest
 
 import bft
 import bft.sync
-from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import UpgradeCommand, Versions
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import ignore
-from bft.rounds.receipts import Receipts
+from bft.replica.rounds.receipts import Receipts
 from tests.golden.executions.subscribers import Post
+from tests.helpers.releases import code_digest
 from tests.integration.portals import MAPPING, gateway, portal
-from tests.releases import code_digest
 
 POST = f"{Post.__module__}:Post"
 

@@ -10,25 +10,25 @@ from pathlib import Path
 import pytest
 
 from bft.client import connect
-from bft.config import ReplicaConfig, load_cluster
-from bft.config.cards import Card, CardReplica
-from bft.core import effects as fx
-from bft.core.effects import Effect
-from bft.core.events import Instant
-from bft.governance.pending_commands import CommandKind
-from bft.messagepack import pack
-from bft.node import Node
-from bft.node.node import NextEpoch
-from bft.node.run import serve
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import Epochs, make_epoch_proof
+from bft.common.config import ReplicaConfig, load_cluster
+from bft.common.config.cards import Card, CardReplica
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.epochs import Epochs, make_epoch_proof
+from bft.consensus import effects as fx
+from bft.consensus.effects import Effect
+from bft.consensus.events import Instant
+from bft.execution.governance.pending_commands import CommandKind
+from bft.protocol.messagepack import pack
 from bft.protocol.messages import Checkpoint, StableCheckpoint
-from bft.storage.first_start import LOST
+from bft.replica import Node
+from bft.replica.node import NextEpoch
+from bft.replica.run import serve
+from bft.replica.storage.first_start import LOST
 from bft_crypto.keys import PrivateKey
 from tests.integration.epoch_ending import ending
 from tests.integration.fake_replicas import until
 from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running, until_all_executed
-from tests.unit.storage.snapshots import before_each_commit
+from tests.unit.replica.storage.snapshots import before_each_commit
 
 
 def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:

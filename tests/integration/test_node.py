@@ -7,14 +7,14 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bft.codec import MessageType, Query, QueryAnswer, encode_frame
-from bft.core import effects as fx
-from bft.core.effects import Effect
-from bft.core.events import Instant
+from bft.common.codec import MessageType, Query, QueryAnswer, encode_frame
+from bft.consensus import effects as fx
+from bft.consensus.effects import Effect
+from bft.consensus.events import Instant
 from bft.errors import StorageFailure
 from bft.kv import decode_get, encode_get, encode_put
-from bft.node import Node
-from bft.storage.directory import Recovered
+from bft.replica import Node
+from bft.replica.storage.directory import Recovered
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,

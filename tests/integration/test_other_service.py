@@ -7,14 +7,14 @@ import pytest
 
 import bft
 from bft import kv
-from bft.client._other_service import explained
+from bft.client.typed.other_service import explained
 from bft.errors import ExitCode
 from tests.e2e.harness import ProcessCluster
+from tests.helpers.registry import Registry
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
-from tests.registry import Registry
 
-TYPED = "tests.registry:Registry"
+TYPED = "tests.helpers.registry:Registry"
 KEY_VALUE_CALLS = {
     "put": lambda client: client.put(b"key", b"value"),
     "fast read": lambda client: client.get(b"key"),

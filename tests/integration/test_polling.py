@@ -19,13 +19,13 @@ from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.maintenance import MaintenanceService
 from bft.gateways.etcd.monitoring import Monitoring
 from bft.gateways.probes import why_not_ready
-from bft.node import Node
-from bft.node.monitoring.server import MonitoringServer
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import cluster_status
 from bft.ops.status.observation import Observer
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND
+from bft.replica import Node
+from bft.replica.monitoring.server import MonitoringServer
 from tests.integration.harness import PATIENT, identity_of, make_cluster, running_cluster, until_all_executed
 
 OURS = str(Path(bft.__file__).parent)

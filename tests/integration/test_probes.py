@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import bft
-from bft.config import Address
+from bft.common.config import Address
 from bft.gateways import probes
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import _fetch_body, why_not_ready

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from bft.codec import FIRST_WIRE_VERSION
-from bft.config import ClusterConfig
+from bft.common.codec import FIRST_WIRE_VERSION
+from bft.common.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_put
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.integration.harness import PATIENT, RawClient, make_cluster
 
 pytestmark = pytest.mark.e2e
@@ -27,7 +27,7 @@ TIMEOUT_S = 30
 
 
 def launch(directory: Path, replica: int) -> subprocess.Popen[str]:
-    command = [sys.executable, "-m", "bft.node", str(directory / f"replica-{replica}")]
+    command = [sys.executable, "-m", "bft.replica", str(directory / f"replica-{replica}")]
     return subprocess.Popen(command, cwd=REPOSITORY, stderr=subprocess.PIPE, text=True)
 
 
@@ -183,7 +183,7 @@ async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
 
 def test_an_unwritable_log_affects_neither_serving_nor_the_exit_code(tmp_path):
     cluster = make_cluster(tmp_path)
-    command = [sys.executable, "-m", "bft.node", str(tmp_path / "replica-0")]
+    command = [sys.executable, "-m", "bft.replica", str(tmp_path / "replica-0")]
     with Path("/dev/full").open("w") as full, subprocess.Popen(command, cwd=REPOSITORY, stderr=full) as process:
         try:
             asyncio.run(until_connected(cluster, [0]))

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 import bft
 from bft import kv
 from bft.cli import main
-from bft.contract.results import Ok
-from bft.core import effects as fx
+from bft.consensus import effects as fx
 from bft.errors import ExitCode
+from bft.protocol.contract.results import Ok
 from bft.protocol.messages import Reply
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
@@ -138,7 +138,7 @@ async def test_the_command_line_saves_and_verifies_receipts(tmp_path, capfd):
 @pytest.mark.parametrize("commands", [("put", "k", "v"), ("get", "k")])
 async def test_the_command_line_reports_when_it_cannot_obtain_a_valid_receipt(tmp_path, capfd, monkeypatch, commands):
     make_cluster(tmp_path, durability="memory")
-    monkeypatch.setattr("bft.client._proofs.vouchers.LATE_REPLIES_S", 0.1)
+    monkeypatch.setattr("bft.client.protocol.vouchers.LATE_REPLIES_S", 0.1)
     async with AsyncExitStack() as stack:
         for replica in range(4):  # more than f faults, which the client cannot detect
             await stack.enter_async_context(running(replica_config(tmp_path, replica), signs_badly))

@@ -16,9 +16,9 @@ from bft.errors import ExitCode
 from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
 from bft.protocol.parameters import MS, SECOND
+from tests.helpers.registry import Item, Registry
 from tests.integration.harness import PATIENT, add_client, make_cluster, running_cluster
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
-from tests.registry import Item, Registry
 
 SMALL: dict[str, Any] = {"checkpoint_interval": 8, "window": 16, **PATIENT}
 
@@ -27,7 +27,7 @@ SMALL: dict[str, Any] = {"checkpoint_interval": 8, "window": 16, **PATIENT}
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Takes no checkpoint unless a client asks for one."""
     directory = tmp_path_factory.mktemp("cluster")
-    make_cluster(directory, service="tests.registry:Registry", journal_interval_ns=3600 * SECOND, **SMALL)
+    make_cluster(directory, service="tests.helpers.registry:Registry", journal_interval_ns=3600 * SECOND, **SMALL)
     add_client(directory, "default")
     with cluster_on_a_thread(directory):
         yield directory

@@ -14,12 +14,12 @@ import pytest
 import bft
 from bft.client.admin import Admin, connected
 from bft.client.identity import load_identity
-from bft.codec import Inspect
-from bft.node import Node
-from bft.node.identity import OwnIdentity
+from bft.common.codec import Inspect
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.certificates import CertificateRegistry
 from bft.ops.status.observation import Observer
+from bft.replica import Node
+from bft.replica.identity import OwnIdentity
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
 from bft_crypto.keys import PrivateKey

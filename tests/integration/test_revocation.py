@@ -9,11 +9,11 @@ import pytest
 import bft
 from bft.cli import main
 from bft.client.admin import Admin, StateReader
-from bft.codec import Query, Watch, encode_frame
+from bft.common.codec import Query, Watch, encode_frame
 from bft.errors import ExitCode
 from bft.kv import encode_get
 from bft.ops.status import observation
-from bft.storage.backup import open_certificate
+from bft.replica.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     RawClient,
@@ -137,7 +137,7 @@ async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp
 
 @pytest.mark.parametrize("question", [Query(1, (encode_get(b"a"),)), Watch(0, 1, encode_get(b"a"))])
 async def test_a_replica_catching_up_leaks_no_later_writes_to_a_revoked_client(tmp_path, monkeypatch, question):
-    monkeypatch.setattr("bft.rounds.turns.PEER_NS", 1 << 60)
+    monkeypatch.setattr("bft.replica.rounds.turns.PEER_NS", 1 << 60)
     cluster = make_cluster(tmp_path, durability="memory")
     add_client(tmp_path, "alice")
     async with (

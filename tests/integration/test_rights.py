@@ -10,8 +10,8 @@ from bft.cli import main
 from bft.client import NotAuthorised
 from bft.client.admin import StateReader
 from bft.errors import ExitCode
-from bft.governance.policy import Policy
-from bft.storage.backup import open_certificate
+from bft.execution.governance.policy import Policy
+from bft.replica.storage.backup import open_certificate
 from tests.integration.harness import add_client, identity_of, make_cluster, running_cluster, until_all_executed
 
 POLICY = """

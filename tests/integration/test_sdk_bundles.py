@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 
 import bft
 from bft.client import ClientSettings
-from bft.core.events import ClientRequest
+from bft.consensus.events import ClientRequest
 from bft.protocol.messages import RequestKind
 from tests.integration.harness import PATIENT, make_cluster, replica_config, running
 

@@ -7,7 +7,7 @@ import pytest
 
 import bft
 from bft.client import ClientSettings, RetryPolicy
-from bft.codec import ProofAnswer, Replies, encode_frame
+from bft.common.codec import ProofAnswer, Replies, encode_frame
 from bft.errors import EnvironmentFailure
 from bft.protocol.messages import Outcome
 from tests.integration.fake_replicas import (
@@ -117,7 +117,9 @@ async def test_a_client_does_not_wait_for_a_faulty_backup(tmp_path, cluster, beh
 
 
 async def test_a_slowly_arriving_reply_does_not_cause_repeated_resends(tmp_path, cluster, monkeypatch):
-    monkeypatch.setattr("bft.net.connection.TICK_S", 3600)  # these replicas would put a HEARTBEAT between the halves
+    monkeypatch.setattr(
+        "bft.common.net.connection.TICK_S", 3600
+    )  # these replicas would put a HEARTBEAT between the halves
     unsaid: dict[int, bytes] = {}
 
     def slow(replica: int) -> Answer:

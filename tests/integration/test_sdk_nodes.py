@@ -10,13 +10,13 @@ import pytest
 
 import bft
 from bft.client import CasResult, Compare, Delete, DeleteResult, Get, Put
-from bft.client import _dispatcher as dispatcher
-from bft.client._exchange import Exchange
+from bft.client.protocol import dispatcher
+from bft.client.protocol.exchange import Exchange
 from bft.client.protocol.primary_probe import PrimaryProbe
-from bft.core import effects as fx
-from bft.core.liveness.pending_requests import PendingRequests
+from bft.consensus import effects as fx
+from bft.consensus.liveness.pending_requests import PendingRequests
 from bft.protocol.rejections import Rejection
-from bft.rounds import connections
+from bft.replica.rounds import connections
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,

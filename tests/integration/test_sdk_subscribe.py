@@ -9,16 +9,16 @@ import pytest
 import bft
 from bft.cli import main
 from bft.client import _watch
-from bft.contract.events import EventPage, Subscription, encode_answer
-from bft.contract.results import encode_ok
-from bft.contract.store_hooks import PollResult
+from bft.protocol.contract.events import EventPage, Subscription, encode_answer
+from bft.protocol.contract.results import encode_ok
+from bft.protocol.contract.store_hooks import PollResult
 from bft.service import Offset, ServiceEvent
-from tests.altered_reads import AlteredReads
+from tests.helpers.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
 from tests.integration.sdk_clients import client_of, cluster_on_a_thread
 
-SERVICE = "tests.emitter:Emitter"
+SERVICE = "tests.helpers.emitter:Emitter"
 
 
 class Liar(AlteredReads):

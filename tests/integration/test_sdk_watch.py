@@ -10,7 +10,7 @@ import bft
 from bft.client import ClientSettings, _watch
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._retry import Backoff
-from bft.rounds import accounts
+from bft.replica.rounds import accounts
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     close_clients,

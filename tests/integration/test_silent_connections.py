@@ -11,10 +11,10 @@ import pytest
 import bft
 from bft.client.admin import BadResponse, connected
 from bft.client.identity import load_identity
-from bft.codec import Inspect
-from bft.config import Address, load_cluster
-from bft.net import connection
-from bft.node import Node
+from bft.common.codec import Inspect
+from bft.common.config import Address, load_cluster
+from bft.common.net import connection
+from bft.replica import Node
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.proxy import Proxy, proxy

@@ -12,10 +12,10 @@ import pytest
 import bft
 from bft.client.admin import StateReader
 from bft.client.identity import load_identity
-from bft.config import Address, ClusterConfig
-from bft.net import resolver
+from bft.common.config import Address, ClusterConfig
+from bft.common.net import resolver
 from bft.ops.status.observation import fetch_json
-from bft.storage.backup import open_certificate
+from bft.replica.storage.backup import open_certificate
 from tests.integration.harness import make_cluster, running_cluster
 
 SLOW = Address("slow.invalid", 1)

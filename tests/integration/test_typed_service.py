@@ -11,19 +11,19 @@ import pytest
 
 import bft
 from bft.cli import main
+from bft.common.proofs.receipt import Receipt
 from bft.errors import ExitCode
 from bft.gateways.http.run import listening
 from bft.gateways.listener import GatewayListener
-from bft.proofs.receipt import Receipt
+from tests.helpers.registry import Circle, Item, Registry
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.sdk_clients import cluster_on_a_thread
-from tests.registry import Circle, Item, Registry
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("cluster")
-    make_cluster(directory, durability="memory", service="tests.registry:Registry")
+    make_cluster(directory, durability="memory", service="tests.helpers.registry:Registry")
     add_client(directory, "default")
     with cluster_on_a_thread(directory):
         yield directory

@@ -9,15 +9,15 @@ import pytest
 import bft
 from bft.client._direct.admin_connection import connected
 from bft.client.admin import Admin, BadResponse, inspect
-from bft.codec import AskEventReceipt, AskReceipt, AskUserReceipt, Inspect, Prove, Query, Watch
-from bft.codec.signer import KeySigner
-from bft.core.events import StateDamaged
-from bft.governance.pending_commands import CommandKind
+from bft.common.codec import AskEventReceipt, AskReceipt, AskUserReceipt, Inspect, Prove, Query, Watch
+from bft.common.codec.signer import KeySigner
+from bft.common.proofs.changes import MemberChange
+from bft.consensus.events import StateDamaged
+from bft.execution.governance.pending_commands import CommandKind
 from bft.kv import encode_get, stored_key
-from bft.node import Node
-from bft.proofs.changes import MemberChange
 from bft.protocol.messages import FetchState, Request, RequestKind
 from bft.protocol.rejections import Rejection
+from bft.replica import Node
 from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
 from tests.integration.epoch_ending import ending

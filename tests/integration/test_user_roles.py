@@ -5,10 +5,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 import bft
+from bft.client.typed.interface import interface_of
 from bft.errors import ConfigurationError
+from bft.execution.governance.policy import Policy
 from bft.gateways.http.roles import RoleMapping
-from bft.governance.policy import Policy
-from bft.ops.interface import interface_of
 from tests.golden.executions.user_roles import POLICY, Office
 from tests.integration.portals import MAPPING, gateway, portal
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from bft.sim.dense import draw_dense
 from bft.sim.options import SimOptions
-from bft.sim.shrinking import Failure, attempt
+from bft.sim.search.shrinking import Failure, attempt
 
 FAULTS = (
     *("holds", "stalls", "blind_spots", "lies", "volleys", "halts", "partitions", "crashes", "power_losses", "pauses"),

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
-from bft.core.effects import Broadcast, Effect, Send
+from bft.consensus.effects import Broadcast, Effect, Send
 from bft.protocol.messages import Commit, Prepare
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.sim.behaviours.base import Behaviour, own_statement

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from bft.core.effects import Broadcast, Persist, Send, Stable
+from bft.consensus.effects import Broadcast, Persist, Send, Stable
 from bft.protocol.messages import GENESIS, Batch, Commit, FetchBatches, PrePrepare, Proposal, Request, RequestKind
 from bft.sim.byzantine import MS, NAMES, SWARM, BehaviourContext, parse
 from bft.sim.signatures.symbolic import ClientSigner, Registry, SymbolicSigner

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from bft.client.protocol.collector import AcceptedOutcome
-from bft.codec import Replies
-from bft.core.effects import (
+from bft.common.codec import Replies
+from bft.consensus.effects import (
     Accepted,
     BecameStable,
     Committed,
@@ -21,8 +21,8 @@ from bft.core.effects import (
     Send,
     Stable,
 )
-from bft.core.events import Received, Tick
-from bft.core.memory import sizes_max
+from bft.consensus.events import Received, Tick
+from bft.consensus.memory import sizes_max
 from bft.protocol.messages import (
     GENESIS,
     NULL_DIGEST,

@@ -6,19 +6,19 @@ import pytest
 from msgspec.structs import replace as replace_fields
 
 from bft.client import ResultLost
-from bft.client._dispatcher import Dispatcher
 from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector
+from bft.client.protocol.dispatcher import Dispatcher
 from bft.client.protocol.read_collector import ReadCollector
 from bft.errors import Timeout
+from bft.execution.state.working_tree import WorkingTree
 from bft.protocol.messages import EarlyReply, Outcome, ReplyStatus
 from bft.sim.checkers.acceptance import DeliveredAnswers, DeliveredReplies
+from bft.sim.clients.workload import Workload
 from bft.sim.dense import with_client_faults
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
-from bft.sim.workload import Workload
-from bft.state.working_tree import WorkingTree
 
 pytestmark = pytest.mark.sim
 
@@ -97,7 +97,7 @@ def test_a_client_that_trusts_a_single_reply_is_detected_even_without_liars(monk
 
 
 def test_a_reply_not_covered_by_its_signature_is_detected(monkeypatch):
-    monkeypatch.setattr("bft.sim.sdk.verify_inclusion", lambda *_: False)
+    monkeypatch.setattr("bft.sim.clients.sdk.verify_inclusion", lambda *_: False)
     assert "does not cover its outcome" in first_violation()
 
 
@@ -123,7 +123,9 @@ def test_early_replies_must_match_in_view_and_outcome_and_have_distinct_senders(
 
 
 def test_a_fast_read_that_does_not_wait_for_a_quorum_is_detected(monkeypatch):
-    monkeypatch.setattr("bft.sim.queries.ReadCollector", lambda quorums, reads: ReadCollector(quorums, reads, floor=0))
+    monkeypatch.setattr(
+        "bft.sim.clients.queries.ReadCollector", lambda quorums, reads: ReadCollector(quorums, reads, floor=0)
+    )
     assert "before a quorum had answered" in first_violation()
 
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from bft.core.evidence import proofs_in
+from bft.consensus.evidence import proofs_in
 from bft.protocol.messages import ViewChange
 from bft.sim.checkers.accountability import AccountabilityChecker
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation, scenario
-from tests.seeds import some_of
+from tests.helpers.seeds import some_of
 
 pytestmark = pytest.mark.sim
 

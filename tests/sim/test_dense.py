@@ -6,25 +6,25 @@ from collections import Counter
 
 import pytest
 
-from bft.core.checkpoints import Checkpoints
-from bft.core.clock import AgreedClock
-from bft.core.effects import FetchedBody
-from bft.core.replica import Replica
+from bft.consensus.checkpoints import Checkpoints
+from bft.consensus.clock import AgreedClock
+from bft.consensus.effects import FetchedBody
+from bft.consensus.replica import Replica
+from bft.execution.state.store import Store
 from bft.kv.encoding import decode_events
 from bft.kv.types import Events
 from bft.protocol.messages import Batch
-from bft.rounds.watches import Watches
-from bft.sim import watchers
+from bft.replica.rounds.watches import Watches
 from bft.sim.checkers.invariants import Checker
 from bft.sim.checkers.true_time import TimeChecker
+from bft.sim.clients import watchers
 from bft.sim.dense import SIZES, dense_size, draw_dense
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
-from bft.sim.shrinking import attempt, shrink
+from bft.sim.search.shrinking import attempt, shrink
 from bft.sim.simulation import Simulation, simulate
-from bft.state.store import Store
 from tests.sim.calm_runs import calm, first_failure
 
 pytestmark = [pytest.mark.sim]
@@ -186,7 +186,7 @@ def test_blocks_left_to_the_scrub_do_not_count_as_leaked(monkeypatch):
         churn_seed=1,
         cut_off=((3, SECOND // 2, 2 * SECOND), (3, 5 * SECOND, 7 * SECOND)),
         limits=(("archive_batches_max", 2),),
-        constants=(("state.garbage.WAITING_BYTES_MAX", 0),),
+        constants=(("execution.state.garbage.WAITING_BYTES_MAX", 0),),
     )
     assert attempt(options) is None
     monkeypatch.setattr(Store, "left_to_scrub", 0)

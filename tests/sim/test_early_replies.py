@@ -2,8 +2,8 @@
 
 import pytest
 
-from bft.core.late_votes import LateVotes
-from bft.core.liveness.missing_proposals import MissingProposals
+from bft.consensus.late_votes import LateVotes
+from bft.consensus.liveness.missing_proposals import MissingProposals
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from bft.node.first_start import refusal_of
 from bft.ops.governance.first_start import Timing
+from bft.replica.first_start import refusal_of
 from bft.sim import first_starts
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
@@ -59,7 +59,7 @@ def test_a_first_start_after_a_stable_checkpoint_is_detected(monkeypatch):
 
 
 def test_accepting_a_first_start_meant_for_another_replica_is_detected(monkeypatch):
-    monkeypatch.setattr("bft.node.first_start.verify", lambda *_: True)
+    monkeypatch.setattr("bft.replica.first_start.verify", lambda *_: True)
     assert "for another replica, volume or epoch" in first_violation(begun_late=(3,))
 
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.journal import tree
-from bft.journal.kept import KeptJournal
-from bft.journal.records import RecordsCheck, encode_record
-from bft.rounds.journal import JournalKeeper
-from bft.rounds.journal_fetch import JournalFetch
+from bft.execution.journal import tree
+from bft.execution.journal.kept import KeptJournal
+from bft.execution.journal.records import RecordsCheck, encode_record
+from bft.replica.rounds.journal import JournalKeeper
+from bft.replica.rounds.journal_fetch import JournalFetch
 from bft.sim.options import SimOptions
 from bft.sim.simulation import Simulation, scenario
 from bft.sim.violation import Violation

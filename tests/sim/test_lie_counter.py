@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.config.status import LieCounts, LieSubject
+from bft.common.config.status import LieCounts, LieSubject
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from bft.core.replica import Replica
+from bft.consensus.replica import Replica
 from bft.sim.epoch import Epoch
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND

@@ -5,18 +5,18 @@ from typing import get_args, get_type_hints
 
 import pytest
 
-from bft.codec import Limits, MessageType
-from bft.codec.frames import frame_type
-from bft.core.effects import Stopped
-from bft.core.late_votes import LateVotes
-from bft.governance.releases import subject_of
+from bft.common.codec import Limits, MessageType
+from bft.common.codec.frames import frame_type
+from bft.consensus.effects import Stopped
+from bft.consensus.late_votes import LateVotes
+from bft.execution.governance.releases import subject_of
 from bft.protocol.messages import Complaint, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.rounds.rounds import Rounds
+from bft.replica.rounds.rounds import Rounds
 from bft.sim.checkers.rules.knowledge import unwrapped
 from bft.sim.liar import Liar
 from bft.sim.scheduler import MS
-from bft.sim.shrinking import attempt
+from bft.sim.search.shrinking import attempt
 from bft.sim.simulation import scenario, simulate
 from tests.sim.calm_runs import calm, first_failure
 

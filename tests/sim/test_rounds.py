@@ -2,10 +2,10 @@
 
 import pytest
 
-from bft.core.events import SnapshotSaved
-from bft.rounds.greeting import Greeting
-from bft.rounds.outgoing import Outgoing
-from bft.rounds.saves import Saves
+from bft.common.net.greeting import Greeting
+from bft.consensus.events import SnapshotSaved
+from bft.replica.rounds.outgoing import Outgoing
+from bft.replica.rounds.saves import Saves
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario
 from bft.sim.violation import Violation

@@ -10,44 +10,44 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from bft.core import effects as fx
-from bft.core.checkpoints import Checkpoints
-from bft.core.clock import AgreedClock
-from bft.core.context import ReplicaContext
-from bft.core.early_replies import EarlyReplies
-from bft.core.late_votes import LateVotes
-from bft.core.liveness.complaints import Complaints
-from bft.core.liveness.empty_batches import EmptyBatches
-from bft.core.liveness.missing_proposals import MissingProposals
-from bft.core.liveness.pending_requests import PendingRequests
-from bft.core.liveness.slow_primary import SlowPrimaryDetector
-from bft.core.liveness.suspicion import Suspicion
-from bft.core.ordering import Ordering
-from bft.core.recovery.amnesia import AmnesiaGuard
-from bft.core.recovery.rejoin_help import AmnesiacHelper
-from bft.core.recovery.restart import Recovery
-from bft.core.recovery.retransmission import Retransmission
-from bft.core.recovery.state_transfer import CatchUp, StateServer
-from bft.core.replica import Replica
-from bft.core.view_change import ViewChanges
-from bft.core.view_change_acks import ViewChangeAcks
+from bft.consensus import effects as fx
+from bft.consensus.checkpoints import Checkpoints
+from bft.consensus.clock import AgreedClock
+from bft.consensus.context import ReplicaContext
+from bft.consensus.early_replies import EarlyReplies
+from bft.consensus.late_votes import LateVotes
+from bft.consensus.liveness.complaints import Complaints
+from bft.consensus.liveness.empty_batches import EmptyBatches
+from bft.consensus.liveness.missing_proposals import MissingProposals
+from bft.consensus.liveness.pending_requests import PendingRequests
+from bft.consensus.liveness.slow_primary import SlowPrimaryDetector
+from bft.consensus.liveness.suspicion import Suspicion
+from bft.consensus.ordering import Ordering
+from bft.consensus.recovery.amnesia import AmnesiaGuard
+from bft.consensus.recovery.rejoin_help import AmnesiacHelper
+from bft.consensus.recovery.restart import Recovery
+from bft.consensus.recovery.retransmission import Retransmission
+from bft.consensus.recovery.state_transfer import CatchUp, StateServer
+from bft.consensus.replica import Replica
+from bft.consensus.scheduling.batcher import Batcher
+from bft.consensus.view_change import ViewChanges
+from bft.consensus.view_change_acks import ViewChangeAcks
 from bft.execution.in_force import InForce
 from bft.protocol import messages as m
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection
-from bft.rounds.accounts import AccountedConnection
-from bft.rounds.answers import Answers
-from bft.rounds.epoch_end import EpochEnd, Succession
-from bft.rounds.journal_signatures import JournalSignatures
-from bft.rounds.outgoing import Outgoing
-from bft.rounds.release_statements import ReleaseStatements
-from bft.scheduling.batcher import Batcher
+from bft.replica.rounds.accounts import AccountedConnection
+from bft.replica.rounds.answers import Answers
+from bft.replica.rounds.epoch_end import EpochEnd, Succession
+from bft.replica.rounds.journal_signatures import JournalSignatures
+from bft.replica.rounds.outgoing import Outgoing
+from bft.replica.rounds.release_statements import ReleaseStatements
 from bft.sim.checkers.invariants import Checker
 from bft.sim.checkers.rules.base import Rules
 from bft.sim.checkers.rules.knowledge import unwrapped
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.scheduler import SECOND
-from bft.sim.shrinking import attempt
+from bft.sim.search.shrinking import attempt
 from tests.sim.calm_runs import calm
 
 pytestmark = pytest.mark.sim

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from bft.sim import screening
 from bft.sim.byzantine import NAMES, parse
-from bft.sim.screening import Attack, attacks, measure, measure_unless_replaced, screen
-from bft.sim.strategy_search import KINDS, worst_of
+from bft.sim.search import screening
+from bft.sim.search.screening import Attack, attacks, measure, measure_unless_replaced, screen
+from bft.sim.search.strategy_search import KINDS, worst_of
 
 pytestmark = pytest.mark.sim
 

@@ -7,7 +7,7 @@ import pytest
 from bft.protocol.quorum import Quorums
 from bft.sim.checkers.invariants import Checker
 from bft.sim.options import Family, SimOptions
-from bft.sim.shrinking import attempt, report_of, shrink
+from bft.sim.search.shrinking import attempt, report_of, shrink
 from bft.sim.simulation import simulate
 
 pytestmark = pytest.mark.sim

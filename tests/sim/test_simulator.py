@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from bft.core.replica import Replica
+from bft.consensus.replica import Replica
 from bft.sim.byzantine import CATALOGUE, MeasuredRole
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
-from tests.seeds import some_of
+from tests.helpers.seeds import some_of
 
 pytestmark = pytest.mark.sim
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from bft.core.effects import ViewChangeCause
+from bft.consensus.effects import ViewChangeCause
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation

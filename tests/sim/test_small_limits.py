@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 import bft
+from bft.execution.state import working_tree
+from bft.execution.state.blocks import Blocks
+from bft.execution.state.garbage import GarbageCollector
+from bft.execution.state.scrub import Scrub
+from bft.execution.state.working_tree import WorkingTree
 from bft.protocol.parameters import Parameters
-from bft.rounds.saves import Saves
+from bft.replica.rounds.saves import Saves
 from bft.sim.dense import draw_dense
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario
-from bft.sim.small_limits import SIMULATED_PACKAGES, TREE_SHAPE, replaced
+from bft.sim.small_limits import SIMULATED_CODE, TREE_SHAPE, replaced
 from bft.sim.violation import Violation
-from bft.state import working_tree
-from bft.state.blocks import Blocks
-from bft.state.garbage import GarbageCollector
-from bft.state.scrub import Scrub
-from bft.state.working_tree import WorkingTree
 
 _PACKAGE = Path(bft.__file__).parent
 _EXEMPTIONS = Path(__file__).with_name("unscaled_limits.toml")
@@ -43,8 +43,8 @@ def _names_in(file: Path) -> Iterator[tuple[str, str]]:
         match statement:
             case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
                 yield module, name
-            case ast.ImportFrom("bft.rules.limits", aliases):
-                yield from [("rules.limits", alias.name) for alias in aliases]
+            case ast.ImportFrom("bft.protocol.rules.limits", aliases):
+                yield from [("protocol.rules.limits", alias.name) for alias in aliases]
 
 
 def _fields_of(parameters: Parameters) -> dict[str, object]:
@@ -60,14 +60,14 @@ def _files_of(name: str) -> list[Path]:
 
 def _production_values() -> dict[str, object]:
     values = _fields_of(Parameters(n=4))
-    for package in SIMULATED_PACKAGES:
+    for package in SIMULATED_CODE:
         for file in _files_of(package):
             for module, name in _names_in(file):
                 values[f"{module}.{name}"] = getattr(import_module(f"bft.{module}"), name)
     return {name: value for name, value in values.items() if _is_numeric(value) and not name.lower().endswith("_ns")}
 
 
-@pytest.mark.parametrize("name", SIMULATED_PACKAGES)
+@pytest.mark.parametrize("name", SIMULATED_CODE)
 def test_the_simulated_code_exists(name):
     assert _files_of(name)
 
@@ -89,13 +89,15 @@ def test_every_limit_is_either_scaled_down_in_dense_runs_or_explicitly_exempt():
 
 def test_a_limit_is_replaced_where_it_was_imported_and_is_restored_afterwards():
     before = dict(vars(working_tree))
-    with replaced({"rules.limits.NODE_BYTES_MAX": 7}):
+    with replaced({"protocol.rules.limits.NODE_BYTES_MAX": 7}):
         assert vars(working_tree)["NODE_BYTES_MAX"] == 7
     assert vars(working_tree) == before
 
 
 def _run_with_a_small_tree() -> None:
-    constants = {path: values[0] for path, values in TREE_SHAPE.items()} | {"state.blocks.CACHE_BYTES_MAX": 8000}
+    constants = {path: values[0] for path, values in TREE_SHAPE.items()} | {
+        "execution.state.blocks.CACHE_BYTES_MAX": 8000
+    }
     scenario(clients=1, requests=20, fault_phase_ns=SECOND, constants=tuple(constants.items()), churn_seed=1)
 
 
@@ -145,5 +147,7 @@ def test_a_small_lag_limit_makes_a_replica_wait_for_a_slow_save(monkeypatch):
         return lags(saves)
 
     monkeypatch.setattr(Saves, "lags", property(noted))
-    scenario(clients=1, fault_phase_ns=SECOND, snapshot_ns=SECOND, constants=(("rounds.saves.LAG_BYTES_MAX", 0),))
+    scenario(
+        clients=1, fault_phase_ns=SECOND, snapshot_ns=SECOND, constants=(("replica.rounds.saves.LAG_BYTES_MAX", 0),)
+    )
     assert answers == {False, True}

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.client.protocol.primary_probe import PrimaryProbe
-from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause
+from bft.consensus.effects import Broadcast, Effect, Send, ViewChangeCause
 from bft.protocol.messages import GENESIS, Authenticated, Status, View, ViewChange
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext
@@ -11,7 +11,7 @@ from bft.sim.machine.hosts import Host
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
-from tests.seeds import some_of
+from tests.helpers.seeds import some_of
 
 pytestmark = pytest.mark.sim
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.execution.sessions import Sessions
-from bft.rules.limits import STORE_BYTES_MAX
+from bft.protocol.rules.limits import STORE_BYTES_MAX
 from bft.sim.options import SimOptions
 from bft.sim.simulation import Run, scenario
 from bft.sim.violation import Violation

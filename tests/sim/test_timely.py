@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from bft.core.effects import ViewChangeCause
+from bft.consensus.effects import ViewChangeCause
 from bft.sim.attacks import RequestStream, Sabotage
-from bft.sim.campaign import Draw
 from bft.sim.options import RunKind, SimOptions
 from bft.sim.replay import replay_command
 from bft.sim.scheduler import MS, SECOND
+from bft.sim.search.campaign import Draw
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
-from tests.seeds import some_of
+from tests.helpers.seeds import some_of
 
 pytestmark = pytest.mark.sim
 
@@ -86,7 +86,7 @@ def test_deposing_a_correct_primary_is_detected():
 
 
 def test_proposing_a_large_request_without_a_session_is_detected(monkeypatch):
-    monkeypatch.setattr("bft.core.liveness.pending_requests.SESSIONLESS_MAX", 1 << 30)
+    monkeypatch.setattr("bft.consensus.liveness.pending_requests.SESSIONLESS_MAX", 1 << 30)
     with pytest.raises(Violation, match="bytes without a session"):
         timely(tenants=((RequestStream(kind="no session", size=200_000),),))
 

@@ -1,15 +1,15 @@
 """Scenarios for bugs that other projects have shipped. docs/internals/track-record.md lists their sources.
 
-`tests/mutants/track_record.py` defines a mutant for each bug. `make track-record` applies it to a copy of the code, and
-checks that the scenario fails.
+`tests/campaigns/mutants/track_record.py` defines a mutant for each bug. `make track-record` applies it to a copy of the
+code, and checks that the scenario fails.
 """
 
 import pytest
 
-from bft.core.effects import Executed
+from bft.consensus.effects import Executed
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario
-from tests.paper.stage import Stage
+from tests.consensus.paper.stage import Stage
 
 pytestmark = pytest.mark.sim
 

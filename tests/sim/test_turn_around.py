@@ -5,13 +5,13 @@ from itertools import permutations
 
 import pytest
 
-from bft.codec import MessageType
-from bft.core.effects import ViewChangeCause
+from bft.common.codec import MessageType
+from bft.consensus.effects import ViewChangeCause
 from bft.sim.attacks import RequestStream
 from bft.sim.machine.network import Hold
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
-from bft.sim.screening import Attack, measure, measure_unless_replaced, usual_latency_ms
+from bft.sim.search.screening import Attack, measure, measure_unless_replaced, usual_latency_ms
 from bft.sim.simulation import Simulation
 
 pytestmark = pytest.mark.sim

@@ -3,11 +3,11 @@
 import pytest
 
 from bft.sim.options import Family, SimOptions
-from bft.sim.run_twins import main, options_of
 from bft.sim.scheduler import MS
+from bft.sim.search.run_twins import main, options_of
 from bft.sim.simulation import scenario, simulate
 from bft.sim.twins import LONG_NS, SHORT_NS, enumerate_scenarios, partitions, sample
-from tests.seeds import some_of
+from tests.helpers.seeds import some_of
 
 pytestmark = pytest.mark.sim
 

@@ -14,7 +14,7 @@ from bft.sim.faults import Faults
 from bft.sim.linearizability.history import PutAction
 from bft.sim.machine.ballast import KEY_OF_LONG_VALUES
 from bft.sim.options import SimOptions
-from bft.sim.shrinking import attempt
+from bft.sim.search.shrinking import attempt
 from bft.sim.simulation import Simulation, simulate
 from bft.sim.typed_service import NextRegisters, Registers
 

@@ -4,8 +4,8 @@ from functools import cache
 
 import pytest
 
-from bft.core.events import Connected, Event
-from bft.rounds.rounds import Rounds
+from bft.consensus.events import Connected, Event
+from bft.replica.rounds.rounds import Rounds
 from tests.sim.sixteen import TIMEOUT_NS, Outcome, kill_primary
 
 pytestmark = pytest.mark.sim

@@ -5,10 +5,10 @@ from collections import Counter
 
 import pytest
 
-from bft.core.effects import CheckpointTaken, LeftView, Stable
-from bft.core.events import Received
-from bft.core.ordering import Ordering
-from bft.core.replica import Replica
+from bft.consensus.effects import CheckpointTaken, LeftView, Stable
+from bft.consensus.events import Received
+from bft.consensus.ordering import Ordering
+from bft.consensus.replica import Replica
 from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
 from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import SimulatedDisk

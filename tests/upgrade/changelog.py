@@ -10,8 +10,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from bft.config import load_cluster
-from bft.rules.versions import NEWEST
+from bft.common.config import load_cluster
+from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ENVIRONMENT, wait_until
 from tests.e2e.transcript import Transcript
 from tests.golden.executions import depot

@@ -7,8 +7,8 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, Final
 
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft.sim.linearizability.checks import check
 from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall
 from tests.e2e.harness import wait_until

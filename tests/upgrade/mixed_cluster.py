@@ -12,10 +12,10 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final
 
-from bft.config import Address, load_cluster
-from bft.ops import launcher
+from bft.common.config import Address, load_cluster
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from tests.e2e.harness import ProcessCluster, kill
 from tests.upgrade.load import Load
 from tests.upgrade.releases import Release

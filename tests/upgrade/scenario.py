@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, set_protocol, stop
 from tests.golden.executions import depot
 from tests.upgrade.load import Load

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self
 
-from bft.config import Address, load_cluster
+from bft.common.config import Address, load_cluster
 from bft.errors import ConfigurationError
 from bft_bench import helper
 from bft_bench.helper import Helper

@@ -11,9 +11,9 @@ from importlib import import_module, metadata
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bft.common.releases.dependencies import imported_modules
+from bft.common.releases.release import find_release, top_level_of
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.releases.dependencies import imported_modules
-from bft.releases.release import find_release, top_level_of
 
 _DISTRIBUTION: Final = "bft-service"
 _PACKAGES: Final = ("bft", "bft_bench", "bft_crypto")

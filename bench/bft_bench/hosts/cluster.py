@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
-from bft.config import Address, dump_replica, load_cluster
+from bft.common.config import Address, dump_replica, load_cluster
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory
-from bft.ops.escaping import plain
 from bft.ops.status.health import judge
 from bft.ops.status.observation import observe
 from bft_bench.helper import output_of, spawn, together

@@ -17,9 +17,9 @@ from typing import IO, Any, Final, NoReturn, cast
 
 import msgspec
 
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
-from bft.ops import ssh
-from bft.ops.escaping import plain
+from bft.ops.machines import ssh
 
 SILENCE_S: Final = 30  # a host cleans up after this long without a heartbeat
 _HEARTBEAT_S: Final = 1.0

@@ -7,10 +7,10 @@ import sys
 import time
 from typing import Any, Final
 
-from bft.config.addresses import ALL_IPV4_ADDRESSES
-from bft.ops import launcher
+from bft.common.config.addresses import ALL_IPV4_ADDRESSES
 from bft.ops.directory import replica_directory
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft_bench import machine
 from bft_bench.hosts.server import serve, unpack
 from bft_bench.janitor import workplace

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from bft.config import load_cluster
-from bft.config.cluster import KEY_VALUE
+from bft.common.config import load_cluster
+from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ConfigurationError
 from bft.service import StateMachine
 from bft_bench.helper import Step

@@ -17,11 +17,11 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from bft.config import Address
+from bft.common.config import Address
 from bft.errors import EnvironmentFailure, Timeout
 from bft.gateways.etcd.messages import PutRequest, RangeRequest, RangeResponse, RequestOp, StatusResponse, TxnRequest
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft_bench.emulation.disk import prefix_for
 from bft_bench.emulation.network import CLIENTS, links_to
 from bft_bench.faults import CRASH, Fault

@@ -14,11 +14,11 @@ from typing import Any, Final
 from bft import kv
 from bft.client import Client, ClientSettings, connect
 from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
-from bft.config import ClusterConfig, load_cluster
-from bft.config.settings import parameter_tables
+from bft.common.config import ClusterConfig, load_cluster
+from bft.common.config.settings import parameter_tables
 from bft.errors import ApplicationError, BftError
-from bft.ops import launcher
 from bft.ops.free_addresses import free_base_port
+from bft.ops.machines import launcher
 from bft_bench.emulation.network import proxied
 from bft_bench.faults import CRASH, FREEZE, Fault
 from bft_bench.helper import BFT, output_of, spawn

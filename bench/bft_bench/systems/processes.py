@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from bft.ops import launcher
 from bft.ops.directory import replica_directory
+from bft.ops.machines import launcher
 from bft_bench.emulation.disk import SlowDisk, prefix_for
 from bft_bench.helper import BFT, output_of, spawn
 

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from bft.client.admin import BadResponse, connected
-from bft.codec import Inspect, Limits, MessageType, Poll, decode_body
+from bft.common.codec import Inspect, Limits, MessageType, Poll, decode_body
 from bft.errors import InvalidMessage
 from bft.ops.status.observation import administrator_of, open_present
 from bft.ops.status.replica_status import read_status

@@ -8,12 +8,12 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from bft.client.identity import ClientIdentity
-from bft.codec import FrameMessage, Inspect, Limits, MessageType, Poll, decode_body, encode_frame, introduced_in
-from bft.config import ClusterConfig, ReplicaEntry
+from bft.common.codec import FrameMessage, Inspect, Limits, MessageType, Poll, decode_body, encode_frame, introduced_in
+from bft.common.config import ClusterConfig, ReplicaEntry
+from bft.common.net.connection import ConnectionSettings, TlsConnection
+from bft.common.net.greeting import ConnectionRefused
 from bft.errors import InvalidMessage
-from bft.net.connection import ConnectionSettings, TlsConnection
 from bft.protocol.rejections import Rejection
-from bft.rounds.greeting import ConnectionRefused
 from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0

@@ -5,10 +5,10 @@ from contextlib import suppress
 from typing import Final
 
 from bft.client.identity import ClientIdentity
-from bft.codec import Limits
-from bft.config import ReplicaEntry
-from bft.net.connection import ConnectionSettings, TlsConnection
-from bft.proofs.epochs import Epochs
+from bft.common.codec import Limits
+from bft.common.config import ReplicaEntry
+from bft.common.net.connection import ConnectionSettings, TlsConnection
+from bft.common.proofs.epochs import Epochs
 from bft.protocol.quorum import Quorums
 
 _WAIT_S: Final = 2.0  # for each step

@@ -2,10 +2,10 @@
 
 from typing import NamedTuple
 
-from bft.contract.results import NotOk, Ok
-from bft.journal.records import JournalEvent
-from bft.proofs.journal import JournalBatch
-from bft.proofs.journal_operations import operations_of
+from bft.common.proofs.journal import JournalBatch
+from bft.common.proofs.journal_operations import operations_of
+from bft.execution.journal.records import JournalEvent
+from bft.protocol.contract.results import NotOk, Ok
 
 
 class ExecutedOperation(NamedTuple):

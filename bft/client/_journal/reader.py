@@ -25,13 +25,13 @@ from bft.client._errors import JournalGap, NotAuthorised, by_reason
 from bft.client._journal.download import Download, Window, WrongLength
 from bft.client._journal.sources import JournalSource, JournalSources
 from bft.client.lies import CLUSTER, LIES, LieKind
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch, verify_checkpoint
+from bft.common.proofs.journal_roots import ProvenRoot, compare
 from bft.errors import NoQuorum, RolledBack, VerificationFailed
-from bft.journal.entries import JournalEntry
-from bft.journal.hashes import Run, unit_of
-from bft.journal.segments import Head
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch, verify_checkpoint
-from bft.proofs.journal_roots import ProvenRoot, compare
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.hashes import Run, unit_of
+from bft.execution.journal.segments import Head
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
 from bft.protocol.rejections import Rejection

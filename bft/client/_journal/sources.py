@@ -8,7 +8,7 @@ from typing import Final, Protocol, TypeVar
 from bft.client._direct.admin_connection import AdminConnection, BadResponse, TooOld
 from bft.client._direct.discovery import discover
 from bft.client.identity import ClientIdentity
-from bft.codec import (
+from bft.common.codec import (
     ArchiveReport,
     AskJournal,
     Entries,
@@ -24,11 +24,11 @@ from bft.codec import (
     Records,
     decode_body,
 )
-from bft.config import ClusterConfig
-from bft.contract.canonical import DECLARATIONS
+from bft.common.config import ClusterConfig
+from bft.common.net.tcp import explain
+from bft.common.proofs.epochs import Epochs
 from bft.errors import InvalidMessage
-from bft.net.tcp import explain
-from bft.proofs.epochs import Epochs
+from bft.protocol.contract.canonical import DECLARATIONS
 from bft.protocol.messages import ReplicaId, Seq
 
 ANSWER_S: Final = 10.0  # including the time to connect

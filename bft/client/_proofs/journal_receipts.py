@@ -16,14 +16,14 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 from bft.client._errors import NotSignedYet, ReceiptGone, by_reason
 from bft.client._ports import ReplicaConnections
 from bft.client.lies import LIES, LieKind
-from bft.codec import AskEventReceipt, AskReceipt, AskUserReceipt, ReceiptAnswer, Unproven, encode_frame
+from bft.common.codec import AskEventReceipt, AskReceipt, AskUserReceipt, ReceiptAnswer, Unproven, encode_frame
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.event_receipt import EventReceipt
+from bft.common.proofs.receipt import Receipt, Verified
 from bft.errors import ApplicationError, BftError, NoQuorum, VerificationFailed
-from bft.proofs.epochs import Epochs
-from bft.proofs.event_receipt import EventReceipt
-from bft.proofs.receipt import Receipt, Verified
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.quorum import Quorums
-from bft.rules.refusals import DENIED
+from bft.protocol.rules.refusals import DENIED
 from bft_crypto.digests import sha256
 
 ANSWER_S: Final = 1.0  # after this long, the next replica is asked as well

@@ -6,13 +6,13 @@ from inspect import signature
 from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeAlias, TypeVar, cast
 
 from bft.client._errors import NoReceipt, ProvenRefusal
-from bft.client._kv import KeyValueClient
 from bft.client._proofs.stale_reads import ProofCheck, Stored
-from bft.client._proofs.vouchers import Vouchers
 from bft.client._result import Read, Result
+from bft.client.protocol.vouchers import Vouchers
+from bft.client.store.keys import KeyValueClient
+from bft.common.proofs.receipt import Receipt
 from bft.errors import ApplicationError
 from bft.kv.lone_start import warns_of_lone_start
-from bft.proofs.receipt import Receipt
 from bft.protocol.messages import RequestKind
 
 T = TypeVar("T")

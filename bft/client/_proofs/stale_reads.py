@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from bft.client._errors import NoProof, by_reason
 from bft.client._ports import ReplicaConnections
 from bft.client.lies import LIES, LieKind
-from bft.codec import ProofAnswer, Prove, encode_frame
+from bft.common.codec import ProofAnswer, Prove, encode_frame
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.state_proof import ProvenState, StateProof
 from bft.errors import VerificationFailed
-from bft.proofs.epochs import Epochs
-from bft.proofs.state_proof import ProvenState, StateProof
 from bft.protocol.messages import ReplicaId
 
 ANSWER_S: Final = 1.0  # how long to wait for an answer before asking the next replica, or for a connection

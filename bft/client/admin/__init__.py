@@ -18,15 +18,15 @@ from bft.client._journal.sources import JournalSources, PresentReplicas
 from bft.client._proofs.receipts import Prover, WithReceipt
 from bft.client._result import Result
 from bft.client.admin._state_reader import NoRight, StateReader
-from bft.contract.canonical import DECLARATIONS
+from bft.common.proofs.epochs import Epochs
 from bft.errors import ApplicationError, InvalidArgument
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
-from bft.governance.policy import Policy
-from bft.governance.settings import decode_settings
-from bft.messagepack import unpack
-from bft.proofs.epochs import Epochs
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.settings import decode_settings
+from bft.protocol.contract.canonical import DECLARATIONS
+from bft.protocol.messagepack import unpack
 from bft.protocol.messages import RequestKind
-from bft.values.declarations import Declarations
+from bft.protocol.values.declarations import Declarations
 from bft_crypto.keys import SigningKey
 from bft_crypto.signatures import MemberStatement
 
@@ -98,9 +98,9 @@ class Admin:
         return decode_settings((await self._request(RequestKind.SETTINGS, b"")).value)
 
     async def audit(self, after: int = 0) -> Result:
-        """Return the lines of the audit trail that follow line `after`, to be decoded with `bft.proofs.audit`.
+        """Return the lines of the audit trail that follow line `after`, to be decoded with `bft.common.proofs.audit`.
 
-        >>> from bft.proofs.audit import AuditAnswer
+        >>> from bft.common.proofs.audit import AuditAnswer
         >>> answer = AuditAnswer.decode((await admin.audit()).value)
         """
         return await self._request(RequestKind.AUDIT, after.to_bytes(8))
@@ -151,7 +151,7 @@ class Admin:
 
         `policy` is an optional policy change to apply together with a membership change.
 
-        >>> from bft.governance.policy import Policy
+        >>> from bft.execution.governance.policy import Policy
         >>> policy = await admin.policy()
         >>> change = policy.change_to(Policy([*policy.rules, ("role", "auditor")]))
         >>> list((await admin.propose(CommandKind.POLICY, change.encode(), key)).approvals)
@@ -199,7 +199,7 @@ class Admin:
         request size.
 
         >>> async def publish_installed() -> None:
-        ...     from bft.releases.release import find_release
+        ...     from bft.common.releases.release import find_release
         ...     await admin.publish(find_release(client.cluster.service).encode())
         """
         try:

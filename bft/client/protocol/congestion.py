@@ -12,7 +12,7 @@ capacity among competing clients, and keeps a delay that others have caused from
 import math
 from typing import Final, NamedTuple
 
-from bft.rules.prices import REQUEST_COST
+from bft.protocol.rules.prices import REQUEST_COST
 
 _TARGET_S: Final = 1.0
 _TARGET_PART: Final = 3  # of the timeout

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from bft.client.protocol.disagreement import cannot_agree
-from bft.contract.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
+from bft.protocol.contract.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.quorum import Quorums
 

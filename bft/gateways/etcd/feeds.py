@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from bft import kv
 from bft.client import Change
+from bft.common.range_index import RangeIndex
 from bft.errors import ApplicationError, BftError, Compacted, Overloaded, Timeout
 from bft.gateways.etcd.checks import Keys, keys_of
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.limits import current
-from bft.range_index import RangeIndex
 
 # The limit on the changes queued for all subscribers of a feed.  A slow subscriber's changes are dropped and reread.
 _WAITING_BYTES_MAX: Final = 64 << 20

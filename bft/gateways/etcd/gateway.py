@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from bft import kv
 from bft.client import Change, Read, Result
-from bft.codec.sizes import QUERY_BYTES
+from bft.common.codec.sizes import QUERY_BYTES
 from bft.errors import ApplicationError
 from bft.gateways.deadlines import time_left
 from bft.gateways.etcd.descriptors import Message

@@ -10,11 +10,11 @@ from typing import Final, cast
 
 import ngh2
 
+from bft.common.net.tcp import keep_little_unsent
 from bft.gateways import limits
 from bft.gateways.etcd.exchange import Headers
 from bft.gateways.etcd.routes import renews_leases
 from bft.gateways.limits import OWN_BYTES, Exhausted, Hold, Limited, current
-from bft.net.tcp import keep_little_unsent
 
 PREFACE_BEGINS: Final = b"PRI"  # no HTTP/1.1 method begins with this
 STREAM_WINDOW_BYTES: Final = 1 << 20  # how much a client may send on a stream before the handler reads it

@@ -17,11 +17,11 @@ from msgspec import Struct
 
 from bft import kv
 from bft.client import Result
+from bft.common.net.http_client import http_session
 from bft.errors import ApplicationError, BftError, ConfigurationError, EnvironmentFailure, Timeout
 from bft.gateways.etcd.errors import GrpcStatus
 from bft.gateways.etcd.leases import TTL_MIN_S
-from bft.net.http_client import http_session
-from bft.rules.limits import IMPORTED_REVISION_MAX
+from bft.protocol.rules.limits import IMPORTED_REVISION_MAX
 
 PAGE_KEYS_MAX: Final = 1000
 RESPONSE_BYTES_MAX: Final = 32 << 20  # etcd limits pages only by key count, so a larger page is reread in parts

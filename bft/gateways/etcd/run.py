@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from bft.client import Client, connect
-from bft.config import Address, load_cluster
-from bft.config.cluster import KEY_VALUE
+from bft.common.config import Address, load_cluster
+from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError, ConfigurationError
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.etcd.gateway import Gateway
@@ -15,7 +15,7 @@ from bft.gateways.etcd.routes import routes_of
 from bft.gateways.probes import serving_probes, why_not_ready
 from bft.gateways.process import begin
 from bft.gateways.rights import OwnRights
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.refusals import RefusalKind
 
 
 async def run(

@@ -18,7 +18,7 @@ from bft.gateways.etcd.gateway import Gateway, Send
 from bft.gateways.etcd.messages import Event, EventType, FilterType, WatchCreateRequest, WatchRequest, WatchResponse
 from bft.gateways.etcd.ranges import fill
 from bft.gateways.limits import Exhausted, Hold, Limited, current
-from bft.rules.refusals import DENIED
+from bft.protocol.rules.refusals import DENIED
 
 PROGRESS_S: Final = 5.0  # the interval between progress notifications for an idle watch
 FRAME_BYTES_MAX: Final = 2 << 20  # applies only if the watch accepts fragments

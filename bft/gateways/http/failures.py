@@ -11,7 +11,7 @@ from aiohttp import web
 
 from bft.client import ClientClosed, EventsGone, NoReceipt, NotAuthorised, NotSignedYet, ReceiptGone, ResultLost
 from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, RolledBack, Timeout
-from bft.rules.refusals import DENIED
+from bft.protocol.rules.refusals import DENIED
 
 _EXECUTED: Final = {HTTPStatus.GATEWAY_TIMEOUT: "maybe", HTTPStatus.BAD_GATEWAY: "yes"}
 

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from bft.client import Client, ClientSettings, connect
 from bft.client.identity import identity_directory, load_identity
-from bft.config import Address
+from bft.common.config import Address
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.deadlines import DEFAULT_TIMEOUT_S
 from bft.gateways.http.browsers import Browsers

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from bft.ops.interface import Interface, Signature
+from bft.client.typed.interface import Interface, Signature
+from bft.protocol.values.schema import Schema
 from bft.service.calls import Method
 from bft.service.table_queries import GET, LIST, PAGE
-from bft.values.schema import Schema
 
 _STRING: Final[Schema] = {"type": "string"}
 _STRINGS: Final[Schema] = {"type": "array", "items": _STRING}

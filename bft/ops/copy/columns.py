@@ -11,9 +11,9 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec.json
 
 from bft.ops.sql.database import AnyType, ColumnType, DecimalType, with_digest
-from bft.values import scalars
-from bft.values.keys import key_part
-from bft.values.schema import Schema, alternatives, with_defaults
+from bft.protocol.values import scalars
+from bft.protocol.values.keys import key_part
+from bft.protocol.values.schema import Schema, alternatives, with_defaults
 
 _NAME_BYTES_MAX: Final = 63  # in PostgreSQL
 _KEY_TYPES: Final = {"integer": int, "string": str, **scalars.TYPE_OF_FORMAT}

@@ -23,9 +23,8 @@ from bft.client.admin import Admin, NoRight, StateReader
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity, watch_identity
 from bft.client.lies import CLUSTER, LIES, LieKind
-from bft.config import short_id
-from bft.config.cluster import KEY_VALUE
-from bft.contract.canonical import DECLARATIONS, DESCRIBE
+from bft.common.config import short_id
+from bft.common.config.cluster import KEY_VALUE
 from bft.errors import (
     ApplicationError,
     ConfigurationError,
@@ -36,6 +35,8 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
+from bft.execution.state.blocks import StateDamage
+from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.cache import StateCache, clear_cache, lock_cache
 from bft.ops.copy.lag import Lag
 from bft.ops.copy.scrub import Scrub
@@ -44,9 +45,8 @@ from bft.ops.copy.writer import CopyWriter, Head
 from bft.ops.directory import local_epochs
 from bft.ops.progress import Report
 from bft.ops.sql.database import Database, DatabaseUnavailable, QueryInTheWay
-from bft.state.blocks import StateDamage
-from bft.state.snapshot import Snapshot
-from bft.storage.backup import open_certificate
+from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE
+from bft.replica.storage.backup import open_certificate
 from bft_crypto.certificates import Role
 
 _POLL_S: Final = 2.0

@@ -9,17 +9,17 @@ from typing import Any, Final, NamedTuple
 import msgspec.json
 
 from bft.errors import ApplicationError, BftError
+from bft.execution.state.keyspace import KeySpace
+from bft.execution.state.snapshot import Snapshot
+from bft.execution.state.tree_keys import application_key
+from bft.execution.state.working_tree import WorkingTree
 from bft.kv import records
 from bft.ops.copy.columns import key_column, sql_names, value_column
 from bft.ops.sql.database import AnyType, ColumnType, Row, SqlTable
+from bft.protocol.values.declarations import Declarations
+from bft.protocol.values.schema import Schema, alternatives
 from bft.service.migration_progress import progress_of
 from bft.service.tables import split_stamp
-from bft.state.keyspace import KeySpace
-from bft.state.snapshot import Snapshot
-from bft.state.tree_keys import application_key
-from bft.state.working_tree import WorkingTree
-from bft.values.declarations import Declarations
-from bft.values.schema import Schema, alternatives
 
 ID: Final = "bft_id"
 OVERFLOW: Final = "bft_overflow"  # the digits of a row's integers that are NULL because they exceed 64 bits

@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from bft.config.status import OpenProposal, StoreSize
+from bft.common.config.status import OpenProposal, StoreSize
 from bft.ops.descriptions.commands import ID_BYTES
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.messages import ReplicaId, View

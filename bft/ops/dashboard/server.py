@@ -7,16 +7,16 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from bft.config import Address
+from bft.common.config import Address
+from bft.common.net.http import Document, HttpServer, Page
+from bft.common.net.schedule import Schedule
+from bft.common.net.strangers import Strangers
+from bft.common.net.tcp import explain
 from bft.errors import EnvironmentFailure
-from bft.net.http import Document, HttpServer, Page
-from bft.net.schedule import Schedule
-from bft.net.tcp import explain
 from bft.ops.dashboard.figures import Figures
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.health import describe
 from bft.ops.status.observation import Observer
-from bft.rounds.strangers import Strangers
 
 _FRESH_S: Final = 0.9  # the page polls once a second
 _FILES: Final = {

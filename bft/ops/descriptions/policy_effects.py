@@ -10,12 +10,12 @@ from collections.abc import Iterator, Sequence
 from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
-from bft.config.policy import key_text, keys_text, size_text
-from bft.contract.grants import ACCESSES, ALL_TABLES, ROOT, Range
+from bft.common.config.policy import key_text, keys_text, size_text
 from bft.errors import ApplicationError
-from bft.governance.policy import Policy, PolicyChange
+from bft.execution.governance.policy import Policy, PolicyChange
+from bft.execution.state.quotas import Limits
 from bft.kv import prefix_end
-from bft.state.quotas import Limits
+from bft.protocol.contract.grants import ACCESSES, ALL_TABLES, ROOT, Range
 from bft_crypto.names import OWNER, member_of, prefix_of
 
 _RANGES_SHOWN: Final = 8  # per line; the members that own the keys are always listed in full

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 
-from bft.config.status import ReportedStatus
+from bft.common.config.status import ReportedStatus
 from bft.ops.status.finding import Finding, Kind, named
 from bft.protocol.quorum import Quorums
 

@@ -11,7 +11,6 @@ from shlex import quote
 
 import google_crc32c
 
-from bft import messagepack
 from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.doctor.clones import find_clones
@@ -30,6 +29,7 @@ from bft.ops.status.releases import approved_releases, release_notes
 from bft.ops.status.service import migration_notes, service_report
 from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, throttling_notes
 from bft.ops.status.versions import NotYet, older_bft_advice
+from bft.protocol import messagepack
 from bft.protocol.quorum import Quorums
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate

@@ -9,16 +9,16 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from bft.config import load_replica
+from bft.common.config import load_replica
+from bft.common.escaping import plain
 from bft.errors import BftError
-from bft.node.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, last_activity, place_in
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
-from bft.ops.escaping import plain
-from bft.ops.hosts import load_directories
+from bft.ops.machines import launcher
+from bft.ops.machines.hosts import load_directories
 from bft.ops.running.lifecycle import last_message
 from bft.ops.status.finding import Finding, Kind
-from bft.storage.snapshot import DAMAGE_REPORT
+from bft.replica.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, last_activity, place_in
+from bft.replica.storage.snapshot import DAMAGE_REPORT
 
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
 _RESTART_SUFFICES: Final = (

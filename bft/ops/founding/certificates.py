@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
 from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
-from bft.config import ClusterConfig, read_file
+from bft.common.config import ClusterConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CLIENTS, OLD_CA_DIRECTORY, REPLICA_CERTIFICATE
 from bft_crypto.ca import (

@@ -3,13 +3,13 @@
 from contextlib import suppress
 from typing import Final
 
-from bft.contract.grants import ALL_TABLES
-from bft.contract.loader import ServiceNotFound
-from bft.contract.state_machine import StateMachine
-from bft.governance.policy import Rule
+from bft.common.releases.importer import loaded
+from bft.execution.governance.policy import Rule
 from bft.ops.progress import Report
-from bft.releases.importer import loaded
-from bft.values.declarations import declarations_of
+from bft.protocol.contract.grants import ALL_TABLES
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.protocol.contract.state_machine import StateMachine
+from bft.protocol.values.declarations import declarations_of
 
 # Tables can be granted only under access control, so the other rules keep the rights that clients have without it.
 _RULES: Final[list[Rule]] = [

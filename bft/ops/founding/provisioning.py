@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
-from bft.config import Address, Member, dump_replica
-from bft.config.cards import SUFFIX, Card, CardReplica
+from bft.common.config import Address, Member, dump_replica
+from bft.common.config.cards import SUFFIX, Card, CardReplica
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import ADMINISTRATOR_KEY, CA_DIRECTORY, CA_FILE, CLIENTS, REPLICA_CERTIFICATE, replica_directory
 from bft.ops.founding.certificates import add_identity, unusable_is_misconfigured
-from bft.storage.directory import begin
-from bft.storage.files import sync_directory, sync_tree
-from bft.storage.scratch import scratch_directory
+from bft.replica.storage.directory import begin
+from bft.replica.storage.files import sync_directory, sync_tree
+from bft.replica.storage.scratch import scratch_directory
 from bft_crypto.ca import LEAF_DAYS, REVOCATIONS_FILE, CertificateAuthority, host_name
 from bft_crypto.certificates import Role
 from bft_crypto.key_files import Protection, create_key, open_key

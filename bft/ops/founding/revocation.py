@@ -17,7 +17,7 @@ from bft.ops.progress import Report, ignore
 from bft.ops.status.observation import observe, open_present
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
-from bft.rules.versions import NEWEST, RULES
+from bft.protocol.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList
 

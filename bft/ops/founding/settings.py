@@ -4,15 +4,15 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from bft.bounds import Bounds
-from bft.config import ClusterConfig
-from bft.config.settings import PROTOCOL, Option, value_of
-from bft.contract.loader import ServiceNotFound
-from bft.contract.store_hooks import StoreHooks
+from bft.common.config import ClusterConfig
+from bft.common.config.settings import PROTOCOL, Option, value_of
+from bft.common.releases.importer import LoadedService, loaded
 from bft.errors import ConfigurationError
-from bft.governance.settings import decode_settings
-from bft.releases.importer import LoadedService, loaded
-from bft.rules.limits import TIMEOUTS
+from bft.execution.governance.settings import decode_settings
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.protocol.contract.store_hooks import StoreHooks
+from bft.protocol.rules.bounds import Bounds
+from bft.protocol.rules.limits import TIMEOUTS
 
 _EFFECTS: Final = {
     "history_seconds": "older history is REMOVED permanently, unless the value is 0",

@@ -6,11 +6,11 @@ from typing import Final
 
 from bft.client import connect
 from bft.client.admin import Admin
+from bft.common.proofs.audit import AuditAnswer, AuditLine, Gap, follows, last_line, verified
+from bft.common.proofs.epochs import load_epochs
+from bft.common.proofs.receipt import Receipt
 from bft.errors import EnvironmentFailure
 from bft.ops.descriptions.commands import moment
-from bft.proofs.audit import AuditAnswer, AuditLine, Gap, follows, last_line, verified
-from bft.proofs.epochs import load_epochs
-from bft.proofs.receipt import Receipt
 
 _SUFFIX: Final = ".receipt"
 

@@ -17,29 +17,29 @@ from typing import Any, Final
 
 from bft.client.admin import AccessDenied, BadResponse, connected, discover, inspect
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.codec import Begin, Limits, MessageType, decode_body
-from bft.codec.sizes import STATE_PIECE
-from bft.config import ClusterConfig, ReplicaEntry
-from bft.config.status import ReportedStatus
+from bft.common.codec import Begin, Limits, MessageType, decode_body
+from bft.common.codec.sizes import STATE_PIECE
+from bft.common.config import ClusterConfig, ReplicaEntry
+from bft.common.config.status import ReportedStatus
+from bft.common.escaping import plain
+from bft.common.net.tcp import explain
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.first_start import FirstStartOrder
 from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
-from bft.net.tcp import explain
+from bft.execution.state.snapshot import Snapshot
 from bft.ops.directory import local_epochs, replicas_by_key
-from bft.ops.escaping import plain
 from bft.ops.founding.certificates import unusable_is_misconfigured
 from bft.ops.founding.new_cluster import joining_card
 from bft.ops.governance.approvals import administrator_key
 from bft.ops.progress import Report, ignore
 from bft.ops.running.lifecycle import NotReady
 from bft.ops.status.replica_status import read_process, read_status
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import Epochs
-from bft.proofs.first_start import FirstStartOrder
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
-from bft.state.snapshot import Snapshot
-from bft.storage.backup import read_genesis
-from bft.storage.block_file import scratch_blocks
-from bft.storage.first_start import Marker
+from bft.replica.storage.backup import read_genesis
+from bft.replica.storage.block_file import scratch_blocks
+from bft.replica.storage.first_start import Marker
 from bft_crypto.certificates import Role
 from bft_crypto.keys import SigningKey
 

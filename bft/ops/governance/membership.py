@@ -9,12 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from bft.config import Member
-from bft.config.cards import Card, CardReplica
+from bft.common.config import Member
+from bft.common.config.cards import Card, CardReplica
+from bft.common.proofs.audit import AuditAnswer
+from bft.common.proofs.changes import MemberChange
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
-from bft.governance.pending_commands import CommandKind
-from bft.governance.policy import Policy
-from bft.messagepack import unpack
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.policy import Policy
 from bft.ops.directory import (
     ADMINISTRATOR_KEY,
     CA_DIRECTORY,
@@ -30,11 +31,10 @@ from bft.ops.founding.new_cluster import SHARE_BYTES, default_rights, require_di
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.policy_file import change_from_file
 from bft.ops.journal.reach import endangered
-from bft.ops.placement import Placement
+from bft.ops.machines.placement import Placement
 from bft.ops.status.observation import observe
-from bft.proofs.audit import AuditAnswer
-from bft.proofs.changes import MemberChange
-from bft.rules.limits import BESIDE_BYTES_MAX
+from bft.protocol.messagepack import unpack
+from bft.protocol.rules.limits import BESIDE_BYTES_MAX
 from bft_crypto import ca, files
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
 from bft_crypto.key_files import create_key, open_key, protection_of

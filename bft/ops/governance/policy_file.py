@@ -4,12 +4,12 @@ from pathlib import Path
 
 from bft.client import Client
 from bft.client.admin import Admin
-from bft.config.policy import load_policy
-from bft.contract.grants import ALL_TABLES
+from bft.common.config.policy import load_policy
 from bft.errors import ApplicationError, ConfigurationError
-from bft.governance.policy import Policy, PolicyChange
-from bft.rules.limits import COMMAND_BYTES_MAX
-from bft.rules.refusals import DENIED
+from bft.execution.governance.policy import Policy, PolicyChange
+from bft.protocol.contract.grants import ALL_TABLES
+from bft.protocol.rules.limits import COMMAND_BYTES_MAX
+from bft.protocol.rules.refusals import DENIED
 
 
 async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:

@@ -18,17 +18,21 @@ import tomli_w
 from bft.client import NotAuthorised
 from bft.client.admin import BadResponse, StateReader, inspect
 from bft.client.identity import identity_directory, load_identity
-from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
-from bft.config.cards import CardReplica
-from bft.config.table import Table, read_toml
+from bft.common.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
+from bft.common.config.cards import CardReplica
+from bft.common.config.table import Table, read_toml
+from bft.common.escaping import plain
+from bft.common.net.tcp import explain
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.epochs import KNOWN_EPOCHS
 from bft.errors import BftError, InvalidArgument, InvalidMessage, NoQuorum, Outdated, ServiceError
-from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import Versions
-from bft.net.tcp import explain
-from bft.ops import launcher
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.versions import Versions
+from bft.execution.state.blocks import Blocks
+from bft.execution.state.remnants import Remnants
+from bft.execution.state.snapshot import Snapshot
 from bft.ops.descriptions.commands import identifier
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, replica_directory, replicas_by_key
-from bft.ops.escaping import plain
 from bft.ops.founding.certificates import CertificateRegistry
 from bft.ops.founding.new_cluster import joining_card, settle
 from bft.ops.founding.provisioning import (
@@ -42,10 +46,11 @@ from bft.ops.founding.provisioning import (
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.first_start import FirstStarts
 from bft.ops.governance.membership import enact_card, next_card, own_replicas, planned
-from bft.ops.hosts import Unit, forget_directory, load_directories
 from bft.ops.journal.reach import endangered, fetching
+from bft.ops.machines import launcher
+from bft.ops.machines.hosts import Unit, forget_directory, load_directories
+from bft.ops.machines.placement import Placement
 from bft.ops.moved_replicas import check_destination, copy_overrides, keep_listen_addresses, proposed_peer
-from bft.ops.placement import Placement
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.running.lifecycle import check_running
 from bft.ops.status.health import judge
@@ -53,14 +58,9 @@ from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import approved_releases
 from bft.ops.status.replica_status import read_process
 from bft.ops.status.versions import versions_in_force
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import KNOWN_EPOCHS
 from bft.protocol.quorum import Quorums
-from bft.state.blocks import Blocks
-from bft.state.remnants import Remnants
-from bft.state.snapshot import Snapshot
-from bft.storage.backup import open_certificate, write_genesis
-from bft.storage.block_file import scratch_blocks
+from bft.replica.storage.backup import open_certificate, write_genesis
+from bft.replica.storage.block_file import scratch_blocks
 from bft_crypto import files
 
 _POLL_S: Final = 0.1

@@ -8,8 +8,8 @@ from shlex import quote
 from typing import Final
 
 from bft.errors import ServiceError
-from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import UpgradeCommand, Versions, is_code_digest
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.versions import UpgradeCommand, Versions, is_code_digest
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
@@ -25,7 +25,7 @@ from bft.ops.status.versions import (
 )
 from bft.ops.trial.upgrade_trial import try_upgrade
 from bft.protocol.quorum import Quorums
-from bft.rules.versions import NEWEST, RULES
+from bft.protocol.rules.versions import NEWEST, RULES
 
 _POLL_S: Final = 0.2
 

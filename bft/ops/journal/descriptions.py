@@ -13,20 +13,20 @@ from typing import Any, Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-from bft.config import ClusterConfig
-from bft.config.cluster import KEY_VALUE
-from bft.contract.canonical import call_in, loads, on_behalf
-from bft.contract.results import NotOk, Ok, decode_result
+from bft.common.config import ClusterConfig
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.escaping import plain, shortened
+from bft.common.proofs.journal_operations import JournalOperation
+from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import ApplicationError, InvalidMessage
-from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
-from bft.governance.releases import Published
-from bft.journal.records import JournalEvent
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand, decode_decision
+from bft.execution.governance.releases import Published
+from bft.execution.journal.records import JournalEvent
 from bft.kv.summaries import KeyChange, Keys, name_of, summary_of
-from bft.messagepack import bytes_of, pack_strict
-from bft.node.member_keys import CertifiedMemberKeys
 from bft.ops.descriptions.commands import describe_command, identifier
-from bft.ops.escaping import plain, shortened
-from bft.proofs.journal_operations import JournalOperation
+from bft.protocol.contract.canonical import call_in, loads, on_behalf
+from bft.protocol.contract.results import NotOk, Ok, decode_result
+from bft.protocol.messagepack import bytes_of, pack_strict
 from bft.protocol.messages import SERVICE_KINDS, RequestKind
 from bft_crypto.names import member_of
 

@@ -8,21 +8,21 @@ from typing import Final, NamedTuple
 
 from bft.client.admin import BadResponse, JournalSources, PresentReplicas
 from bft.client.identity import identity_directory, load_identity, watch_identity
-from bft.config import ClusterConfig, ReplicaConfig, load_cluster, load_replica, read_file
-from bft.config.cluster import FILE_NAME
-from bft.config.replica import FILE_NAME as REPLICA_FILE
+from bft.common.config import ClusterConfig, ReplicaConfig, load_cluster, load_replica, read_file
+from bft.common.config.cluster import FILE_NAME
+from bft.common.config.replica import FILE_NAME as REPLICA_FILE
+from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs
+from bft.common.proofs.journal_roots import with_proofs
 from bft.errors import EnvironmentFailure, InvalidArgument, VerificationFailed
-from bft.journal.hashes import HashTree
-from bft.journal.segments import NotKept, Segments
-from bft.journal.sizes import NOTE_BYTES_MAX
+from bft.execution.journal.hashes import HashTree
+from bft.execution.journal.segments import NotKept, Segments
+from bft.execution.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.directory import local_epochs
 from bft.ops.journal.archive.files import PRIVATE, load_proofs, read_bounded
 from bft.ops.progress import Report, ignore
-from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs
-from bft.proofs.journal_roots import with_proofs
 from bft.protocol.messages import Seq
-from bft.storage import journal
-from bft.storage.hash_file import HASHES, SparseFile
+from bft.replica.storage import journal
+from bft.replica.storage.hash_file import HASHES, SparseFile
 from bft_crypto.merkle import Edge, consistency_proof
 
 

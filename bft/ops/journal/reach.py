@@ -7,7 +7,7 @@ blocks a membership change, because otherwise a faulty replica could prevent its
 from collections import Counter
 from collections.abc import Collection, Sequence
 
-from bft.config.status import ArchiveLag, JournalExtent, JournalRisks
+from bft.common.config.status import ArchiveLag, JournalExtent, JournalRisks
 from bft.ops.descriptions.commands import moment
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation

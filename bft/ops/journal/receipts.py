@@ -5,17 +5,17 @@ from bisect import bisect_right
 from dataclasses import replace
 from typing import Final
 
+from bft.common.proofs.envelope import Provenance
+from bft.common.proofs.event_receipt import EventReceipt, receipt_of_event
+from bft.common.proofs.journal import JournalBatch
+from bft.common.proofs.journal_path import JournalPath, SignedEntry
+from bft.common.proofs.receipt import Receipt, calls_of, receipt_of_call
 from bft.errors import BftError, VerificationFailed
-from bft.journal.entries import JournalEntry
-from bft.journal.sizes import NOTE_BYTES_MAX
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.sizes import NOTE_BYTES_MAX
 from bft.ops.journal.archive.files import CHECKPOINT, PUBLIC, read_bounded
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.replay import MissingBatches
-from bft.proofs.envelope import Provenance
-from bft.proofs.event_receipt import EventReceipt, receipt_of_event
-from bft.proofs.journal import JournalBatch
-from bft.proofs.journal_path import JournalPath, SignedEntry
-from bft.proofs.receipt import Receipt, calls_of, receipt_of_call
 from bft.protocol.messages import Outcome, Seq
 from bft_crypto import merkle
 

@@ -15,15 +15,15 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bft.config import ClusterConfig
+from bft.common.config import ClusterConfig
+from bft.common.releases.kept import find_by_digest
+from bft.common.releases.release import Release
+from bft.common.releases.search_path import RELEASE_PATH
 from bft.errors import ServiceError
 from bft.ops.journal.releases import ReleaseHistory, StatedReleases
 from bft.ops.releases import installed_release
 from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
-from bft.releases.kept import find_by_digest
-from bft.releases.release import Release
-from bft.releases.search_path import RELEASE_PATH
 
 
 class EarlyStart(NamedTuple):

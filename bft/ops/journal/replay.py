@@ -15,15 +15,21 @@ from pathlib import Path
 from traceback import extract_tb
 from typing import Final, NamedTuple, TypeVar
 
-from bft.codec import MessageType, encode_body
-from bft.config import ClusterConfig
-from bft.config.cluster import KEY_VALUE
+from bft.common.codec import MessageType, encode_body
+from bft.common.config import ClusterConfig
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.escaping import plain
+from bft.common.proofs.evidence import open_evidence
+from bft.common.proofs.journal import JournalBatch
+from bft.common.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
+from bft.common.releases.runtime import Runtime, runtime_of
 from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
-from bft.governance.versions import Versions
-from bft.journal.entries import JournalEntry
-from bft.journal.tree import edge_in
+from bft.execution.governance.versions import Versions
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.tree import edge_in
+from bft.execution.state.blocks import Blocks
+from bft.execution.state.snapshot import Snapshot
 from bft.ops.descriptions.commands import moment
-from bft.ops.escaping import plain
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import describe, event_line, operation_lines
@@ -33,16 +39,10 @@ from bft.ops.journal.releases import ReleaseHistory, history_of
 from bft.ops.journal.restored_state import first_difference
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import ignore
-from bft.proofs.evidence import open_evidence
-from bft.proofs.journal import JournalBatch
-from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
-from bft.releases.runtime import Runtime, runtime_of
-from bft.state.blocks import Blocks
-from bft.state.snapshot import Snapshot
-from bft.storage import backup as backups
-from bft.storage.backup import StoredBatch
-from bft.storage.block_file import scratch_blocks
+from bft.replica.storage import backup as backups
+from bft.replica.storage.backup import StoredBatch
+from bft.replica.storage.block_file import scratch_blocks
 from bft_crypto.verifier import verify
 
 _KEY_SHOWN: Final = 120  # bytes

@@ -9,19 +9,19 @@ from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import NamedTuple, TypeAlias
 
-from bft.config import ClusterConfig
-from bft.config.cluster import KEY_VALUE
+from bft.common.config import ClusterConfig
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.proofs.journal import JournalBatch
+from bft.common.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.errors import InvalidArgument
-from bft.journal.entries import JournalEntry
-from bft.journal.records import JournalEvent
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.records import JournalEvent
 from bft.kv.summaries import Keys
-from bft.kv.types import prefix_end
 from bft.ops.descriptions.commands import describe_release_in_force
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import Described, describe
 from bft.ops.journal.releases import overrides_in, release_put_in_force
-from bft.proofs.journal import JournalBatch
-from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
+from bft.protocol.contract.stores import prefix_end
 from bft.protocol.messages import Seq
 
 Moment: TypeAlias = Seq | datetime  # as an upper bound, a batch is inclusive and a time is exclusive

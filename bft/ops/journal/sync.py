@@ -14,6 +14,8 @@ from bft.client import NotAuthorised, connect
 from bft.client.admin import POLL_S, Admin, JournalReader, NotServed, ProvenHead
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.lies import CLUSTER, LIES, LieKind
+from bft.common.proofs.journal import ProvenCheckpoint
+from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.errors import BftError, EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
 from bft.ops.journal.archive.files import PRIVATE, PUBLIC
 from bft.ops.journal.archive.opening import ArchiveExtent, Progress
@@ -23,11 +25,9 @@ from bft.ops.journal.archive.writer import ArchiveWriter
 from bft.ops.journal.origin import Origin
 from bft.ops.journal.witnesses import Witness, WitnessClient
 from bft.ops.progress import Report, ignore
-from bft.proofs.journal import ProvenCheckpoint
-from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.protocol.messages import Seq
-from bft.storage import files
-from bft.storage.directory import DirectoryLock
+from bft.replica.storage import files
+from bft.replica.storage.directory import DirectoryLock
 
 _COMMIT_S: Final = 5.0  # at most this much work is lost in a crash
 _GAPS_S: Final = 60.0  # the interval at which a follower tries to fill the gaps

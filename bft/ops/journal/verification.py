@@ -13,12 +13,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bft.common.proofs.cosignatures import NoteKey, split_note
+from bft.common.proofs.envelope import FILE_BYTES_MAX
+from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs
+from bft.common.proofs.journal import ProvenCheckpoint, validate_entry, verify_checkpoint
+from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.errors import EnvironmentFailure, VerificationFailed
-from bft.journal.entries import JournalEntry
-from bft.journal.hashes import HashTree, Run
-from bft.journal.segments import NotKept
-from bft.journal.sizes import NOTE_BYTES_MAX
-from bft.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.hashes import HashTree, Run
+from bft.execution.journal.segments import NotKept
+from bft.execution.journal.sizes import NOTE_BYTES_MAX
+from bft.execution.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
 from bft.ops.journal.archive.files import (
     CHECKPOINT,
     EPOCHS,
@@ -43,13 +48,8 @@ from bft.ops.journal.archive.segments import partial_widths, read_tile
 from bft.ops.journal.archive.tiles import known_hashes, lower_tiles, proven_leaves, upper_tiles
 from bft.ops.journal.archive.writer import published_keys
 from bft.ops.progress import ignore
-from bft.proofs.cosignatures import NoteKey, split_note
-from bft.proofs.envelope import FILE_BYTES_MAX
-from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
-from bft.proofs.journal import ProvenCheckpoint, validate_entry, verify_checkpoint
-from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare
 from bft.protocol.messages import ReplicaId, Seq
-from bft.storage.hash_file import HASHES, SparseFile
+from bft.replica.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 

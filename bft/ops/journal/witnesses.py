@@ -14,10 +14,10 @@ from http import HTTPStatus
 from typing import Final, NamedTuple
 
 from bft.client.lies import LIES, LieKind
+from bft.common.escaping import plain
+from bft.common.proofs.cosignatures import NoteKey, split_note
+from bft.common.proofs.journal import ProvenCheckpoint
 from bft.errors import BftError, ExitCode, VerificationFailed
-from bft.ops.escaping import plain
-from bft.proofs.cosignatures import NoteKey, split_note
-from bft.proofs.journal import ProvenCheckpoint
 from bft_crypto import merkle
 
 _ANSWER_S: Final = 5.0
@@ -110,7 +110,7 @@ async def _post(witness: Witness, body: bytes) -> tuple[int, bytes]:
     """Send an add-checkpoint request, and return the response's status and body.  Raises NotCosigned."""
     import aiohttp  # noqa: PLC0415 (an extra)
 
-    from bft.net.http_client import http_session  # noqa: PLC0415
+    from bft.common.net.http_client import http_session  # noqa: PLC0415
 
     answer = b""
     try:

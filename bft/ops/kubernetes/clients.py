@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from bft.client.identity import CERTIFICATE_FILE, KEY_FILE, load_identity
-from bft.config import Address, read_file
-from bft.config.addresses import ALL_ADDRESSES
+from bft.common.config import Address, read_file
+from bft.common.config.addresses import ALL_ADDRESSES
 from bft.errors import ConfigurationError
 from bft.ops.kubernetes.objects import (
     VOLUME,

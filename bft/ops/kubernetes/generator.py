@@ -6,9 +6,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bft.client.identity import identity_directory
-from bft.config import read_file
-from bft.config.address_overrides import ADDRESSES_FILE
-from bft.config.replica import MEMBER_CARD
+from bft.common.config import read_file
+from bft.common.config.address_overrides import ADDRESSES_FILE
+from bft.common.config.replica import MEMBER_CARD
+from bft.common.proofs.epochs import KNOWN_EPOCHS
 from bft.ops.directory import CLUSTER_FILE, local_epochs
 from bft.ops.founding.new_cluster import joining_card
 from bft.ops.governance.reconfiguration import replica_directories
@@ -17,8 +18,7 @@ from bft.ops.kubernetes.kustomize import write_base
 from bft.ops.kubernetes.namespaces import choose_namespace, confirm_namespace
 from bft.ops.kubernetes.objects import Manifest
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
-from bft.ops.placement import Placement
-from bft.proofs.epochs import KNOWN_EPOCHS
+from bft.ops.machines.placement import Placement
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

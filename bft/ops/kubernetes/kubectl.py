@@ -5,8 +5,8 @@ import subprocess
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
-from bft.ops.escaping import plain
 from bft.ops.kubernetes.objects import INSTANCE, labels_of
 
 _REFUSED_BY_BUDGET: Final = "TooManyRequests"

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import yaml
 
-from bft.config.replica import WANTED_IMAGE
+from bft.common.config.replica import WANTED_IMAGE
 from bft.errors import EnvironmentFailure
 from bft.ops.kubernetes.objects import Manifest
 from bft_crypto import files

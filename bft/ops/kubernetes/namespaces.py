@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from bft.config import ClusterConfig, ReplicaEntry, short_id
+from bft.common.config import ClusterConfig, ReplicaEntry, short_id
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.ops.kubernetes.kubectl import Kubectl
 from bft.ops.kubernetes.objects import check_namespace, to_label
-from bft.ops.placement import Placement
+from bft.ops.machines.placement import Placement
 
 _DEFAULT: Final = "default"
 

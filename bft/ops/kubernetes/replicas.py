@@ -14,9 +14,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
 
-from bft.config import Address, ClusterConfig, ReplicaEntry, read_file, short_id
-from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.config.replica import FILE_NAME, IMAGE_VARIABLE, WANTED_IMAGE
+from bft.common.config import Address, ClusterConfig, ReplicaEntry, read_file, short_id
+from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.common.config.replica import FILE_NAME, IMAGE_VARIABLE, WANTED_IMAGE
 from bft.errors import ConfigurationError
 from bft.ops.kubernetes.objects import (
     INSTANCE,

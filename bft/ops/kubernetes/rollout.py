@@ -12,7 +12,7 @@ from bft.errors import EnvironmentFailure, InvalidArgument
 from bft.ops.directory import ClusterDirectory
 from bft.ops.kubernetes.kubectl import Kubectl, Pod
 from bft.ops.kubernetes.replicas import pod_name
-from bft.ops.placement import Placement
+from bft.ops.machines.placement import Placement
 from bft.ops.progress import Report, ignore
 from bft.ops.running.lifecycle import NotReady
 from bft.ops.running.rolling_restart import release_to_override

@@ -15,9 +15,11 @@ from bft.client import NotAuthorised, connect
 from bft.client.admin import Admin, NoRight, StateReader, discover
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.codec import Limits, encode_body
-from bft.config import ClusterConfig, ReplicaConfig, load_replica, read_file
-from bft.config.cards import Card
+from bft.common.codec import Limits, encode_body
+from bft.common.config import ClusterConfig, ReplicaConfig, load_replica, read_file
+from bft.common.config.cards import Card
+from bft.common.proofs.epochs import Epochs, certificate_in, known_epochs
+from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.errors import (
     ConfigurationError,
     DataDirectoryError,
@@ -27,9 +29,11 @@ from bft.errors import (
     NoQuorum,
     Timeout,
 )
-from bft.governance.ports import RevokedCertificates
-from bft.governance.revocations import Revocations
-from bft.node.member_keys import CertifiedMemberKeys
+from bft.execution.governance.ports import RevokedCertificates
+from bft.execution.governance.revocations import Revocations
+from bft.execution.state.blocks import Blocks
+from bft.execution.state.remnants import Remnants
+from bft.execution.state.snapshot import Snapshot
 from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
 from bft.ops.founding import new_cluster
 from bft.ops.founding.certificates import unusable_is_misconfigured
@@ -44,17 +48,13 @@ from bft.ops.journal.restored_state import Inputs, first_state, lists_in, revoca
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.restore.backup_replay import BackedUpState, replay
-from bft.proofs.epochs import Epochs, certificate_in, known_epochs
 from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
-from bft.state.blocks import Blocks
-from bft.state.remnants import Remnants
-from bft.state.snapshot import Snapshot
-from bft.storage import backup as files
-from bft.storage.block_file import scratch_blocks
-from bft.storage.data_copy import copy_state, copy_wal, later_batches, saved_seq
-from bft.storage.scratch import scratch_directory
-from bft.storage.snapshot import STATE, decode_head, seq_in
-from bft.storage.wal_format import Identity
+from bft.replica.storage import backup as files
+from bft.replica.storage.block_file import scratch_blocks
+from bft.replica.storage.data_copy import copy_state, copy_wal, later_batches, saved_seq
+from bft.replica.storage.scratch import scratch_directory
+from bft.replica.storage.snapshot import STATE, decode_head, seq_in
+from bft.replica.storage.wal_format import Identity
 from bft_crypto.ca import read_public, read_revocations
 from bft_crypto.certificates import Role
 from bft_crypto.files import replace as replace_file

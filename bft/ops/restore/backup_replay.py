@@ -27,9 +27,14 @@ from dataclasses import dataclass
 from operator import itemgetter
 from typing import Final
 
-from bft.config import ClusterConfig
-from bft.config.cluster import KEY_VALUE
+from bft.common.config import ClusterConfig
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import JournalBatch
+from bft.common.releases.release import Release
 from bft.errors import ConfigurationError, VerificationFailed
+from bft.execution.state.blocks import Blocks
+from bft.execution.state.snapshot import Snapshot
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.reexecution import Reexecution
@@ -38,13 +43,8 @@ from bft.ops.journal.releases import ReleaseHistory, StatedReleases, history_aft
 from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, load_signed, require_same_journal
 from bft.ops.journal.restored_state import OldState
 from bft.ops.progress import ignore
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import JournalBatch
 from bft.protocol.messages import Batch, ReplicaId, Seq
-from bft.releases.release import Release
-from bft.state.blocks import Blocks
-from bft.state.snapshot import Snapshot
-from bft.storage.backup import Backup, StoredBatch
+from bft.replica.storage.backup import Backup, StoredBatch
 
 _TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen; omit the backup that you distrust"
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bft.errors import InvalidArgument, VerificationFailed
-from bft.governance.audit_trail import Restore
+from bft.execution.governance.audit_trail import Restore
 from bft.ops.journal.archive.opening import Progress, open_archive
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.release_choice import Code
@@ -22,8 +22,8 @@ from bft.ops.journal.restored_state import OldState, first_difference, first_sta
 from bft.ops.progress import ignore
 from bft.ops.restore.backup_replay import choose_batches
 from bft.protocol.messages import Seq
-from bft.storage import backup as backups
-from bft.storage.block_file import scratch_blocks
+from bft.replica.storage import backup as backups
+from bft.replica.storage.block_file import scratch_blocks
 
 
 class _Cluster(NamedTuple):

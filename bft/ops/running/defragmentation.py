@@ -9,13 +9,13 @@ from bft.client import connect
 from bft.client.admin import Admin, BadResponse, connected
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.codec import Defragment, Limits, MessageType, decode_body
-from bft.config import ClusterConfig
-from bft.config.status import ReportedStatus
+from bft.common.codec import Defragment, Limits, MessageType, decode_body
+from bft.common.config import ClusterConfig
+from bft.common.config.status import ReportedStatus
+from bft.common.escaping import plain
+from bft.common.net.tcp import explain
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
-from bft.net.tcp import explain
 from bft.ops.directory import ClusterDirectory
-from bft.ops.escaping import plain
 from bft.ops.progress import Report, ignore
 from bft.ops.status.replica_status import read_status
 from bft_crypto.certificates import Role

@@ -14,10 +14,10 @@ from typing import Final
 from bft.client import connect
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.codec import Resume
+from bft.common.codec import Resume
 from bft.errors import BftError, ConfigurationError, InvalidMessage
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.machines import launcher
 from bft.ops.progress import Report, ignore
 from bft.ops.running.lifecycle import NotReady, check_alive, check_settings, start
 from bft.ops.running.repair import accept_results

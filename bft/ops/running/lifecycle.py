@@ -8,14 +8,16 @@ from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
 
-from bft.config import Address, load_cluster, load_replica
-from bft.config.first_values import first_values
-from bft.config.status import PeerLink
+from bft.common.config import Address, load_cluster, load_replica
+from bft.common.config.first_values import first_values
+from bft.common.config.status import PeerLink
+from bft.common.escaping import plain
+from bft.common.net.greeting import differences_between
+from bft.common.proofs.epochs import load_epochs
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
-from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
-from bft.ops.escaping import plain
-from bft.ops.placement import refuse_if_in_pods
+from bft.ops.machines import launcher
+from bft.ops.machines.placement import refuse_if_in_pods
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, fetch_json, observe
@@ -27,9 +29,7 @@ from bft.ops.status.releases import (
     unused_releases,
 )
 from bft.ops.status.replica_status import read_process
-from bft.proofs.epochs import load_epochs
 from bft.protocol.quorum import Quorums
-from bft.rounds.greeting import differences_between
 
 BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
 _POLL_S: Final = 0.1

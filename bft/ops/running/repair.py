@@ -3,15 +3,15 @@
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.codec import Limits
-from bft.config import load_replica
+from bft.common.codec import Limits
+from bft.common.config import load_replica
+from bft.common.proofs.epochs import in_present_epoch
 from bft.errors import ForeignDataError, StorageFailure
-from bft.ops.launcher import replica_environment
-from bft.proofs.epochs import in_present_epoch
-from bft.storage import repair
-from bft.storage.directory import DirectoryLock
-from bft.storage.recent_results import forget_results
-from bft.storage.wal_format import Identity
+from bft.ops.machines.launcher import replica_environment
+from bft.replica.storage import repair
+from bft.replica.storage.directory import DirectoryLock
+from bft.replica.storage.recent_results import forget_results
+from bft.replica.storage.wal_format import Identity
 
 
 class RepairResult(NamedTuple):

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import Final
 
+from bft.common.releases.release import Release
 from bft.errors import BftError, ServiceError
 from bft.ops.directory import ClusterDirectory
 from bft.ops.progress import Report, ignore
@@ -30,7 +31,6 @@ from bft.ops.status.releases import (
 )
 from bft.ops.status.versions import claimed_code, claimed_versions
 from bft.protocol.quorum import Quorums
-from bft.releases.release import Release
 
 _POLL_S: Final = 0.2
 

@@ -5,8 +5,8 @@ from shlex import quote
 from typing import Final, Protocol
 
 from bft.errors import EnvironmentFailure
-from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.machines import launcher
 from bft.ops.running.lifecycle import check_alive, check_settings, log_tail, start, still_waiting
 from bft.ops.status.observation import Observation
 

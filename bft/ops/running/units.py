@@ -12,11 +12,11 @@ from contextlib import ExitStack, suppress
 from shlex import quote
 from typing import Final
 
+from bft.common.escaping import plain
 from bft.errors import EnvironmentFailure
-from bft.ops import ssh
 from bft.ops.directory import ClusterDirectory
-from bft.ops.escaping import plain
-from bft.ops.hosts import CURRENT, USER, Unit, load_directories
+from bft.ops.machines import ssh
+from bft.ops.machines.hosts import CURRENT, USER, Unit, load_directories
 from bft.ops.progress import Report, ignore
 from bft.ops.releases import installed_release
 from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_progress, stopped_with

@@ -31,7 +31,7 @@ from bft.ops.sql.database import (
     key_index_of,
     quoted,
 )
-from bft.rules.limits import DECIMAL_DIGITS_MAX
+from bft.protocol.rules.limits import DECIMAL_DIGITS_MAX
 
 # Both ends notice a dead peer within half a minute.  The server then releases its locks.
 _CONNECTION_DEFAULTS: Final = {

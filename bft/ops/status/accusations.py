@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from bft.config.status import Accusation
+from bft.common.config.status import Accusation
 from bft.errors import VerificationFailed
 
 if TYPE_CHECKING:
-    from bft.config import ClusterConfig
+    from bft.common.config import ClusterConfig
     from bft.protocol.messages import Evidence
 
 
@@ -17,7 +17,7 @@ def verify_accusations(shown: Sequence[Accusation], config: "ClusterConfig") -> 
     `shown` is the `evidence` field of a replica's status.  An invalid accusation says something about the accuser, but
     nothing about the accused.
     """
-    from bft.proofs.evidence import open_evidence
+    from bft.common.proofs.evidence import open_evidence
 
     proofs = []
     trouble = ""

@@ -24,19 +24,19 @@ from msgspec.structs import replace
 
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import ClientIdentity
-from bft.codec import Examine
-from bft.codec.sizes import PROVE_KEY
-from bft.config import ClusterConfig, load_replica
-from bft.contract.canonical import readable_call
+from bft.common.codec import Examine
+from bft.common.codec.sizes import PROVE_KEY
+from bft.common.config import ClusterConfig, load_replica
+from bft.common.escaping import plain
 from bft.errors import BftError, InvalidMessage
 from bft.execution.activity import and_others, name_of
 from bft.execution.event_log import is_event, readable_event
+from bft.execution.state.tree_keys import application_key
 from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
-from bft.ops.escaping import plain
+from bft.protocol.contract.canonical import readable_call
 from bft.protocol.quorum import Quorums
-from bft.state.tree_keys import application_key
-from bft.storage.recent_results import read_trace
+from bft.replica.storage.recent_results import read_trace
 
 P = TypeVar("P")
 T = TypeVar("T", bound=Hashable)
@@ -54,7 +54,7 @@ _Key = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})+\Z", max_length=2 * (PROV
 
 
 class _Step(Struct, frozen=True):
-    """One step in the execution of a batch.  See `bft.node.monitoring.examination`."""
+    """One step in the execution of a batch.  See `bft.replica.monitoring.examination`."""
 
     results: _Text = ""
     writes: _Text = ""

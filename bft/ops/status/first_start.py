@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.observation import Observation
-from bft.storage.first_start import Marker
+from bft.replica.storage.first_start import Marker
 
 
 def awaiting_first_start(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[int]:

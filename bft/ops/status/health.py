@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from bft.config.status import DISK_HANGS_MS, ReportedStatus
+from bft.common.config.status import DISK_HANGS_MS, ReportedStatus
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.finding import Finding, Kind, listed, named
 from bft.ops.status.first_start import awaiting_first_start

@@ -18,22 +18,22 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from bft.config import Address, ClusterConfig
-from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.config.status import ReportedStatus
+from bft.common.config import Address, ClusterConfig
+from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.common.config.status import ReportedStatus
+from bft.common.escaping import plain
+from bft.common.net.resolver import resolve_blocking, unanswered
+from bft.common.proofs.epochs import store_beside
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
-from bft.net.resolver import resolve_blocking, unanswered
-from bft.ops import launcher
 from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
-from bft.ops.escaping import plain
+from bft.ops.machines import launcher
 from bft.ops.status.accusations import verify_accusations
 from bft.ops.status.replica_status import read_process, read_status
-from bft.proofs.epochs import store_beside
 from bft.protocol.quorum import Quorums
 
 if TYPE_CHECKING:
     from bft.client.identity import ClientIdentity
-    from bft.net.watched_files import WatchedFiles
+    from bft.common.net.watched_files import WatchedFiles
     from bft.protocol.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
@@ -216,7 +216,7 @@ class _Administrator:
     def ask(self, config: ClusterConfig, replica: int, *, needs_root: bool) -> Any:
         """Fetch the status of a replica.  Raises BftError or ValueError."""
         from bft.client.admin import AccessDenied, BadResponse, inspect
-        from bft.net.tcp import explain
+        from bft.common.net.tcp import explain
 
         async def ask() -> Any:
             async with asyncio.timeout(CONNECTION_TIMEOUT_S):

@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from bft.config.status import PeerLink, ReportedStatus
+from bft.common.config.status import PeerLink, ReportedStatus
 from bft.ops.status.observation import CONNECTION_TIMEOUT_S, Observation, answers
 from bft.protocol.parameters import SECOND, Parameters
 from bft.protocol.quorum import Quorums

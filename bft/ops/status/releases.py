@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from bft.config.status import ApprovedTerms, ReleaseStatus, ReportedStatus
-from bft.governance.releases import ReleaseCommand
+from bft.common.config.status import ApprovedTerms, ReleaseStatus, ReportedStatus
+from bft.execution.governance.releases import ReleaseCommand
 from bft.ops.status.finding import Finding, Kind, named, only, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.quorum import Quorums

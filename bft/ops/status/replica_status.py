@@ -8,12 +8,12 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct, convert
 from msgspec.structs import asdict, fields
 
-from bft.codec.versions import UPGRADE_ADVICE
-from bft.config.status import Accusation, ProcessStatus, ReportedStatus
-from bft.governance.versions import Versions
-from bft.ops.escaping import plain
+from bft.common.codec.versions import UPGRADE_ADVICE
+from bft.common.config.status import Accusation, ProcessStatus, ReportedStatus
+from bft.common.escaping import plain
+from bft.execution.governance.versions import Versions
+from bft.protocol.rules.limits import REPLICAS_MAX
 from bft.protocol.samples import INTERVAL_S, Sample
-from bft.rules.limits import REPLICAS_MAX
 
 _Status = TypeVar("_Status", bound=ProcessStatus)
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from bft.config.status import MigrationStatus, OperationCounts
+from bft.common.config.status import MigrationStatus, OperationCounts
 from bft.ops.status.finding import Finding, Kind
 from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums

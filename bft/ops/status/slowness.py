@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final
 
-from bft.config.status import ReportedStatus
-from bft.core.liveness.slow_primary import REPORTED
+from bft.common.config.status import ReportedStatus
+from bft.consensus.liveness.slow_primary import REPORTED
 from bft.ops.status.finding import Finding, Kind, quoted
 from bft.protocol.quorum import Quorums
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from bft.config.status import ReportedStatus, TransferFigures
+from bft.common.config.status import ReportedStatus, TransferFigures
 from bft.ops.status.finding import Finding, Kind, listed, named, quoted
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.participation import Participation, is_broken

@@ -5,10 +5,10 @@ from pathlib import Path
 from shlex import quote
 
 from bft.errors import BftError, ExitCode
-from bft.governance.versions import Versions, is_code_digest
+from bft.execution.governance.versions import Versions, is_code_digest
 from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 
 
 class NotYet(BftError):

@@ -12,24 +12,24 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from bft.contract.results import decode_result
-from bft.contract.state_machine import StateMachine
+from bft.common.escaping import plain
+from bft.common.releases.importer import LoadedService
+from bft.common.releases.release import Release
 from bft.errors import ServiceError
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import Policy
-from bft.governance.versions import Versions
-from bft.ops.escaping import plain
+from bft.execution.state.snapshot import Snapshot
+from bft.execution.state.system_records import SystemRecord
+from bft.execution.state.tree_keys import application_key
 from bft.ops.progress import Report
 from bft.ops.restore.backup_replay import BackedUpState
 from bft.ops.trial.migration import REPORT_EVERY_S, cause_of, migrate
 from bft.ops.trial.recent_calls import Call, RecentCalls, is_failure
-from bft.releases.importer import LoadedService
-from bft.releases.release import Release
-from bft.rules.versions import NEWEST
+from bft.protocol.contract.results import decode_result
+from bft.protocol.contract.state_machine import StateMachine
+from bft.protocol.rules.versions import NEWEST
 from bft.service.stored_values import checks_of
-from bft.state.snapshot import Snapshot
-from bft.state.system_records import SystemRecord
-from bft.state.tree_keys import application_key
 
 _SHOWN_MAX: Final = 5
 _SHOWN_KEY_BYTES: Final = 120

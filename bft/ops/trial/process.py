@@ -14,18 +14,18 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.contract.loader import ServiceNotFound
+from bft.common.proofs.epochs import load_epochs
+from bft.common.releases.release import Release
+from bft.common.releases.search_path import isolated_environment
 from bft.errors import BftError, EnvironmentFailure, ServiceError
-from bft.governance.versions import Versions
+from bft.execution.governance.versions import Versions
 from bft.ops.journal.reexecution import Reexecution
 from bft.ops.journal.release_choice import Code
 from bft.ops.progress import Report
 from bft.ops.restore.backup import open_backups
 from bft.ops.trial.comparison import Comparison
 from bft.ops.trial.recent_calls import RecentCalls
-from bft.proofs.epochs import load_epochs
-from bft.releases.release import Release
-from bft.releases.search_path import isolated_environment
+from bft.protocol.contract.loader import ServiceNotFound
 
 
 class Job(NamedTuple):

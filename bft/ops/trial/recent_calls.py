@@ -9,15 +9,15 @@ from typing import Final, NamedTuple
 from bft.client import JournalGap
 from bft.client.admin import JournalReader, PresentReplicas, journal_batches
 from bft.client.identity import ClientIdentity
-from bft.contract.results import NotOk, Ok
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import JournalBatch, verify_batch
+from bft.common.proofs.journal_operations import operations_of
 from bft.execution.activity import name_of
-from bft.journal.segments import NotKept, Segments
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import JournalBatch, verify_batch
-from bft.proofs.journal_operations import operations_of
+from bft.execution.journal.segments import NotKept, Segments
+from bft.protocol.contract.results import NotOk, Ok
 from bft.protocol.messages import RequestKind, Seq
-from bft.rules.refusals import RefusalKind
-from bft.storage.journal import JournalDirectory
+from bft.protocol.rules.refusals import RefusalKind
+from bft.replica.storage.journal import JournalDirectory
 
 _BATCHES: Final = 512  # before the checkpoint; upgrades and fresh backups leave whole segments without a call
 _CALLS_MAX: Final = 2000

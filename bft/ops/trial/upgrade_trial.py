@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from bft.client.identity import identity_directory, load_identity
-from bft.config import load_replica
+from bft.common.config import load_replica
 from bft.errors import BftError, EnvironmentFailure, ServiceError
-from bft.governance.versions import Versions
+from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory, local_epochs
 from bft.ops.progress import Report
 from bft.ops.releases import installed_release, release_folders
@@ -23,8 +23,8 @@ from bft.ops.status.observation import observe
 from bft.ops.trial.process import Job, run_in_child
 from bft.ops.trial.recent_calls import RecentCalls
 from bft.protocol.quorum import Quorums
-from bft.storage.scratch import scratch_directory
-from bft.storage.snapshot import STATE
+from bft.replica.storage.scratch import scratch_directory
+from bft.replica.storage.snapshot import STATE
 
 _SPACE_FACTOR: Final = 5  # the backup, the state, the new rows and indexes, and room for a replica on the same disk
 _JOURNAL_S: Final = 60.0

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Broadcast, Effect, Send
+from bft.consensus.effects import Broadcast, Effect, Send
 from bft.protocol.messages import Authenticated, Checkpoint, Commit, PeerMessage, Prepare, PrePrepare, Seq, View
 from bft.sim.behaviours.base import Behaviour, own_statement, receivers, send_each
 from bft.sim.behaviours.context import BehaviourContext

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from bft.core.effects import Broadcast, Effect, Send, SendReply
-from bft.core.events import Event
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.events import Event
 from bft.protocol.messages import Authenticated, Batch, PeerMessage, ReplicaId, SignedMessage
 from bft.sim.behaviours.context import BehaviourContext
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Effect, Executed
+from bft.consensus.effects import Effect, Executed
 from bft.protocol.messages import Authenticated, Batch, Request
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Accepted, Broadcast, Effect, Persist, Send, SendReply
+from bft.consensus.effects import Accepted, Broadcast, Effect, Persist, Send, SendReply
 from bft.protocol.messages import Commit, EarlyReply, Refusal, Reply
 from bft.sim.behaviours.base import Behaviour, own_statement
 from bft.sim.behaviours.context import BehaviourContext

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.new_view import headers
+from bft.consensus.effects import Broadcast, Effect, Send
+from bft.consensus.new_view import headers
 from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,

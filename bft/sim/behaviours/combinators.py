@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from bft.core.effects import Broadcast, Effect, Send, SendReply
-from bft.core.events import Event
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.events import Event
 from bft.protocol.messages import Batch, ReplicaId
 from bft.sim.behaviours.base import Behaviour, receivers
 from bft.sim.behaviours.context import BehaviourContext

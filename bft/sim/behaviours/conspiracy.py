@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Sequence
 
-from bft.core.ports import Signer
+from bft.consensus.ports import Signer
 from bft.protocol.messages import Authenticated, PrePrepare, Proposal, ReplicaId, Request, Seq, View
 
 _KEPT = 64

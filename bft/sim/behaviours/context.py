@@ -7,7 +7,7 @@ from random import Random
 
 from msgspec import Struct, field
 
-from bft.core.ports import Signer
+from bft.consensus.ports import Signer
 from bft.protocol.messages import Batch, ClientKey, Outcome, ReplicaId, Seq, View
 from bft.protocol.parameters import Parameters
 from bft.sim.behaviours.conspiracy import Conspiracy

@@ -11,9 +11,9 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from bft.config.status import LieCounts, LieSubject
-from bft.core.effects import Broadcast, Effect, Send, SendReply
-from bft.core.events import ClientRequest, Event, Received
+from bft.common.config.status import LieCounts, LieSubject
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.events import ClientRequest, Event, Received
 from bft.protocol.messages import Authenticated, Checkpoint, Commit, Prepare, Proposal, ReplicaId
 from bft.sim.behaviours.base import Behaviour
 

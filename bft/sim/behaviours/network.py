@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from bft.core.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
 from bft.protocol.messages import Authenticated, Commit, PeerMessage, Prepare, Status
 from bft.sim.behaviours.base import Behaviour, Periodic, own_statement, receivers
 from bft.sim.behaviours.context import BehaviourContext

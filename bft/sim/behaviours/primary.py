@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import ClientRequest, Event, Received, Tick
+from bft.consensus.effects import Broadcast, Effect, Send
+from bft.consensus.events import ClientRequest, Event, Received, Tick
 from bft.protocol.messages import (
     Authenticated,
     Batch,

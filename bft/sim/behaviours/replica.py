@@ -6,15 +6,15 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from bft.config.status import LieCounts, LieSubject
-from bft.contract.store_hooks import PollResult
-from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause, ViewChangeStarted
-from bft.core.events import Event, Instant, Received, Start, TransferLeadership
-from bft.core.ports import Executor, Signer, TransferableState, WrittenBatches
-from bft.core.replica import Replica
+from bft.common.config.status import LieCounts, LieSubject
+from bft.consensus.effects import Broadcast, Effect, Send, ViewChangeCause, ViewChangeStarted
+from bft.consensus.events import Event, Instant, Received, Start, TransferLeadership
+from bft.consensus.ports import Executor, Signer, TransferableState, WrittenBatches
+from bft.consensus.replica import Replica
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.workspace import Workspace
+from bft.protocol.contract.store_hooks import PollResult
 from bft.protocol.messages import Authenticated, Batch, ClientKey, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
 from bft.service import ReadContext, StateMachine

@@ -1,4 +1,4 @@
-"""A replica that wastes time by a strategy, whose settings `bft.sim.strategy_search` explores."""
+"""A replica that wastes time by a strategy, whose settings `bft.sim.search.strategy_search` explores."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from bft.core.effects import Broadcast, Effect, Send, SendReply
-from bft.core.events import ClientRequest, Event, Received, Tick
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.events import ClientRequest, Event, Received, Tick
 from bft.protocol.messages import (
     Batch,
     ClientKey,

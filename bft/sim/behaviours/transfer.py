@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Broadcast, Effect, Send
+from bft.consensus.effects import Broadcast, Effect, Send
 from bft.protocol.messages import (
     NULL_DIGEST,
     Batch,

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import Event, TransferLeadership
-from bft.core.new_view import reproposals
+from bft.consensus.effects import Broadcast, Effect, Send
+from bft.consensus.events import Event, TransferLeadership
+from bft.consensus.new_view import reproposals
 from bft.protocol.messages import (
     GENESIS,
     NULL_DIGEST,

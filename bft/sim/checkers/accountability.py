@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from bft.core.effects import Effect, EvidenceFound, Executed, Record
-from bft.core.events import Event
+from bft.consensus.effects import Effect, EvidenceFound, Executed, Record
+from bft.consensus.events import Event
 from bft.protocol.messages import Digest, ReplicaId, Seq
 from bft.sim.checkers.invariants import Checker
 from bft.sim.machine.hosts import Host

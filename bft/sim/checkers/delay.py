@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NoReturn
 
-from bft.core.effects import Broadcast, Effect, ViewChangeCause, ViewChangeStarted
+from bft.consensus.effects import Broadcast, Effect, ViewChangeCause, ViewChangeStarted
 from bft.protocol.messages import Authenticated, Proposal, ReplicaId, Request, RequestId, View
 from bft.sim.adversary import MADE_UP, NO_SESSION
 from bft.sim.options import SimOptions

@@ -1,7 +1,7 @@
 """The invariants that must hold after every event.
 
-The checker mostly observes the replicas' effects and only rarely inspects their state.  It relies on `bft.core` only
-for the message types, and counts quorums itself.
+The checker mostly observes the replicas' effects and only rarely inspects their state.  It relies on `bft.consensus`
+only for the message types, and counts quorums itself.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from bft.client.protocol.collector import AcceptedOutcome
-from bft.codec import MessageType, Replies
-from bft.core.effects import (
+from bft.common.codec import MessageType, Replies
+from bft.consensus.effects import (
     USEFUL,
     Accepted,
     AcceptedAgain,
@@ -43,8 +43,8 @@ from bft.core.effects import (
     ViewChangeStarted,
     ViewEntered,
 )
-from bft.core.events import Event, Received
-from bft.core.memory import sizes_max
+from bft.consensus.events import Event, Received
+from bft.consensus.memory import sizes_max
 from bft.protocol.messages import (
     Authenticated,
     Commit,
@@ -65,17 +65,17 @@ from bft.protocol.messages import (
     ShortNewView,
 )
 from bft.protocol.parameters import Beginning
-from bft.rounds.epoch_end import Succession
+from bft.replica.rounds.epoch_end import Succession
 from bft.sim.checkers.certificates import Certificates
+from bft.sim.checkers.contradictions import Contradictions, contradict, position
 from bft.sim.checkers.delay import DelayChecker
 from bft.sim.checkers.early_outcomes import EarlyOutcomes
 from bft.sim.checkers.governance import GovernanceChecker
+from bft.sim.checkers.lost_statements import AmnesiaTracker
 from bft.sim.checkers.rules.base import ClusterFacts
 from bft.sim.checkers.rules.process import ProcessChecks
 from bft.sim.checkers.true_time import TimeChecker
-from bft.sim.contradictions import Contradictions, contradict, position
 from bft.sim.coverage import ActiveFaults, Coverage, Occasion
-from bft.sim.lost_statements import AmnesiaTracker
 from bft.sim.machine.hosts import Host, HostObserver
 from bft.sim.machine.journal import JournalChecker
 from bft.sim.machine.transport import SimulatedTransport

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from bft import kv
-from bft.contract.results import Ok, decode_result
+from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Batch, ClientKey, Digest, Seq
-from bft.rules.limits import CLOCK_ERROR_NS
+from bft.protocol.rules.limits import CLOCK_ERROR_NS
 from bft.sim.machine.hosts import Host
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler

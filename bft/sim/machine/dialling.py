@@ -10,10 +10,10 @@ import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from bft.codec import FrameMessage, Hello
+from bft.common.codec import FrameMessage, Hello
+from bft.common.net.greeting import ConnectionRefused, Greeting, Stage, peer_refusal
+from bft.common.net.remote import Remote
 from bft.protocol.messages import ReplicaId
-from bft.rounds.greeting import ConnectionRefused, Greeting, Stage, peer_refusal
-from bft.rounds.remote import Remote
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import SimOptions

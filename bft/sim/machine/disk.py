@@ -1,6 +1,6 @@
 """A simulated replica's disk, containing an append-only WAL with a durable prefix, and the saved state.
 
-The rules in `bft.storage.records` decide which entries survive a truncation and which are replayed at startup.
+The rules in `bft.replica.storage.records` decide which entries survive a truncation and which are replayed at startup.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
-from bft.codec import Limits
-from bft.core.effects import Record
+from bft.common.codec import Limits
+from bft.consensus.effects import Record
+from bft.execution.state.blocks import MemoryBlockStore
 from bft.protocol.messages import GENESIS, CheckpointCertificate, Digest, Seq
 from bft.protocol.parameters import Beginning
+from bft.replica.storage import records as wal
+from bft.replica.storage.release_note import ReleaseNote
 from bft.sim.machine.journal import MemoryJournal
 from bft.sim.machine.recorded_batches import RecordedBatches
-from bft.state.blocks import MemoryBlockStore
-from bft.storage import records as wal
-from bft.storage.release_note import ReleaseNote
 
 
 @dataclass(frozen=True, slots=True)

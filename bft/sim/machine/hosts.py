@@ -8,25 +8,26 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from bft.codec import Begin, Examine, FrameMessage, Limits
-from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record, Rejoined
-from bft.core.events import Event, Start, StateDamaged, TransferLeadership
-from bft.core.ports import Signer
-from bft.core.replica import Replica
+from bft.common.codec import Begin, Examine, FrameMessage, Limits
+from bft.common.net.remote import Remote
+from bft.consensus.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record, Rejoined
+from bft.consensus.events import Event, Start, StateDamaged, TransferLeadership
+from bft.consensus.ports import Signer
+from bft.consensus.replica import Replica
+from bft.consensus.scheduling.disk_guard import DiskUse
+from bft.execution.governance.pending_commands import PendingCommand
+from bft.execution.governance.ports import MemberKeys
+from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.versions import UnknownVersion
 from bft.execution.own_release import OwnRelease
-from bft.governance.pending_commands import PendingCommand
-from bft.governance.ports import MemberKeys
-from bft.governance.roll_call import ready_statement
-from bft.governance.versions import UnknownVersion
-from bft.invariants import InvariantViolated, invariant
+from bft.execution.state.snapshot import Snapshot
+from bft.protocol.invariants import InvariantViolated, invariant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
-from bft.rounds.connections import REPLACED
-from bft.rounds.epoch_end import Succession
-from bft.rounds.ports import Ports
-from bft.rounds.prober import PROBE_INTERVAL_NS
-from bft.rounds.remote import Remote
-from bft.rounds.rounds import Rounds
-from bft.scheduling.disk_guard import DiskUse
+from bft.replica.rounds.connections import REPLACED
+from bft.replica.rounds.epoch_end import Succession
+from bft.replica.rounds.ports import Ports
+from bft.replica.rounds.prober import PROBE_INTERVAL_NS
+from bft.replica.rounds.rounds import Rounds
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.conspiracy import Conspiracy
 from bft.sim.behaviours.replica import ByzantineReplica
@@ -43,7 +44,6 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
 from bft.sim.typed_service import PREDECESSOR, SUCCESSOR, Release
-from bft.state.snapshot import Snapshot
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
 _OPERATION_NS = 10_000  # to execute an operation, in runs where work takes time

@@ -7,13 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-from bft.journal.hashes import HashTree, Run
-from bft.journal.kept import JournalDisk, UnprovenSegment
-from bft.journal.notes import read_note
-from bft.journal.records import NewOutcome, decode_record
-from bft.journal.segments import NotKept, Segments
+from bft.execution.journal.hashes import HashTree, Run
+from bft.execution.journal.kept import JournalDisk, UnprovenSegment
+from bft.execution.journal.notes import read_note
+from bft.execution.journal.records import NewOutcome, decode_record
+from bft.execution.journal.segments import NotKept, Segments
 from bft.protocol.messages import Digest, Outcome, Seq
-from bft.rounds.ports import JournalPorts
+from bft.replica.rounds.ports import JournalPorts
 from bft.sim.signatures.symbolic import symbolic_replica
 from bft_crypto.digests import sha256, tagged
 from bft_crypto.keys import SIGNATURE_SIZE

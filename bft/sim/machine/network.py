@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from bft.codec import MessageType
+from bft.common.codec import MessageType
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 

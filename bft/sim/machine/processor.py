@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
-from bft.codec import message_type
-from bft.codec.signer import VerifiedStatements
-from bft.core.ports import Signer
+from bft.common.codec import message_type
+from bft.common.codec.signer import VerifiedStatements
+from bft.consensus.ports import Signer
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -26,7 +26,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
-from bft.rounds.ports import Opener
+from bft.replica.rounds.ports import Opener
 from bft.sim.signatures.symbolic import nested, statements_of
 
 S = TypeVar("S", bound=SignedMessage)

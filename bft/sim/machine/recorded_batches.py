@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Iterable
 
-from bft.core.effects import Record, batch_in
-from bft.invariants import InvariantViolated
+from bft.consensus.effects import Record, batch_in
+from bft.protocol.invariants import InvariantViolated
 from bft.protocol.messages import Batch, Digest, Seq
 
 

@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Mapping
 
-from bft.contract.loader import ServiceNotFound
-from bft.contract.state_machine import StateMachine
 from bft.execution.own_release import encode_declarations
-from bft.values.declarations import declarations_of
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.protocol.contract.state_machine import StateMachine
+from bft.protocol.values.declarations import declarations_of
 
 
 class SimulatedReleases:

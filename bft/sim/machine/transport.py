@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from bft.codec.versions import INTRODUCED_IN, WIRE_VERSIONS
+from bft.common.codec.versions import INTRODUCED_IN, WIRE_VERSIONS
+from bft.common.net.in_transit import LARGE_BYTES, InTransit
+from bft.common.net.remote import Remote
 from bft.protocol.messages import ReplicaId
-from bft.rounds.in_transit import LARGE_BYTES, InTransit
-from bft.rounds.remote import Remote
 from bft.sim.signatures.symbolic import Sealed
 
 _UNREAD_MAX = 20_000  # further frames are dropped, as if the socket buffers were full

@@ -1,17 +1,17 @@
-"""Real Ed25519 signatures and the real codec for the simulator.  Messages are bytes, opened by `bft.codec.auth`."""
+"""Real Ed25519 signatures and the real codec for the simulator.  Messages are bytes, opened by `codec.auth`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Self, TypeVar, cast
 
-from bft.codec import FrameMessage, Limits, MessageType, encode_body, encode_payload
-from bft.codec.auth import Authenticator
-from bft.codec.replies import open_early_reply, open_refusal, open_replies
-from bft.codec.signer import KeySigner
-from bft.core.effects import Record
+from bft.common.codec import FrameMessage, Limits, MessageType, encode_body, encode_payload
+from bft.common.codec.auth import Authenticator
+from bft.common.codec.replies import open_early_reply, open_refusal, open_replies
+from bft.common.codec.signer import KeySigner
+from bft.consensus.effects import Record
 from bft.errors import InvalidMessage
-from bft.invariants import invariant
+from bft.protocol.invariants import invariant
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -24,9 +24,9 @@ from bft.protocol.messages import (
     SignedMessage,
 )
 from bft.protocol.parameters import Parameters
-from bft.rounds.ports import Opener
+from bft.replica.rounds.ports import Opener
+from bft.replica.storage.records import decode_record, encode_record
 from bft.sim.signatures.symbolic import Registry, Sealed, nested, private_key
-from bft.storage.records import decode_record, encode_record
 from bft_crypto.signatures import Domain
 
 S = TypeVar("S", bound=SignedMessage)

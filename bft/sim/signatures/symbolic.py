@@ -7,13 +7,14 @@ from copy import copy
 from functools import cache
 from typing import Any, Self, TypeVar, cast
 
-from bft.codec import FrameMessage, Replies
-from bft.codec.frames import frame_type
-from bft.core.effects import Record
+from bft.common.codec import FrameMessage, Replies
+from bft.common.codec.frames import frame_type
+from bft.common.net.remote import Remote
+from bft.consensus.effects import Record
 from bft.errors import ApplicationError, InvalidMessage
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.governance.ports import CertifiedClient, RevokedCertificates
-from bft.messagepack import pack_strict
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.execution.governance.ports import CertifiedClient, RevokedCertificates
+from bft.protocol.messagepack import pack_strict
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -45,10 +46,9 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
-from bft.rounds.ports import Opener
-from bft.rounds.remote import Remote
-from bft.rules.limits import VALID_NS_MAX
-from bft.rules.refusals import RefusalKind
+from bft.protocol.rules.limits import VALID_NS_MAX
+from bft.protocol.rules.refusals import RefusalKind
+from bft.replica.rounds.ports import Opener
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import tagged
 from bft_crypto.keys import PrivateKey
@@ -102,7 +102,7 @@ class Sealed(bytes):
 
 
 class Registry:
-    """A record of all signed statements in one simulation, which replaces `bft.codec.auth`.
+    """A record of all signed statements in one simulation, which replaces `bft.common.codec.auth`.
 
     A statement is genuine only if that exact object was returned by a signer, so verification is a set lookup.  The
     registry keeps every statement alive, so object identities are never reused.
@@ -153,7 +153,7 @@ class Registry:
         return genuine
 
     def accepts(self, message: PeerMessage) -> bool:
-        """Return whether `bft.codec.auth` would accept the message."""
+        """Return whether `bft.common.codec.auth` would accept the message."""
         return all(self.is_genuine(statement) for statement in verified_in(message))
 
     # --- the wire format: here simply the message object

@@ -6,7 +6,7 @@ from inspect import Signature, signature
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NewType, TypeVar, Union, cast, get_args, get_origin
 
-from bft.contract.state_machine import Context, ReadContext
+from bft.protocol.contract.state_machine import Context, ReadContext
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -3,9 +3,9 @@
 from collections import defaultdict
 from typing import Any, Final
 
+from bft.protocol.values.keys import sortable
 from bft.service import Index
 from bft.testing.mistakes.arguments import shown
-from bft.values.keys import sortable
 
 
 class IndexTypes:

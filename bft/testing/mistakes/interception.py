@@ -16,11 +16,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from bft.contract.call_stack import never_counted
-from bft.contract.events import Emit
-from bft.contract.state_machine import Context, ReadContext
-from bft.contract.stores import ReadWriteStore
 from bft.errors import ApplicationError
+from bft.protocol.contract.call_stack import never_counted
+from bft.protocol.contract.events import Emit
+from bft.protocol.contract.state_machine import Context, ReadContext
+from bft.protocol.contract.stores import ReadWriteStore
 from bft.service import Grants, Index, Seal, Table, Timer, TimeZones, Topic
 from bft.testing.mistakes.lines import Line, is_authors
 from bft.testing.mistakes.review import Review, Use

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from bft.contract.state_machine import Context, ReadContext, ReadView
-from bft.contract.stores import ReadWriteStore
+from bft.protocol.contract.state_machine import Context, ReadContext, ReadView
+from bft.protocol.contract.stores import ReadWriteStore
 from bft.service import Index, Table, Timer, Topic, tenant_of
 from bft.service.calls import Method
 from bft.service.class_check import members_of

@@ -9,9 +9,9 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any, Final, NamedTuple, get_args
 
-from bft.contract.call_stack import never_counted
-from bft.contract.state_machine import Context, ReadContext
 from bft.errors import ApplicationError
+from bft.protocol.contract.call_stack import never_counted
+from bft.protocol.contract.state_machine import Context, ReadContext
 from bft.service import Index, Page, Table, Timer, TimeZones, Topic
 from bft.testing.mistakes.arguments import bind, fits, shown, type_name, usage_of
 from bft.testing.mistakes.index_types import IndexTypes, parts_of

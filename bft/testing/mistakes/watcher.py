@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from bft.contract.call_stack import CURRENT
-from bft.contract.events import Subscription
-from bft.contract.state_machine import Context, ReadContext
-from bft.contract.store_hooks import PollResult
 from bft.execution.workspace import Workspace
+from bft.protocol.contract.call_stack import CURRENT
+from bft.protocol.contract.events import Subscription
+from bft.protocol.contract.state_machine import Context, ReadContext
+from bft.protocol.contract.store_hooks import PollResult
 from bft.testing.mistakes.index_types import IndexTypes
 from bft.testing.mistakes.interception import intercepted, watched_context
 from bft.testing.mistakes.review import Review

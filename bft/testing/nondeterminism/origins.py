@@ -6,7 +6,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from bft.contract.state_machine import StateMachine
+from bft.protocol.contract.state_machine import StateMachine
 
 # These produce output for people, or load code.  Time zones are left to the release check, because Python caches them.
 _TOOLS: Final = (

@@ -16,8 +16,8 @@ from traceback import walk_tb
 from types import BuiltinFunctionType, CodeType, FrameType, TracebackType
 from typing import Any, Final, TypeVar
 
-from bft.contract.state_machine import ReadContext
 from bft.execution.service_calls import ServiceCalls
+from bft.protocol.contract.state_machine import ReadContext
 from bft.testing.nondeterminism.inputs import BUILT_IN_NAMES, FILE, IN_PYTHON, RANDOM, Input, input_of, is_shipped
 from bft.testing.nondeterminism.memory import Memory
 from bft.testing.nondeterminism.origins import Origin, Origins, module_of

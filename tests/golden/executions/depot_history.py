@@ -16,16 +16,16 @@ from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from bft.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
-from bft.contract.events import EventPage, Subscription, decode_answer
-from bft.governance.pending_commands import CommandKind
-from bft.governance.policy import Rule
-from bft.governance.releases import Override, ReleaseCommand, Runs, digest_of, encode_files
-from bft.governance.roll_call import ready_statement
-from bft.governance.versions import Versions
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.policy import Rule
+from bft.execution.governance.releases import Override, ReleaseCommand, Runs, digest_of, encode_files
+from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.versions import Versions
+from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
+from bft.protocol.contract.events import EventPage, Subscription, decode_answer
 from bft.protocol.messages import Request
 from bft.protocol.parameters import SECOND
-from bft.rules.versions import RULES
+from bft.protocol.rules.versions import RULES
 from bft.sealing import SealingKey, seal, unseal
 from bft.service import ACT_FOR_USERS, OlderClassWarning, Sealed, TopicEvent, Unknown
 from tests.golden.executions.depot import first, probes, second
@@ -288,7 +288,7 @@ def _older_client(script: Transcript) -> None:
     (raw,) = page.events
     script.note("event", b"%d %s %s" % (raw.offset, raw.topic, raw.data))
     # The SDK remembers the classes that it has seen outgrown, and a later recording must not inherit that.
-    with patch("bft.values.newer_values._outgrown", set()), warnings.catch_warnings(record=True) as caught:
+    with patch("bft.protocol.values.newer_values._outgrown", set()), warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         event: TopicEvent[Any] = topic.decode(raw)
         assert isinstance(event.value.stage, Unknown)

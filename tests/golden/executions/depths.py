@@ -12,11 +12,11 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from bft.contract.canonical import WITH_OFFSET
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import Policy
-from bft.governance.versions import Versions
-from bft.rules.versions import RULES
+from bft.protocol.contract.canonical import WITH_OFFSET
+from bft.protocol.rules.versions import RULES
 from bft.service import (
     Context,
     EventRetention,

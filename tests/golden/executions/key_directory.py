@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from bft.contract.canonical import dumps_in_order
-from bft.contract.users import for_user
+from bft.protocol.contract.canonical import dumps_in_order
+from bft.protocol.contract.users import for_user
+from bft.protocol.values.declarations import declarations_of
 from bft.service import ACT_FOR_USERS, KeyDirectory
-from bft.values.declarations import declarations_of
 from tests.golden.executions.transcript import Transcript
 
 

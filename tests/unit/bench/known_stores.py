@@ -6,17 +6,17 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from bft_bench import figures
-from bft_bench.caller import Caller, SharedState
-from bft_bench.calls import Calls
-from bft_bench.costs import costs
-from bft_bench.generator import Generator
-from bft_bench.operations import OperationLog
+from bft_bench.figures import speed as figures
+from bft_bench.figures.costs import costs
+from bft_bench.figures.usage import ResourceUse
+from bft_bench.load.caller import Caller, SharedState
+from bft_bench.load.calls import Calls
+from bft_bench.load.generator import Generator
+from bft_bench.load.operations import OperationLog
+from bft_bench.load.record_writer import RecordWriter
 from bft_bench.options import BenchOptions
-from bft_bench.record_writer import RecordWriter
 from bft_bench.run import SCHEMA, Result
-from bft_bench.usage import ResourceUse
-from tests.simulated_clock import skip_waits
+from tests.helpers.simulated_clock import skip_waits
 
 Store = Callable[[float], Awaitable[object]]  # answers a call that arrives at this time
 

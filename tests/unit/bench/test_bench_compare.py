@@ -6,8 +6,8 @@ import random
 import pytest
 
 from bft.errors import ConfigurationError
-from bft_bench import compare
-from bft_bench.ratios import ratio, student
+from bft_bench.suites import compare
+from bft_bench.suites.ratios import ratio, student
 
 
 def rounds_of(chance: random.Random, *, slower: float = 0.0) -> list[list[tuple[float, float]]]:

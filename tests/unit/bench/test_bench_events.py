@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from bft_bench.events import Injection, RunEvents, ViewChangeSpan, view_changes
 from bft_bench.faults import Fault
+from bft_bench.figures.events import Injection, RunEvents, ViewChangeSpan, view_changes
 from bft_bench.show import notes
 from tests.unit.bench.known_stores import fixed_delay, measured
 

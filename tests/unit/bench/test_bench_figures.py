@@ -11,9 +11,10 @@ import numpy as np
 import pytest
 
 from bft.errors import Timeout
-from bft_bench import plots, show, summary, workloads
-from bft_bench.calls import Calls
-from bft_bench.figures import around, of_calls, percentiles
+from bft_bench import show, workloads
+from bft_bench.figures.speed import around, of_calls, percentiles
+from bft_bench.load.calls import Calls
+from bft_bench.reports import plots, summary
 from tests.unit.bench.known_stores import Store, fixed_capacity, fixed_delay, measured, stalling
 
 

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bft.errors import EnvironmentFailure
-from bft.ops import ssh
+from bft.ops.machines import ssh
 from bft_bench.hosts import build, cluster
 from bft_bench.hosts.connection import Connection, close_all
 

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from bft.config import ReplicaConfig
+from bft.common.config import ReplicaConfig
 from bft.errors import VerificationFailed
-from bft.sim.screening import Screened
-from bft_bench import attacks, command, suite
+from bft.sim.search.screening import Screened
+from bft_bench.suites import attacks, command, suite
 from bft_bench.systems import System
 
 

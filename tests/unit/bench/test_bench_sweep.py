@@ -8,8 +8,9 @@ import pytest
 
 from bft.cli import main
 from bft.errors import EnvironmentFailure, ExitCode
-from bft_bench import plots, report, sweep
+from bft_bench import sweep
 from bft_bench.options import BenchOptions
+from bft_bench.reports import plots, report
 from bft_bench.vary import combinations
 from tests.unit.bench.known_stores import fixed_capacity, measured
 

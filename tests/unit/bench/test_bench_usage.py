@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from bft_bench.usage import ResourceUse
+from bft_bench.figures.usage import ResourceUse
 
 
 def usage(busy_s: float, servers_s: list[float | None], load_s: float) -> ResourceUse:

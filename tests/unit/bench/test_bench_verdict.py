@@ -8,8 +8,8 @@ import pytest
 
 from bft.errors import NoQuorum
 from bft_bench.faults import Fault
-from bft_bench.load import LoadRecord
-from bft_bench.operations import OperationLog, Row, judge, name_of, value_of
+from bft_bench.load.operations import OperationLog, Row, judge, name_of, value_of
+from bft_bench.load.processes import LoadRecord
 from bft_bench.options import BenchOptions
 from bft_bench.systems.pbft import PbftSystem
 from bft_bench.verdict import Verdict, checks, is_settled, of_replicas, verdict_of

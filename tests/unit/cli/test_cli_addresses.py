@@ -5,20 +5,20 @@ from pathlib import Path
 
 import pytest
 
-from bft.config import Address, ClusterConfig, load_cluster, load_replica
-from bft.config.cards import Card, CardReplica
-from bft.config.first_values import first_values
+from bft.common.config import Address, ClusterConfig, load_cluster, load_replica
+from bft.common.config.cards import Card, CardReplica
+from bft.common.config.first_values import first_values
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.epochs import Epochs
 from bft.errors import ExitCode, InvalidArgument
-from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.roll_call import RollCall
-from bft.node.identity import OwnIdentity
-from bft.node.roll_call import RollCaller
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.execution.governance.roll_call import RollCall
 from bft.ops.founding.provisioning import addresses_from
 from bft.ops.moved_replicas import address_notes, check_destination, keep_listen_addresses, proposed_peer, with_moves
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import Epochs
+from bft.replica.identity import OwnIdentity
+from bft.replica.roll_call import RollCaller
 from bft_crypto.keys import PrivateKey
-from tests.unit.proofs.epochs import ClusterWithKeys
+from tests.unit.common.proofs.epochs import ClusterWithKeys
 
 MOVE = "127.0.0.1=127.0.0.2"
 

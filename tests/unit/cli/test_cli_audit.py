@@ -7,14 +7,14 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from bft.codec.signer import KeySigner
-from bft.config import load_cluster, load_replica
-from bft.core.effects import Committed
+from bft.common.codec.signer import KeySigner
+from bft.common.config import load_cluster, load_replica
+from bft.consensus.effects import Committed
 from bft.errors import ExitCode
 from bft.protocol.messages import Authenticated, Commit
-from bft.storage.records import encode_record, retained
-from bft.storage.wal import FileWal
-from bft.storage.wal_format import Identity
+from bft.replica.storage.records import encode_record, retained
+from bft.replica.storage.wal import FileWal
+from bft.replica.storage.wal_format import Identity
 from bft_crypto.keys import PrivateKey
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from bft.config import load_replica
+from bft.common.config import load_replica
 from bft.errors import ExitCode
-from bft.node.identity import OwnIdentity
+from bft.replica.identity import OwnIdentity
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.keys import PrivateKey

@@ -21,11 +21,11 @@ import msgpack
 import msgpack.fallback
 import pytest
 
-from bft.config import Address, load_cluster, load_replica
+from bft.common.config import Address, load_cluster, load_replica
 from bft.errors import EnvironmentFailure, ExitCode
-from bft.node.identity import OwnIdentity
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from bft.ops.status import observation
+from bft.replica.identity import OwnIdentity
 from bft_crypto.certificates import Certificate, Role
 
 

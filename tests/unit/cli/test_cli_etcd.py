@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from bft.cli import main
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.errors import ExitCode
 from bft.gateways.etcd.importer import Imported
 from bft_crypto import ca

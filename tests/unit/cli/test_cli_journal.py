@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
-from tests import archives
-from tests.archives import History, make_world
+from tests.helpers import archives
+from tests.helpers.archives import History, make_world
 
 
 @pytest.fixture(scope="module")

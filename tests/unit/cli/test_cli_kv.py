@@ -6,7 +6,7 @@ import pytest
 
 from bft.cli.calls import as_line, entry_document
 from bft.client import Entry
-from bft.config import load_cluster
+from bft.common.config import load_cluster
 from bft.errors import ExitCode
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from bft.config import Address, load_cluster
+from bft.common.config import Address, load_cluster
 from bft.ops.status import observation
 from bft.ops.status.observation import fetch_json
 from bft.ops.status.replica_status import read_status

@@ -7,14 +7,14 @@ import click
 import pytest
 
 from bft.cli.proposals import _find
-from bft.config import ClusterConfig
-from bft.config.cards import Card
+from bft.common.config import ClusterConfig
+from bft.common.config.cards import Card
+from bft.common.proofs.changes import MemberChange
 from bft.errors import BftError, ExitCode
-from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.policy import Policy
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.execution.governance.policy import Policy
 from bft.ops.descriptions.commands import identifier, state, summary
 from bft.ops.founding.new_cluster import Terms, configuration
-from bft.proofs.changes import MemberChange
 
 HOUR_NS = 3600 * 10**9
 

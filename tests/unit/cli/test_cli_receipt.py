@@ -7,20 +7,20 @@ from pathlib import Path
 import pytest
 
 from bft import kv
-from bft.codec.signer import KeySigner
-from bft.config import load_cluster
-from bft.contract.results import encode_error, encode_ok
+from bft.common.codec.signer import KeySigner
+from bft.common.config import load_cluster
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.receipt import Receipt, make_receipt
+from bft.common.proofs.state_proof import StateProof
 from bft.errors import ExitCode
+from bft.execution.state.tree_keys import application_key, system_key
 from bft.kv.records import next_entry, value_key
 from bft.kv.types import first_position
-from bft.proofs.epochs import Epochs
-from bft.proofs.receipt import Receipt, make_receipt
-from bft.proofs.state_proof import StateProof
+from bft.protocol.contract.results import encode_error, encode_ok
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
-from bft.state.tree_keys import application_key, system_key
 from bft_crypto import merkle
 from bft_crypto.keys import PrivateKey
-from tests.restored import snapshot_of
+from tests.helpers.restored import snapshot_of
 from tests.unit.client.world import KEY, NAME, TIME_NS, outcome_of, signed_request
 
 

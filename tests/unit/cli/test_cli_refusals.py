@@ -11,22 +11,22 @@ from typing import Any, Final
 import lmdb
 import pytest
 
-from bft.codec import Limits
-from bft.codec.signer import KeySigner
-from bft.config import Durability, load_replica
-from bft.core import effects as fx
+from bft.common.codec import Limits
+from bft.common.codec.signer import KeySigner
+from bft.common.config import Durability, load_replica
+from bft.consensus import effects as fx
 from bft.errors import ExitCode
+from bft.execution.state.blocks import Blocks
 from bft.protocol import messages as m
-from bft.state.blocks import Blocks
-from bft.storage import snapshot, wal_format
-from bft.storage import wal_segments as segments
-from bft.storage.directory import LOCK, DataDirectory
-from bft.storage.records import encode_record, retained
-from bft.storage.wal import FileWal
-from bft.storage.wal_format import PAGE, Identity
+from bft.replica.storage import snapshot, wal_format
+from bft.replica.storage import wal_segments as segments
+from bft.replica.storage.directory import LOCK, DataDirectory
+from bft.replica.storage.records import encode_record, retained
+from bft.replica.storage.wal import FileWal
+from bft.replica.storage.wal_format import PAGE, Identity
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
-from tests.restored import snapshot_of
+from tests.helpers.restored import snapshot_of
 
 SEGMENT_BYTES: Final = 16 * PAGE
 VALUE: Final = b"a value that is easily found" * 20
@@ -63,7 +63,7 @@ def write(replica_dir: Path, identity: Identity | None = None) -> None:
 
 def start(replica_dir: Path) -> tuple[int, list[str]]:
     """Start the replica as a service manager does; returns the exit code and the output."""
-    command = [sys.executable, "-m", "bft.node", str(replica_dir)]
+    command = [sys.executable, "-m", "bft.replica", str(replica_dir)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     return done.returncode, done.stderr.splitlines()
 

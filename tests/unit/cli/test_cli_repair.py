@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from bft.codec import Limits
-from bft.config import Durability, load_replica
+from bft.common.codec import Limits
+from bft.common.config import Durability, load_replica
 from bft.errors import DataDirectoryError, ExitCode
-from bft.storage.directory import DataDirectory, DirectoryLock
-from bft.storage.records import RecordType, WalEntry, retained
-from bft.storage.wal import FileWal
-from bft.storage.wal_format import Identity
+from bft.replica.storage.directory import DataDirectory, DirectoryLock
+from bft.replica.storage.records import RecordType, WalEntry, retained
+from bft.replica.storage.wal import FileWal
+from bft.replica.storage.wal_format import Identity
 
 
 @pytest.fixture

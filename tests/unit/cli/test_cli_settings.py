@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from bft.config import load_cluster, load_replica
+from bft.common.config import load_cluster, load_replica
 from bft.errors import ConfigurationError, ExitCode
-from bft.governance.versions import Versions
+from bft.execution.governance.versions import Versions
 from bft.protocol.parameters import SECOND
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.unit.cli.members import found, refused
 
 ORDERS = """\

@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from tests.simulated_clock import skip_waits
+from tests.helpers.simulated_clock import skip_waits
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ import asyncio
 from itertools import count
 
 from bft.client._proofs.stale_reads import StaleReader
-from bft.codec import WIRE_VERSIONS, Limits, MessageType, ProofAnswer, decode_body
-from bft.proofs.epochs import Epochs
+from bft.common.codec import WIRE_VERSIONS, Limits, MessageType, ProofAnswer, decode_body
+from bft.common.proofs.epochs import Epochs
 from tests.unit.client.world import FRAME_HEAD_BYTES
-from tests.unit.proofs.state_proofs import CLUSTER, TIME_NS
+from tests.unit.common.proofs.state_proofs import CLUSTER, TIME_NS
 
 AGE_S = 2.0
 FIRST = Epochs((CLUSTER,))

@@ -7,7 +7,7 @@ from heapq import heappop, heappush
 from itertools import count
 from random import Random
 
-from bft.client._bundler import PendingCall
+from bft.client.protocol.bundler import PendingCall
 from bft.errors import BftError
 from bft.protocol.messages import NO_OP, Authenticated, Request
 from tests.unit.client.world import ScriptedClient, Waiter

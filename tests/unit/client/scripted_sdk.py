@@ -3,8 +3,8 @@
 import asyncio
 
 from bft.client import KeyValueClient, Read
-from bft.contract.results import NotOk
 from bft.errors import ApplicationError
+from bft.protocol.contract.results import NotOk
 from tests.unit.client.proving_replicas import Replicas
 from tests.unit.kv.kv_client import Client
 

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, Bundler, PendingCall
+from bft.client.protocol.bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, Bundler, PendingCall
 from bft.protocol.messages import RequestKind
 from tests.unit.client.world import Waiter
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from bft.client.protocol.collector import ReplyCollector, ViewTracker
-from bft.contract.results import encode_ok
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import ReplyStatus
 from bft.protocol.quorum import Quorums
 from tests.unit.client.world import outcome_of, reply_of, signed_request

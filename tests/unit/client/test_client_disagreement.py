@@ -5,9 +5,9 @@ from itertools import product
 import pytest
 
 from bft.client import ReplicasDisagree
-from bft.client._bundler import PendingCall
+from bft.client.protocol.bundler import PendingCall
 from bft.client.protocol.disagreement import cannot_agree
-from bft.contract.results import encode_ok
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import RequestKind
 from bft.protocol.quorum import Quorums
 from tests.unit.client.world import ScriptedClient, Waiter

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from bft.client._bundler import PendingCall
-from bft.client._proofs.vouchers import Vouchers
+from bft.client.protocol.bundler import PendingCall
 from bft.client.protocol.collector import ReplyCollector
-from bft.contract.results import encode_ok
+from bft.client.protocol.vouchers import Vouchers
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import EarlyReply
 from bft.protocol.quorum import Quorums
 from tests.unit.client.world import SESSION, ScriptedClient, Waiter, outcome_of, reply_of, signed_request

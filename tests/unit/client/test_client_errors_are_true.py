@@ -8,8 +8,8 @@ from itertools import count
 import pytest
 
 from bft.client._errors import ResultLost
-from bft.contract.results import encode_ok
 from bft.errors import Overloaded, SessionLost, Timeout
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import Authenticated, Outcome, ReplyStatus, Request, RequestKind
 from tests.unit.client.world import ScriptedClient, Waiter, outcome_of
 

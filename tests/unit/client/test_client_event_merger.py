@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from bft.client._event_merger import REMEMBERED_MAX, EventMerger
 from bft.client._feeds import Change, changes_of
+from bft.client.protocol.event_merger import REMEMBERED_MAX, EventMerger
 from bft.kv import Entry, Event, EventKind
 from bft.protocol.quorum import Quorums
 

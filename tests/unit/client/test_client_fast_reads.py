@@ -11,10 +11,10 @@ from bft.client._deadline_timer import DeadlineTimer
 from bft.client._fast_reads import FLIGHTS_MAX, FastReader
 from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX
-from bft.codec import Limits, MessageType, Query, QueryAnswer, decode_body
-from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
-from bft.contract.canonical import DESCRIBE
-from bft.contract.results import abridge
+from bft.common.codec import Limits, MessageType, Query, QueryAnswer, decode_body
+from bft.common.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
+from bft.protocol.contract.canonical import DESCRIBE
+from bft.protocol.contract.results import abridge
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
 from tests.integration.fake_replicas import until

@@ -11,12 +11,12 @@ from bft.client import JournalGap, NotAuthorised
 from bft.client._journal import reader as _journal
 from bft.client._journal.reader import JournalReader, journal_batches
 from bft.client.admin import AccessDenied
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import verify_checkpoint
+from bft.common.proofs.journal_roots import ProvenRoot
 from bft.errors import NoQuorum, VerificationFailed
-from bft.journal.sizes import CHUNK_BYTES
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import verify_checkpoint
-from bft.proofs.journal_roots import ProvenRoot
-from tests.archives import Down, History, Replica, Replicas, make_world, with_west_replaced
+from bft.execution.journal.sizes import CHUNK_BYTES
+from tests.helpers.archives import Down, History, Replica, Replicas, make_world, with_west_replaced
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
 

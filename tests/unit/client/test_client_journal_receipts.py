@@ -11,10 +11,10 @@ import pytest
 import bft
 from bft.client._proofs import journal_receipts as _journal_receipts
 from bft.client._proofs.journal_receipts import JournalReceipts, WaitPolicy
-from bft.codec import WIRE_VERSIONS, Limits, ReceiptAnswer, Unproven, decode_body
-from bft.proofs.envelope import ProofFile, Provenance
-from bft.proofs.epochs import Epochs
-from tests.unit.proofs.vectors import PAID, PUT, STORED, Consortium
+from bft.common.codec import WIRE_VERSIONS, Limits, ReceiptAnswer, Unproven, decode_body
+from bft.common.proofs.envelope import ProofFile, Provenance
+from bft.common.proofs.epochs import Epochs
+from tests.unit.common.proofs.vectors import PAID, PUT, STORED, Consortium
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
 

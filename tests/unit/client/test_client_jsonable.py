@@ -8,8 +8,8 @@ import pytest
 from msgspec.inspect import type_info
 
 import bft
+from bft.protocol.values import newer_values
 from bft.service import Record
-from bft.values import newer_values
 
 
 class Colour(Enum):

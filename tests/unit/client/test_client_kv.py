@@ -4,15 +4,15 @@ import pytest
 
 from bft import kv
 from bft.client import Compacted
-from bft.contract.wording import SENTENCES
+from bft.common.proofs.state_proof import StateProof
 from bft.errors import ApplicationError
+from bft.execution.state.system_records import SystemRecord
 from bft.kv import table
-from bft.proofs.state_proof import StateProof
-from bft.rules.refusals import RefusalKind
-from bft.state.system_records import SystemRecord
+from bft.protocol.contract.wording import SENTENCES
+from bft.protocol.rules.refusals import RefusalKind
 from tests.unit.client.proving_replicas import Replicas
 from tests.unit.client.scripted_sdk import Sdk
-from tests.unit.proofs.state_proofs import CLUSTER, TIME_NS, certificate
+from tests.unit.common.proofs.state_proofs import CLUSTER, TIME_NS, certificate
 
 LONG = b"long" * 200
 

@@ -7,14 +7,14 @@ from functools import partial
 import pytest
 
 from bft import kv
-from bft.client import _lease as module
 from bft.client._errors import LeaseLost
 from bft.client._held_leases import HeldLeases
-from bft.client._kv import KeyValueClient
-from bft.client._lease import Lease, held_lease
 from bft.client._result import Result
-from bft.contract.results import Ok
+from bft.client.store import lease as module
+from bft.client.store.keys import KeyValueClient
+from bft.client.store.lease import Lease, held_lease
 from bft.errors import ApplicationError, BftError, Timeout
+from bft.protocol.contract.results import Ok
 from tests.unit.kv.kv_client import SECOND
 from tests.unit.kv.kv_client import Client as Service
 

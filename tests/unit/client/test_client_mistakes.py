@@ -7,7 +7,7 @@ import pytest
 
 import bft
 from bft.cli.main import run
-from bft.client.topic_check import TopicCheck, topic_warning
+from bft.client.typed.topic_check import TopicCheck, topic_warning
 from bft.service import Context, Service, Topic, operation
 
 DESCRIPTION = b'{"topics":{"news":{}}}'

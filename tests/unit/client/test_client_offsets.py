@@ -8,7 +8,7 @@ import pytest
 import bft
 from bft import kv
 from bft.testing import ServiceHarness
-from tests.emitter import Emitter
+from tests.helpers.emitter import Emitter
 from tests.unit.client.scripted_sdk import Sdk
 
 OFFSET = bft.Offset(15)

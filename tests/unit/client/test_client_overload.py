@@ -3,8 +3,8 @@
 import pytest
 
 from bft import kv
-from bft.contract.results import encode_ok
 from bft.errors import Timeout
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.renewals import is_renewal
 from tests.unit.client.queueing import Queueing
 from tests.unit.client.world import ScriptedClient

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from bft.client.protocol.read_collector import ReadCollector
-from bft.contract.results import abridge
+from bft.protocol.contract.results import abridge
 from bft.protocol.quorum import Quorums
 
 FOUR = Quorums.of(4)

@@ -9,14 +9,14 @@ import pytest
 
 import bft
 from bft import kv
-from bft.client._bundler import PendingCall
-from bft.client._proofs.vouchers import Vouchers
-from bft.contract.results import encode_error, encode_ok
+from bft.client.protocol.bundler import PendingCall
+from bft.client.protocol.vouchers import Vouchers
 from bft.errors import ExitCode
-from bft.messagepack import pack
+from bft.protocol.contract.results import encode_error, encode_ok
+from bft.protocol.messagepack import pack
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from tests.unit.client.world import ScriptedClient, Waiter, outcome_of
-from tests.unit.proofs.receipts import CLUSTER, badly_signed, signed_reply
+from tests.unit.common.proofs.receipts import CLUSTER, badly_signed, signed_reply
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
 
@@ -47,7 +47,7 @@ class Scene:
 
 @pytest.fixture
 def scene(monkeypatch) -> Scene:
-    monkeypatch.setattr("bft.client._proofs.vouchers.LATE_REPLIES_S", 0.05)
+    monkeypatch.setattr("bft.client.protocol.vouchers.LATE_REPLIES_S", 0.05)
     return Scene()
 
 
@@ -84,7 +84,7 @@ def test_a_call_needing_a_receipt_is_not_bundled_with_other_calls():
 
 
 async def test_a_late_reply_makes_up_for_a_badly_signed_one(scene, monkeypatch):
-    monkeypatch.setattr("bft.client._proofs.vouchers.LATE_REPLIES_S", 60)
+    monkeypatch.setattr("bft.client.protocol.vouchers.LATE_REPLIES_S", 60)
     call = asyncio.ensure_future(scene.with_receipt.call(b"a"))
     scene.reply(request := await scene.request(), 0)
     scene.reply(request, 1, bad=True)

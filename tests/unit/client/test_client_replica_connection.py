@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 from bft.client import _replica_connection
 from bft.client._replica_connection import TURN_S, ReplicaConnection
+from bft.common.net.connection import Frames, Traffic
 from bft.errors import InvalidMessage
-from bft.net.connection import Frames, Traffic
 
 
 class Flooded:

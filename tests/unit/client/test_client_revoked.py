@@ -1,7 +1,7 @@
 """A revoked client learns of its revocation, but never trusts a single replica's report."""
 
-from bft.client._bundler import PendingCall
 from bft.client._errors import NotAuthorised
+from bft.client.protocol.bundler import PendingCall
 from bft.protocol.messages import Refusal, RequestKind
 from bft.protocol.rejections import Rejection
 from tests.unit.client.world import ScriptedClient, Waiter

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from bft.client._errors import NoProof
-from bft.codec import ProofAnswer
-from bft.proofs.epochs import Epochs
+from bft.common.codec import ProofAnswer
+from bft.common.proofs.epochs import Epochs
 from tests.unit.client.proving_replicas import AGE_S, Replicas
-from tests.unit.proofs.state_proofs import CLUSTER, PROOF, proof_of
+from tests.unit.common.proofs.state_proofs import CLUSTER, PROOF, proof_of
 
 pytestmark = pytest.mark.usefixtures("simulated_clock")
 

@@ -14,20 +14,20 @@ from bft.client._errors import DISK_FULL
 from bft.client._feeds import Feed, Progress, TopicFeed
 from bft.client._subscribers import Subscribers
 from bft.client._watch import PAUSE_MAX_S, POLL_PAUSE_S, ClientWatches
-from bft.codec import Limits, MessageType, Watch, WatchAnswer, WatchProgress, decode_body
-from bft.contract.events import EventPage, EventRetention, Subscription, decode_answer, encode_answer
-from bft.contract.results import Ok, decode_result, encode_ok
+from bft.common.codec import Limits, MessageType, Watch, WatchAnswer, WatchProgress, decode_body
+from bft.common.net.remote import Remote
 from bft.errors import ApplicationError, Timeout
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.events import EventPage, EventRetention, Subscription, decode_answer, encode_answer
+from bft.protocol.contract.results import Ok, decode_result, encode_ok
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
-from bft.rounds.remote import Remote
-from bft.rounds.watches import Watches
-from bft.rules.limits import PAGE_EVENTS_MAX
+from bft.protocol.rules.limits import PAGE_EVENTS_MAX
+from bft.replica.rounds.watches import Watches
 from bft.service import DENIED, Context, Offset, ReadContext, ServiceEvent
 from bft_crypto.certificates import Role, Subject
-from tests.emitter import Emitter
-from tests.simulated_clock import skip_waits
+from tests.helpers.emitter import Emitter
+from tests.helpers.simulated_clock import skip_waits
 
 LIMITS = Limits.of(Parameters(n=4))
 DELAY_S = 0.001

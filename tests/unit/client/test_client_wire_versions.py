@@ -7,11 +7,11 @@ import pytest
 
 from bft.client._direct.admin_connection import BadResponse, connected
 from bft.client._replica_connection import ReplicaConnection
-from bft.net.connection import ConnectionSettings
+from bft.common.net.connection import ConnectionSettings
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster
-from tests.unit.codec.later_forms import ExamineTenant, add_later_forms
-from tests.unit.net.ends import NEW, RELEASE_0_2, End
+from tests.unit.common.codec.later_forms import ExamineTenant, add_later_forms
+from tests.unit.common.net.ends import NEW, RELEASE_0_2, End
 
 
 @pytest.mark.parametrize(("known", "agreed"), [(NEW, 13), (RELEASE_0_2, 11)])

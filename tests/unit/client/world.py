@@ -2,17 +2,17 @@
 
 from dataclasses import dataclass, field
 
-from bft.client._bundler import PendingCall
-from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed
 from bft.client._result import Result
 from bft.client._settings import ClientSettings
-from bft.codec import WIRE_VERSIONS, Limits, MessageType, decode_body
-from bft.codec.signer import KeySigner
-from bft.config import Address, ClusterConfig, ReplicaEntry
-from bft.contract.results import encode_ok
+from bft.client.protocol.bundler import PendingCall
+from bft.client.protocol.dispatcher import Dispatcher
+from bft.common.codec import WIRE_VERSIONS, Limits, MessageType, decode_body
+from bft.common.codec.signer import KeySigner
+from bft.common.config import Address, ClusterConfig, ReplicaEntry
+from bft.common.proofs.epochs import Epochs
 from bft.errors import Timeout
-from bft.proofs.epochs import Epochs
+from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft_crypto.keys import PrivateKey

@@ -17,7 +17,7 @@ from bft_crypto.key_files import Protection, create_key, library_key, open_key, 
 from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
 from bft_crypto.pkcs11_keys import Uri
 from bft_crypto.verifier import verify
-from tests.programs import need
+from tests.helpers.programs import need
 
 MODULE = os.path.realpath("/usr/lib/softhsm/libsofthsm2.so")
 PASSPHRASE = Protection(passphrase=True)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.codec import MessageType
+from bft.common.codec import MessageType
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain, MemberStatement, sign, verify
 

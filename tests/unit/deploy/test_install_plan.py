@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from bft.config.addresses import ALL_IPV4_ADDRESSES, Address
+from bft.common.config.addresses import ALL_IPV4_ADDRESSES, Address
+from bft.common.releases.kept import keep
 from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding.new_cluster import Terms, create_cluster
@@ -16,7 +17,6 @@ from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.progress import ignore
 from bft.ops.releases import installed_release
 from bft.ops.status.releases import Approved
-from bft.releases.kept import keep
 from deploy.hosts import plan, software, survey
 from deploy.hosts.plan import Placed, Replica, Step
 from deploy.hosts.playbooks import Playbooks
@@ -81,7 +81,7 @@ def test_an_unsuitable_host_is_named_with_the_remedy(facts, remedy):
 @pytest.mark.parametrize(("time_s", "offset_s"), [(60, 40), (110, 0), (150, 30)])
 def test_a_slow_answer_does_not_count_as_a_wrong_clock(monkeypatch, time_s, offset_s):
     answer = f"Welcome!\nsurvey: {msgspec.json.encode(host(time_s=time_s)).decode()}\n"
-    monkeypatch.setattr("bft.ops.ssh.run", lambda *_, **__: answer)
+    monkeypatch.setattr("bft.ops.machines.ssh.run", lambda *_, **__: answer)
     monkeypatch.setattr(survey, "time", type("Clock", (), {"time": iter([100, 120]).__next__}))
     assert survey.ask("alpha").clock_offset_s == offset_s
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from bft.execution.governance.ports import CertifiedClient
 from bft.execution.sessions import Session, Sessions
-from bft.governance.ports import CertifiedClient
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from tests.paper.stage import CLIENT
+from tests.consensus.paper.stage import CLIENT
 
 CERTIFIED = CertifiedClient("x", b"the CA's key", 2**158 + 1)
 

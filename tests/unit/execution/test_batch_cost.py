@@ -4,17 +4,17 @@ from contextlib import suppress
 
 import pytest
 
-from bft.contract.results import Ok, decode_result
-from bft.core.ports import BatchOutcomes
+from bft.consensus.ports import BatchOutcomes
+from bft.consensus.scheduling.cost import declared
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Authenticated, Batch, Request
 from bft.protocol.parameters import Parameters
-from bft.rules.prices import SMALL
-from bft.scheduling.cost import declared
+from bft.protocol.rules.prices import SMALL
 from bft.service import ApplicationError, Context, StateMachine
 from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_name
-from tests.unit.core.requests import SESSION, operation, register
+from tests.unit.consensus.requests import SESSION, operation, register
 
 HOG, ADA, BOB = CLIENTS = [bytes([value]) * 32 for value in (1, 2, 3)]
 NOT_SMALL = [b"work", b"work and catch", b"long result"]

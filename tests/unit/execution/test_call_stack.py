@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from bft.contract.results import NotOk, decode_result
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.results import NotOk, decode_result
 from bft.protocol.messages import Batch
-from bft.rules.limits import CALL_DEPTH_MAX
+from bft.protocol.rules.limits import CALL_DEPTH_MAX
 from bft.service import Context, ReadContext, StateMachine
-from tests.checkpoints import blocks_at
-from tests.paper.stage import Stage
-from tests.unit.core.requests import operation, outcomes, register
+from tests.consensus.paper.stage import Stage
+from tests.helpers.checkpoints import blocks_at
+from tests.unit.consensus.requests import operation, outcomes, register
 
 
 class Nested(StateMachine):

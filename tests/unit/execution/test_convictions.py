@@ -2,9 +2,9 @@
 
 import pytest
 
-from bft.core.effects import Accepted, AcceptedAgain, Convicted, EvidenceFound, Executed, Persist
-from bft.core.events import ClientRequest
-from bft.core.replica import Replica
+from bft.consensus.effects import Accepted, AcceptedAgain, Convicted, EvidenceFound, Executed, Persist
+from bft.consensus.events import ClientRequest
+from bft.consensus.replica import Replica
 from bft.execution.convictions import Convictions
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
@@ -20,7 +20,7 @@ from bft.protocol.messages import (
     Proposal,
 )
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from tests.paper.stage import TENANT, Stage, rejections, sent
+from tests.consensus.paper.stage import TENANT, Stage, rejections, sent
 
 
 @pytest.fixture

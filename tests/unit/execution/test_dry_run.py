@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from bft import kv
 from bft.execution.executor import BatchExecutor
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.versions import FIRST
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import Policy
-from bft.governance.versions import FIRST
 from bft.protocol.messages import Batch, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from tests.unit.core.requests import operation, register
+from tests.unit.consensus.requests import operation, register
 
 BEGIN_NS = 10**18
 MANY = [b"many/%03d" % number for number in range(120)]

@@ -5,16 +5,16 @@ from collections.abc import Sequence
 import pytest
 
 import bft
-from bft.contract.events import EventPage, Subscription, decode_answer
-from bft.contract.results import NotOk, Ok, decode_result
 from bft.execution.operations import Operations
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
-from bft.rules.limits import EVENT_DATA_BYTES_MAX, TOPIC_BYTES_MAX
+from bft.protocol.contract.events import EventPage, Subscription, decode_answer
+from bft.protocol.contract.results import NotOk, Ok, decode_result
+from bft.protocol.rules.limits import EVENT_DATA_BYTES_MAX, TOPIC_BYTES_MAX
 from bft.service import ApplicationError, Context
 from bft.testing import ServiceHarness
 from bft.testing.harness import SECOND
-from tests.emitter import KEPT_S, Emitter
+from tests.helpers.emitter import KEPT_S, Emitter
 
 TWO_EVENTS = 1100  # enough bytes for two small events, but not for three
 

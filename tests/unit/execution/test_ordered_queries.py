@@ -3,18 +3,18 @@
 import pytest
 
 from bft import kv
-from bft.contract.results import Ok, decode_result
-from bft.core.ports import BatchOutcomes
+from bft.consensus.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
+from bft.execution.governance.versions import FIRST
 from bft.execution.query_answers import QueryBudget
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import FIRST
+from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Authenticated, Batch, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.rules.prices import SMALL, VERSION_2
+from bft.protocol.rules.prices import SMALL, VERSION_2
 from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, typed
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
-from tests.unit.core.requests import operation, register
+from tests.unit.consensus.requests import operation, register
 
 BEGIN_NS = 10**18
 

@@ -1,7 +1,7 @@
 """What an outcome says about its request."""
 
 from bft import kv
-from bft.codec.signer import KeySigner
+from bft.common.codec.signer import KeySigner
 from bft.protocol.messages import Batch
 from bft.protocol.parameters import SECOND
 from tests.golden.executions.script import DOMAIN, KEYS, START_NS, Script

@@ -4,13 +4,13 @@ import pytest
 
 from bft import kv
 from bft.client import ClientSettings
-from bft.contract.results import encode_ok, has_code, is_ok
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import Versions
+from bft.protocol.contract.results import encode_ok, has_code, is_ok
 from bft.protocol.parameters import Parameters
-from bft.rules.prices import SMALL
-from bft.rules.refusals import RefusalKind
-from bft.rules.versions import NEWEST, RULES
+from bft.protocol.rules.prices import SMALL
+from bft.protocol.rules.refusals import RefusalKind
+from bft.protocol.rules.versions import NEWEST, RULES
 from bft.service import (
     OPERATION_WORK_MAX,
     ApplicationError,

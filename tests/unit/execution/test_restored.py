@@ -3,10 +3,10 @@
 import pytest
 
 from bft import kv
-from bft.contract.results import NotOk
-from bft.contract.wording import SENTENCES
-from bft.rules.refusals import RefusalKind
-from tests.checkpoints import blocks_at, restored_blocks
+from bft.protocol.contract.results import NotOk
+from bft.protocol.contract.wording import SENTENCES
+from bft.protocol.rules.refusals import RefusalKind
+from tests.helpers.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
 NOW_NS = 1_800_000_000 * SECOND

@@ -4,15 +4,15 @@ from typing import Any
 
 import pytest
 
-from bft.codec import Limits, MessageType
-from bft.core.effects import SendReply
-from bft.core.events import ClientRequest
+from bft.common.codec import Limits, MessageType
+from bft.consensus.effects import SendReply
+from bft.consensus.events import ClientRequest
+from bft.execution.state.system_records import SystemRecord
 from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
-from bft.rules.prices import SMALL
-from bft.state.system_records import SystemRecord
-from tests.paper.stage import TENANT, Stage, sent
-from tests.unit.core.requests import operation, outcomes, register
+from bft.protocol.rules.prices import SMALL
+from tests.consensus.paper.stage import TENANT, Stage, sent
+from tests.unit.consensus.requests import operation, outcomes, register
 
 
 def results_of_a_bundle_of_gets(count: int) -> tuple[Stage, list[Any]]:

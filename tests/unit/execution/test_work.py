@@ -9,19 +9,19 @@ import pytest
 from msgpack import packb
 
 from bft import kv
-from bft.contract.results import NotOk, Ok, decode_result
-from bft.contract.store_hooks import StoreHooks
-from bft.contract.wording import SENTENCES
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.state.system_records import SystemRecord
+from bft.execution.state.tree_keys import application_key
 from bft.kv import KeyValue
+from bft.protocol.contract.results import NotOk, Ok, decode_result
+from bft.protocol.contract.store_hooks import StoreHooks
+from bft.protocol.contract.wording import SENTENCES
 from bft.protocol.parameters import Parameters
-from bft.rules.refusals import RefusalKind
-from bft.rules.versions import NEWEST, RULES
+from bft.protocol.rules.refusals import RefusalKind
+from bft.protocol.rules.versions import NEWEST, RULES
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
-from bft.state.system_records import SystemRecord
-from bft.state.tree_keys import application_key
-from tests.checkpoints import content_at
 from tests.golden.executions.script import Script
+from tests.helpers.checkpoints import content_at
 
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max

@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 import pytest
 import uvloop
 
-from bft.config import Address
+from bft.common.config import Address
+from bft.common.net import tcp
 from bft.gateways import limits
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
-from bft.net import tcp
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import until
 from tests.unit.gateways.etcd.certificates import credentials_for, written

@@ -7,15 +7,15 @@ import pytest
 
 from bft import kv
 from bft.client.admin import Admin
-from bft.client.table_limit import CALL_BYTES_MAX
-from bft.codec.sizes import QUERY_BYTES
-from bft.config.cluster import KEY_VALUE
-from bft.contract.users import for_user
+from bft.client.typed.table_limit import CALL_BYTES_MAX
+from bft.common.codec.sizes import QUERY_BYTES
+from bft.common.config.cluster import KEY_VALUE
 from bft.errors import ApplicationError
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.rights import OwnRights
 from bft.gateways.shared_read import SharedRead
-from bft.rules.limits import USER_ROLES_MAX
+from bft.protocol.contract.users import for_user
+from bft.protocol.rules.limits import USER_ROLES_MAX
 from tests.unit.gateways.etcd.cluster import HarnessCluster
 
 LARGE = bytes(5000)

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from bft import kv
-from bft.contract.results import NotOk, Ok, decode_result
+from bft.execution.governance.policy import Policy, Rule
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import Policy, Rule
+from bft.execution.state.tree_keys import application_key
+from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.service import CLOCK_ERROR_NS
-from bft.state.tree_keys import application_key
-from tests.checkpoints import content_at
+from tests.helpers.checkpoints import content_at
 
 SECOND = 10**9
 EXPIRED_A_BATCH = 256  # keys and leases that the service removes at the beginning of a batch

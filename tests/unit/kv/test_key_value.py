@@ -6,9 +6,9 @@ import msgpack
 import pytest
 
 from bft import kv
-from bft.contract.results import NotOk
 from bft.kv.types import last_position
-from bft.rules.limits import ALARMS_MAX, SHORT_VALUE_BYTES_MAX
+from bft.protocol.contract.results import NotOk
+from bft.protocol.rules.limits import ALARMS_MAX, SHORT_VALUE_BYTES_MAX
 from tests.unit.kv.kv_client import Client
 
 

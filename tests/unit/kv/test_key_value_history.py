@@ -4,11 +4,11 @@ import msgpack
 import pytest
 
 from bft import kv
-from bft.contract.results import Ok, decode_result
-from bft.governance.versions import Versions
+from bft.execution.governance.versions import Versions
 from bft.kv import EventKind, Put
 from bft.kv.records import HEAD, TABLE
-from bft.rules.limits import REVISION_EVENTS_MAX
+from bft.protocol.contract.results import Ok, decode_result
+from bft.protocol.rules.limits import REVISION_EVENTS_MAX
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from bft import kv
-from bft.contract.results import NotOk
 from bft.kv.records import HEAD
+from bft.protocol.contract.results import NotOk
 from bft.testing import ServiceHarness
 from tests.unit.kv.kv_client import Client
 

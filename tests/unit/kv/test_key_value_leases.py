@@ -3,10 +3,10 @@
 import pytest
 
 from bft import kv
-from bft.contract.results import NotOk
 from bft.kv import EventKind
 from bft.kv.records import HEAD
-from bft.rules.limits import TTL_NS_MAX
+from bft.protocol.contract.results import NotOk
+from bft.protocol.rules.limits import TTL_NS_MAX
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, SECOND, Client
 
 

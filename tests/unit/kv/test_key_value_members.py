@@ -3,11 +3,11 @@
 import pytest
 
 from bft import kv
-from bft.contract.results import NotOk, Ok
 from bft.kv import history_writer
 from bft.kv.history import read_record
 from bft.kv.records import LOG, UNCOUNTED
-from bft.rules.prices import SMALL
+from bft.protocol.contract.results import NotOk, Ok
+from bft.protocol.rules.prices import SMALL
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
 HISTORY_BYTES = 100_000

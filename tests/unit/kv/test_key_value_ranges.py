@@ -4,7 +4,7 @@ import pytest
 
 from bft import kv
 from bft.kv import Compare, DeleteRange, EventKind, Put, Range
-from bft.rules.limits import REVISION_EVENTS_MAX
+from bft.protocol.rules.limits import REVISION_EVENTS_MAX
 from tests.unit.kv.kv_client import Client
 
 

@@ -6,7 +6,7 @@ import pytest
 from bft import kv
 from bft.kv import Compare, Delete, Get, Put, Range, Txn
 from bft.kv.types import first_position
-from bft.rules.limits import TXN_DEPTH_MAX, TXN_NESTED_MAX, TXN_RESULT_BYTES_MAX
+from bft.protocol.rules.limits import TXN_DEPTH_MAX, TXN_NESTED_MAX, TXN_RESULT_BYTES_MAX
 from tests.unit.kv.kv_client import Client
 
 

@@ -4,8 +4,8 @@ import json
 from types import SimpleNamespace
 from typing import Any, cast
 
-from bft.config import Address
-from bft.config.status import ReportedStatus
+from bft.common.config import Address
+from bft.common.config.status import ReportedStatus
 from bft.ops.status.observation import Observation
 from bft.ops.status.replica_status import read_status
 from bft.protocol.parameters import Parameters

@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from bft.config import short_id
+from bft.common.config import short_id
 from bft.errors import ConfigurationError
 from bft.ops.founding.new_cluster import Terms, configuration
-from tests.unit.governance.consortium import card, offer
+from tests.unit.execution.governance.consortium import card, offer
 
 
 def id_of(name: str, host: str = "r0") -> str:

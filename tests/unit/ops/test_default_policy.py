@@ -5,7 +5,7 @@ import pytest
 from bft.kv import KeyValue
 from bft.kv.encoding import decode_status, encode_lease_new, encode_put, encode_status
 from bft.ops.founding.new_cluster import default_policy
-from bft.rules.limits import LEASES_PER_TENANT
+from bft.protocol.rules.limits import LEASES_PER_TENANT
 from bft.testing import ServiceHarness
 
 

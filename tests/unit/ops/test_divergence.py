@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from bft.codec import Examine
+from bft.common.codec import Examine
 from bft.ops.status import divergence
 from bft.protocol.parameters import Parameters
-from tests.unit.node.examined import Examined
+from tests.unit.replica.examined import Examined
 
 Lie = Callable[[Any], Any]
 Explain = Callable[..., Awaitable[Any]]

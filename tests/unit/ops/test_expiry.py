@@ -10,11 +10,11 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from bft.cli.main import run
+from bft.common.net.remote import Remote
 from bft.errors import ExitCode
-from bft.node.monitoring.status import first_to_expire
 from bft.ops.doctor.expiry import expiring
 from bft.ops.founding.certificates import CertificateRegistry
-from bft.rounds.remote import Remote
+from bft.replica.monitoring.status import first_to_expire
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.gateway_certificates import GatewayCertificate
 from tests.unit.ops.reports import up

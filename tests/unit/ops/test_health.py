@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from bft.core.recovery.amnesia import LOST
+from bft.consensus.recovery.amnesia import LOST
 from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.running.lifecycle import last_message
 from bft.ops.status.health import Verdict, judge

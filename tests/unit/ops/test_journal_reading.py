@@ -14,18 +14,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft import kv
-from bft.contract.results import NotOk, Ok
-from bft.messagepack import pack_strict
+from bft.common.proofs.journal_operations import JournalOperation
 from bft.ops.journal import export as journal_export
 from bft.ops.journal.archive.opening import open_archive
 from bft.ops.journal.descriptions import describe, operation_lines
-from bft.proofs.journal_operations import JournalOperation
+from bft.protocol.contract.results import NotOk, Ok
+from bft.protocol.messagepack import pack_strict
 from bft.protocol.messages import Request, RequestKind
 from bft.service import Context, ReadStore, StateMachine
 from tests.e2e.harness import ENVIRONMENT
-from tests.unit.governance.consortium import revocations
+from tests.unit.execution.governance.consortium import revocations
 from tests.unit.ops.journaled import Journaled, Patch, bft, of_service, paying, putting, shown, typed
-from tests.unit.storage.certified_batches import CONFIG
+from tests.unit.replica.storage.certified_batches import CONFIG
 
 CALL = RequestKind.APPLICATION
 

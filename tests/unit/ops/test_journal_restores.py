@@ -9,22 +9,22 @@ import pytest
 from msgspec import structs
 
 from bft import kv
-from bft.config import ClusterConfig, load_cluster
-from bft.config.cards import Card
+from bft.common.config import ClusterConfig, load_cluster
+from bft.common.config.cards import Card
+from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.epochs import Epochs
 from bft.errors import ConfigurationError
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import Versions
 from bft.kv import KeyValue
 from bft.ops.founding.new_cluster import Terms
 from bft.ops.journal.restored_state import Inputs, first_state
 from bft.ops.restore.backup import open_backups, restore_together
-from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
+from bft.replica.storage.backup import write_genesis
 from bft.service import Context
-from bft.storage.backup import write_genesis
-from tests.unit.governance.consortium import (
+from tests.unit.execution.governance.consortium import (
     FOUR,
     GovernedCluster,
     card,
@@ -35,7 +35,7 @@ from tests.unit.governance.consortium import (
     serial_of,
 )
 from tests.unit.ops.journaled import Journaled, bft
-from tests.unit.storage.certified_batches import CONFIG
+from tests.unit.replica.storage.certified_batches import CONFIG
 
 CONVICTED = 9
 

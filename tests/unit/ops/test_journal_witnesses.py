@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from bft.common.proofs.cosignatures import NoteKey, split_note
+from bft.common.proofs.journal_roots import TwoHistories
 from bft.errors import VerificationFailed
 from bft.ops.journal.verification import verify_archive
 from bft.ops.journal.witnesses import Witness
-from bft.proofs.cosignatures import NoteKey, split_note
-from bft.proofs.journal_roots import TwoHistories
 from bft_crypto import merkle
-from tests.archives import History, make_world, sync
-from tests.unit.governance.consortium import key_of
+from tests.helpers.archives import History, make_world, sync
+from tests.unit.execution.governance.consortium import key_of
 from tests.unit.ops.journaled import bft, putting
 
 KEY = NoteKey("witness.example", key_of("witness").public.raw, is_witness=True)

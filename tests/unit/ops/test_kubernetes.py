@@ -9,11 +9,9 @@ from typing import Any
 import pytest
 import yaml
 
-from bft.config import Address, load_cluster, load_replica
-from bft.config.status import ImageStatus
+from bft.common.config import Address, load_cluster, load_replica
+from bft.common.config.status import ImageStatus
 from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
-from bft.node.first_start import prepare_volume
-from bft.node.monitoring.status import image_status
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.founding.certificates import CertificateRegistry
@@ -24,7 +22,9 @@ from bft.ops.kubernetes.generator import generate
 from bft.ops.kubernetes.kubectl import Kubectl, Service
 from bft.ops.kubernetes.namespaces import note_restore
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
-from bft.storage.first_start import Marker, Volume
+from bft.replica.first_start import prepare_volume
+from bft.replica.monitoring.status import image_status
+from bft.replica.storage.first_start import Marker, Volume
 from tests.e2e.harness import ProcessCluster
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.ops import launcher
+from bft.ops.machines import launcher
 from tests.e2e.harness import wait_until
 
 SLEEPER = """

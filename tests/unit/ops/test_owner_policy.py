@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.governance.policy import Policy
+from bft.execution.governance.policy import Policy
 from bft.ops.founding.owner_policy import owner_rules
 
 TABLE = "from bft.service import Service, Table, Topic\nclass Desk(Service):\n    rows = Table[str, int]()\n"

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.policy import Policy, PolicyChange, Rule
+from bft.common.proofs.changes import MemberChange
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand
+from bft.execution.governance.policy import Policy, PolicyChange, Rule
 from bft.ops.descriptions.commands import summary
 from bft.ops.descriptions.policy_effects import policy_effects
 from bft.ops.founding.new_cluster import default_policy
 from bft.ops.governance.membership import _policy_after
-from bft.proofs.changes import MemberChange
-from tests.unit.governance.consortium import FOUR, card, founded
+from tests.unit.execution.governance.consortium import FOUR, card, founded
 
 MEMBERS = sorted(FOUR)
 DEFAULT = default_policy(MEMBERS)

@@ -3,19 +3,19 @@
 import pytest
 
 from bft import kv
+from bft.common.releases.kept import keep, kept_at
+from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from bft.governance.releases import Override
-from bft.governance.versions import Versions
+from bft.execution.governance.releases import Override
+from bft.execution.governance.versions import Versions
+from bft.execution.state.tree_keys import application_key
 from bft.ops.journal.release_choice import Code, ReleaseChoice, Standing
 from bft.ops.journal.releases import Correction, ReleaseHistory, StatedReleases
 from bft.ops.restore.backup import open_backups
-from bft.releases.kept import keep, kept_at
-from bft.releases.release import Release
-from bft.rules.versions import NEWEST
-from bft.state.tree_keys import application_key
+from bft.protocol.rules.versions import NEWEST
 from tests.unit.ops.journaled import bft
 from tests.unit.ops.till import Till, till
-from tests.unit.storage.certified_batches import CONFIG
+from tests.unit.replica.storage.certified_batches import CONFIG
 
 FIX = Release.of_files("shop", {b"": b"corrected"})
 OVERRIDE = Correction(FIX.digest, since=500, stated_at=510)

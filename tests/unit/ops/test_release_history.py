@@ -4,13 +4,13 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-from bft.config import ClusterConfig
-from bft.governance.releases import Override, Runs
-from bft.governance.roll_call import ready_statement
-from bft.governance.versions import Versions
+from bft.common.config import ClusterConfig
+from bft.execution.governance.releases import Override, Runs
+from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.versions import Versions
 from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
-from bft.rules.versions import NEWEST
-from tests.unit.storage.certified_batches import CONFIG
+from bft.protocol.rules.versions import NEWEST
+from tests.unit.replica.storage.certified_batches import CONFIG
 
 CODE = "c" * 40
 FIRST = 100

@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 from msgspec import to_builtins
 
-from bft.node.monitoring.delays import DelayMeter, Totals
 from bft.ops.status.finding import Kind
 from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, answers
 from bft.ops.status.slowness import causes_of_slowness, slow_primary_notes, throttling_notes
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.quorum import Quorums
+from bft.replica.monitoring.delays import DelayMeter, Totals
 from tests.unit.ops.reports import PARAMETERS, up
 
 HEALTHY = Totals(SECOND, syncs=100, sync_ns=500 * MS, service_ns=400 * MS, charged_ns=200 * MS)

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from bft.execution.activity import Activity
-from bft.node.service_watch import LastActivity
-from bft.ops import launcher
 from bft.ops.doctor import stopped_replicas
+from bft.ops.machines import launcher
+from bft.replica.service_watch import LastActivity
 
 CALL, QUERY = Activity("call", 3, "ada", 7, b"x", 1), Activity("query", 3, "ada", 0, b"x", 1)
 PID = 1 << 30  # no process has it

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from bft.common.releases.dependencies import dependency_warnings
+from bft.common.releases.importer import loaded
+from bft.common.releases.release import Release
 from bft.errors import ExitCode
-from bft.releases.dependencies import dependency_warnings
-from bft.releases.importer import loaded
-from bft.releases.release import Release
 from bft.testing import NotDeterministic, ServiceHarness, check_determinism, determinism
 from tests.golden.files import GOLDEN
 from tests.unit.ops.journaled import bft

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.ops import hosts, ssh
 from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.founding.new_cluster import Terms, create_cluster
 from bft.ops.founding.provisioning import MemberPlan
+from bft.ops.machines import hosts, ssh
 from bft.ops.running.lifecycle import bring_up
 from bft.ops.running.units import Units
 

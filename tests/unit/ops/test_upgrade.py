@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from bft.governance.versions import UpgradeCommand, Versions
+from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.governance.upgrade import next_upgrade, next_versions
 from bft.ops.status.observation import Observation
 from bft.ops.status.versions import NotYet, older_bft_advice
 from bft.protocol.quorum import Quorums
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from tests.unit.ops.reports import down, up
 
 FOUR = Quorums.of(4)

@@ -4,13 +4,13 @@ from contextlib import suppress
 
 import pytest
 
+from bft.common.proofs.journal import verify_batch
+from bft.common.releases.release import Release
 from bft.errors import ServiceError
-from bft.journal.entries import JournalEntry
+from bft.execution.journal.entries import JournalEntry
 from bft.ops.progress import ignore
 from bft.ops.trial.process import Job, run, run_in_child
 from bft.ops.trial.recent_calls import RecentCalls
-from bft.proofs.journal import verify_batch
-from bft.releases.release import Release
 from tests.unit.ops.journaled import typed
 from tests.unit.ops.till import Till, till
 

@@ -2,18 +2,18 @@
 
 from pathlib import Path
 
-from bft.codec.signer import KeySigner
-from bft.governance.pending_commands import CommandKind, encode_decision
-from bft.governance.releases import Override, ReleaseCommand, Runs
-from bft.governance.roll_call import ready_statement
-from bft.governance.versions import Versions
+from bft.common.codec.signer import KeySigner
+from bft.common.releases.importer import loaded
+from bft.common.releases.kept import keep
+from bft.common.releases.release import Release
+from bft.execution.governance.pending_commands import CommandKind, encode_decision
+from bft.execution.governance.releases import Override, ReleaseCommand, Runs
+from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.versions import Versions
 from bft.protocol.messages import RequestKind
-from bft.releases.importer import loaded
-from bft.releases.kept import keep
-from bft.releases.release import Release
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST
 from bft.service import StateMachine
-from tests.unit.governance.consortium import key_of
+from tests.unit.execution.governance.consortium import key_of
 from tests.unit.ops.journaled import Journaled, of_service, typed
 
 _SERVICE = "till:Till"

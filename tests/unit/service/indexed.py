@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import Versions
-from bft.rules.limits import MIGRATION_ROWS_MAX
-from bft.rules.versions import NEWEST
+from bft.protocol.rules.limits import MIGRATION_ROWS_MAX
+from bft.protocol.rules.versions import NEWEST
 from bft.service import ApplicationError
 from bft.testing import ServiceHarness
 from tests.unit.service.versioned import release

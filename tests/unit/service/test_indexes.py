@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.values.keys import sortable
 from bft.service import ApplicationError
 from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations
-from bft.values.keys import sortable
 from tests.unit.service.indexed import BY_TONS, DOUBLING, ROWS, Store, code, code_of
 from tests.unit.service.versioned import release
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.rules.limits import SET_ASIDE_LISTED_MAX
+from bft.protocol.rules.limits import SET_ASIDE_LISTED_MAX
 from tests.unit.service.indexed import BY_TONS, DOUBLING, Store, code_of
 
 UNIQUE_TONS = "once = items.index(lambda row: row.tons, unique=True, since=2)"

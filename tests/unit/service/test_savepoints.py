@@ -7,10 +7,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from bft.contract.results import decode_result, is_ok
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.versions import FIRST
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import Policy
-from bft.governance.versions import FIRST
+from bft.protocol.contract.results import decode_result, is_ok
 from bft.service import (
     ApplicationError,
     Context,

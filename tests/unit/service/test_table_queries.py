@@ -9,19 +9,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.client import Client
-from bft.client.tables import as_part, encode_query
-from bft.config.policy import policy_document, read_policy
-from bft.contract.results import NotOk, decode_result
-from bft.contract.users import for_user
+from bft.client.typed.tables import as_part, encode_query
+from bft.common.config.policy import policy_document, read_policy
 from bft.errors import ApplicationError, ConfigurationError
-from bft.governance.pending_commands import CommandKind
-from bft.governance.policy import Policy
-from bft.governance.releases import ReleaseCommand, digest_of, encode_files
-from bft.governance.versions import Versions
+from bft.execution.governance.pending_commands import CommandKind
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.releases import ReleaseCommand, digest_of, encode_files
+from bft.execution.governance.versions import Versions
 from bft.ops.descriptions.policy_effects import policy_effects
+from bft.protocol.contract.results import NotOk, decode_result
+from bft.protocol.contract.users import for_user
+from bft.protocol.values.table_calls import ARGUMENTS, GET, LIST, PAGE
 from bft.service import Context, Service, StateMachine, Table, operation, table_queries
 from bft.testing.harness import set_version
-from bft.values.table_calls import ARGUMENTS, GET, LIST, PAGE
 from tests.golden.executions.table_reads import DAMAGED, POLICY, SCALARS, Yard
 from tests.golden.executions.transcript import Transcript
 

@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import pytest
 
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import Versions
 from bft.service import ApplicationError, Context, ReadContext, Service, Table, operation, query, timer
 from bft.testing import ServiceHarness
 

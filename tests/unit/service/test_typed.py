@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from bft.contract.canonical import DESCRIBE, malformed_call
-from bft.contract.results import encode_ok
 from bft.errors import UnreadableResult
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import Versions
+from bft.protocol.contract.canonical import DESCRIBE, malformed_call
+from bft.protocol.contract.results import encode_ok
 from bft.service import (
     OPERATION_WORK_MAX,
     ApplicationError,
@@ -24,7 +24,7 @@ from bft.service import (
     query,
 )
 from bft.testing import ServiceHarness
-from tests.registry import Item, Registry
+from tests.helpers.registry import Item, Registry
 
 
 def refusal(send: Callable[..., object], /, *arguments: object, **named: object) -> tuple[str, str]:

@@ -4,9 +4,9 @@ from typing import Annotated
 
 import pytest
 
-from bft.contract.canonical import DESCRIBE
-from bft.contract.state_machine import ReadContext
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.contract.canonical import DESCRIBE
+from bft.protocol.contract.state_machine import ReadContext
 from bft.service import ApplicationError, Context, Meta, Record, Service, Table, Topic, operation, query, since, timer
 from bft.testing import ServiceHarness
 

@@ -6,11 +6,11 @@ Nothing here is executed.  mypy reports an `ignore` that it does not need, so ea
 from typing import assert_type
 
 import bft
-from bft.proofs.receipt import Receipt
+from bft.common.proofs.receipt import Receipt
 from bft.service import Context, ReadContext, TopicEvent, operation, query
 from bft.sync import SyncClient
 from bft.testing import ServiceHarness
-from tests.registry import Item, Registry
+from tests.helpers.registry import Item, Registry
 
 
 async def with_the_sdk(client: bft.Client) -> None:

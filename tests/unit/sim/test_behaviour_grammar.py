@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from bft.core.effects import Broadcast, Effect, Send, SendReply
+from bft.consensus.effects import Broadcast, Effect, Send, SendReply
 from bft.protocol.messages import FetchBatches, Refusal
 from bft.sim.byzantine import Behaviour, BehaviourContext, parse, pull_trigger
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner

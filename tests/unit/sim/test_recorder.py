@@ -8,7 +8,7 @@ import pytest
 from bft.client import ClientClosed, Result
 from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, SessionLost, Timeout
 from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall, Witness
-from tests.recorder import Recorder
+from tests.helpers.recorder import Recorder
 
 PUT = PutAction(b"k", b"v")
 

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import Event, Instant, Received, Start
+from bft.consensus.effects import Broadcast, Effect, Send
+from bft.consensus.events import Event, Instant, Received, Start
 from bft.errors import ExitCode
 from bft.execution.executor import BatchExecutor
 from bft.kv import KeyValue, encode_get

@@ -1,6 +1,6 @@
 """Traces are formatted for people to read."""
 
-from bft.core.effects import Send
+from bft.consensus.effects import Send
 from bft.protocol.messages import FetchBodies
 from bft.sim.trace import describe
 

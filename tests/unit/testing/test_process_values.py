@@ -4,8 +4,8 @@ import warnings
 
 import pytest
 
-from bft.releases.importer import loaded
-from bft.releases.release import Release
+from bft.common.releases.importer import loaded
+from bft.common.releases.release import Release
 from bft.testing import ServiceHarness
 
 SOURCE = """

@@ -24,15 +24,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from bft.common.proofs.cosignatures import NoteKey, split_note
+from bft.common.proofs.envelope import ProofKind
+from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs
+from bft.common.proofs.journal import ProvenCheckpoint, verify_checkpoint
+from bft.common.proofs.journal_roots import ProvenRoot, with_proofs
 from bft.errors import EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
-from bft.journal.sizes import NOTE_BYTES_MAX
-from bft.journal.tiles import Tile
-from bft.messagepack import pack, typed_reader
-from bft.proofs.cosignatures import NoteKey, split_note
-from bft.proofs.envelope import ProofKind
-from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
-from bft.proofs.journal import ProvenCheckpoint, verify_checkpoint
-from bft.proofs.journal_roots import ProvenRoot, with_proofs
+from bft.execution.journal.sizes import NOTE_BYTES_MAX
+from bft.execution.journal.tiles import Tile
+from bft.protocol.messagepack import pack, typed_reader
 from bft_crypto.merkle import Edge
 
 PUBLIC: Final = "public"

@@ -4,15 +4,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from bft.config import load_cluster
-from bft.config.cluster import FILE_NAME
+from bft.common.config import load_cluster
+from bft.common.config.cluster import FILE_NAME
+from bft.common.proofs.epochs import Epochs, load_epochs
+from bft.common.proofs.journal import ProvenCheckpoint
 from bft.errors import EnvironmentFailure
 from bft.ops.descriptions.commands import moment
 from bft.ops.journal.archive.files import PRIVATE, PUBLIC, without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.progress import Report, ignore
-from bft.proofs.epochs import Epochs, load_epochs
-from bft.proofs.journal import ProvenCheckpoint
 from bft.protocol.messages import Seq
 
 Progress: TypeAlias = Callable[[int, int], None]  # receives the number of batches done, and the total

@@ -4,15 +4,15 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry
+from bft.common.proofs.journal_roots import ProvenRoot
 from bft.errors import EnvironmentFailure, OtherFormat, VerificationFailed
-from bft.journal.entries import JournalEntry
-from bft.journal.segments import Head
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.segments import Head
 from bft.ops.journal.archive.files import CHECKPOINT, PRIVATE, PUBLIC, ProvenRange, Salvaged, joined, load_lost, without
 from bft.ops.journal.archive.salvage import salvage_ranges
 from bft.ops.journal.archive.segments import ArchivedSegments, FalselySigned
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry
-from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol.messages import Digest, ReplicaId, Seq
 
 REPAIR_ADVICE: Final = (

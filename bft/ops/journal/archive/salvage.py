@@ -8,11 +8,11 @@ replaced only by a later one that proves it.
 from contextlib import suppress
 from pathlib import Path
 
+from bft.common.proofs.journal_roots import ProvenRoot, compare
 from bft.errors import VerificationFailed
-from bft.journal.segments import NotKept
+from bft.execution.journal.segments import NotKept
 from bft.ops.journal.archive.files import ProvenRange, Salvaged
 from bft.ops.journal.archive.segments import ArchivedSegments
-from bft.proofs.journal_roots import ProvenRoot, compare
 from bft_crypto.merkle import Edge
 
 

@@ -12,17 +12,17 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch
+from bft.common.proofs.journal_roots import ProvenRoot
 from bft.errors import EnvironmentFailure, OtherFormat, VerificationFailed
-from bft.journal.entries import JournalEntry
-from bft.journal.hashes import HashTree
-from bft.journal.segments import Head, NotKept, Segments
-from bft.journal.tiles import BUNDLES, HEIGHT, TILE_BYTES_MAX, WIDTH, Tile, index_path
+from bft.execution.journal.entries import JournalEntry
+from bft.execution.journal.hashes import HashTree
+from bft.execution.journal.segments import Head, NotKept, Segments
+from bft.execution.journal.tiles import BUNDLES, HEIGHT, TILE_BYTES_MAX, WIDTH, Tile, index_path
 from bft.ops.journal.archive.files import PRIVATE, PUBLIC, ProvenRange, naming, read_bounded
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch
-from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol.messages import Digest, Seq
-from bft.storage.hash_file import HASHES, SparseFile
+from bft.replica.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
 from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge

@@ -14,13 +14,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bft.config import ClusterConfig, load_cluster
-from bft.config.cluster import FILE_NAME
+from bft.common.config import ClusterConfig, load_cluster
+from bft.common.config.cluster import FILE_NAME
+from bft.common.proofs.cosignatures import NoteKey, split_note
+from bft.common.proofs.epochs import Epochs
+from bft.common.proofs.journal import ProvenCheckpoint
+from bft.common.proofs.journal_roots import ProvenRoot, TwoHistories
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.journal.hashes import Run
-from bft.journal.notes import origin_of, verifier_key
-from bft.journal.segments import Head, NotKept
-from bft.journal.tiles import WIDTH, Tile
+from bft.execution.journal.hashes import Run
+from bft.execution.journal.notes import origin_of, verifier_key
+from bft.execution.journal.segments import Head, NotKept
+from bft.execution.journal.tiles import WIDTH, Tile
 from bft.ops.journal.archive.files import (
     CHECKPOINT,
     KEYS,
@@ -48,12 +52,8 @@ from bft.ops.journal.archive.files import (
 from bft.ops.journal.archive.salvage import salvage_ranges
 from bft.ops.journal.archive.segments import ArchivedSegments
 from bft.ops.journal.archive.tiles import Content, known_hashes, lower_tiles, proven_leaves, upper_tiles
-from bft.proofs.cosignatures import NoteKey, split_note
-from bft.proofs.epochs import Epochs
-from bft.proofs.journal import ProvenCheckpoint
-from bft.proofs.journal_roots import ProvenRoot, TwoHistories
-from bft.storage import files
-from bft.storage.hash_file import HASHES
+from bft.replica.storage import files
+from bft.replica.storage.hash_file import HASHES
 from bft_crypto.keys import InvalidKey, PrivateKey
 
 SIGNING_KEY: Final = "archive.key"

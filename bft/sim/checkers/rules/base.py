@@ -12,8 +12,8 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from bft.protocol.messages import ReplicaId
 from bft.sim.checkers.certificates import Certificates
+from bft.sim.checkers.contradictions import Contradictions
 from bft.sim.checkers.rules.knowledge import Knowledge
-from bft.sim.contradictions import Contradictions
 
 F = TypeVar("F", bound=Callable[..., None])
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bft.core import effects as fx
-from bft.core.events import ClientRequest
+from bft.consensus import effects as fx
+from bft.consensus.events import ClientRequest
 from bft.protocol.messages import (
     Batches,
     Bodies,

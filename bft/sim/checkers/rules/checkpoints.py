@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from bft.core import effects as fx
-from bft.core.events import ReleaseCheckpoint, SnapshotSaved
+from bft.consensus import effects as fx
+from bft.consensus.events import ReleaseCheckpoint, SnapshotSaved
 from bft.protocol.messages import Checkpoint, Digest, ReplicaId, Reply, Seq, StableCheckpoint
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge, committed_in

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bft.core import effects as fx
-from bft.core.events import Event, Received, Start
+from bft.consensus import effects as fx
+from bft.consensus.events import Event, Received, Start
 from bft.protocol.messages import NULL_DIGEST, ReplicaId, Seq, Status
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge

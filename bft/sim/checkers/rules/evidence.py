@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from bft.core import effects as fx
+from bft.consensus import effects as fx
 from bft.protocol.messages import Checkpoint, Commit, Evidence, Prepare, Proposal, ReplicaId, Statement, ViewChange
+from bft.sim.checkers.contradictions import contradict, position
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge
-from bft.sim.contradictions import contradict, position
 
 _VIEW_CHANGES_KEPT = 2
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bft.codec import JournalSignature
+from bft.common.codec import JournalSignature
 from bft.protocol.messages import ReplicaId
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge

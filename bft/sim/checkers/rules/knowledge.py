@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from bft.core import effects as fx
-from bft.core.events import Event, Received, Start, Tick, TransferLeadership
+from bft.consensus import effects as fx
+from bft.consensus.events import Event, Received, Start, Tick, TransferLeadership
 from bft.protocol.messages import Authenticated, Batch, Digest, QueryStable, ReplicaId, Seq, Status, View
 from bft.sim.machine.hosts import Host
 

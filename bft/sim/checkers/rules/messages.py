@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from bft.core import effects as fx
+from bft.consensus import effects as fx
 from bft.protocol.messages import (
     Batches,
     Bodies,

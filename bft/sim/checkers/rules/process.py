@@ -6,8 +6,8 @@ from collections.abc import Callable
 from inspect import isfunction
 from typing import Any, Final
 
-from bft.core.effects import USEFUL, Broadcast, Effect, Persist, Record, Send
-from bft.core.events import Event, Received
+from bft.consensus.effects import USEFUL, Broadcast, Effect, Persist, Record, Send
+from bft.consensus.events import Event, Received
 from bft.protocol.messages import ReplicaId
 from bft.sim.checkers.rules.base import TRIGGERS, ClusterFacts, Moment, Rules
 from bft.sim.checkers.rules.catch_up import RetransmissionRules, ServingRules, TransferRules

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from bft.codec import Query, QueryAnswer
-from bft.core import effects as fx
-from bft.core.events import ClientGone
+from bft.common.codec import Query, QueryAnswer
+from bft.consensus import effects as fx
+from bft.consensus.events import ClientGone
 from bft.protocol.messages import Refusal, ReplicaId, Seq
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge, committed_in

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bft.core import effects as fx
-from bft.core.events import Connected, Start
+from bft.consensus import effects as fx
+from bft.consensus.events import Connected, Start
 from bft.protocol.messages import (
     Checkpoint,
     Commit,
@@ -19,7 +19,7 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
-from bft.rounds.epoch_end import Succession
+from bft.replica.rounds.epoch_end import Succession
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge
 

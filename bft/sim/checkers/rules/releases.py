@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bft.governance.releases import IsApproved, Runs, subject_of
+from bft.execution.governance.releases import IsApproved, Runs, subject_of
 from bft.protocol.messages import Request, RequestKind
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bft.core import effects as fx
-from bft.core.events import ClientGone, ClientRequest, DiskMeasured, Start, Throttled, Tick
+from bft.consensus import effects as fx
+from bft.consensus.events import ClientGone, ClientRequest, DiskMeasured, Start, Throttled, Tick
 from bft.protocol.messages import DiskRoom, ReplicaId, Reply, Request, RequestId, RequestKind, Seq, Status
 from bft.protocol.rejections import Rejection
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
-from bft.core import effects as fx
-from bft.rounds.accounts import CONNECTIONS, INCOMING, OUTGOING, WAITING, Account, AccountedConnection
+from bft.consensus import effects as fx
+from bft.replica.rounds.accounts import CONNECTIONS, INCOMING, OUTGOING, WAITING, Account, AccountedConnection
 from bft.sim.checkers.rules.base import Moment, Rules, when
 
 _EVERY = 8  # rounds; a wrong account stays wrong
@@ -111,9 +111,16 @@ def _tables_in(value: Any, name: str, seen: set[int]) -> Iterator[tuple[str, int
         items = value.values() if isinstance(value, dict) else value
         for item in items:
             yield from _tables_in(item, name, seen)
-    elif type(value).__module__.startswith(("bft.core.", "bft.rounds.")):
+    elif _is_inspected(type(value).__module__):
         for attribute, held in getattr(value, "__dict__", {}).items():
             yield from _tables_in(held, f"{type(value).__name__}.{attribute}", seen)
+
+
+def _is_inspected(module: str) -> bool:
+    """The tables of the request pool are left out, because `Replica.sizes` bounds them."""
+    if module.startswith("bft.consensus.scheduling."):
+        return False
+    return module.startswith(("bft.consensus.", "bft.replica.rounds.", "bft.common.net."))
 
 
 def _sum_of(usages: list[list[int]]) -> list[int]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
-from bft.core import effects as fx
-from bft.core.events import Received, Tick
+from bft.consensus import effects as fx
+from bft.consensus.events import Received, Tick
 from bft.protocol.messages import (
     Complaint,
     Digest,

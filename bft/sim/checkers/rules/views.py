@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from bft.core import effects as fx
-from bft.core.effects import ViewChangeCause as Cause
-from bft.core.events import Connected, Received, Unreachable
+from bft.consensus import effects as fx
+from bft.consensus.effects import ViewChangeCause as Cause
+from bft.consensus.events import Connected, Received, Unreachable
 from bft.protocol.messages import (
     NULL_DIGEST,
     Commit,

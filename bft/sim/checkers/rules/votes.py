@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 
-from bft.core import effects as fx
-from bft.core.events import Tick
+from bft.consensus import effects as fx
+from bft.consensus.events import Tick
 from bft.protocol.messages import (
     NULL_DIGEST,
     Batch,

@@ -8,7 +8,7 @@ import grpc
 import ngh2
 import pytest
 
-from bft.config import Address
+from bft.common.config import Address
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.maintenance import MaintenanceService

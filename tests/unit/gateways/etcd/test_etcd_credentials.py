@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bft.config import Address
+from bft.common.config import Address
 from bft.errors import ConfigurationError
 from bft.gateways.credentials import GatewayCredentials
 from bft_crypto.ca import CertificateAuthority

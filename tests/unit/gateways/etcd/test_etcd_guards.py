@@ -9,7 +9,7 @@ from pathlib import Path
 import ngh2
 import pytest
 
-from bft.config import Address
+from bft.common.config import Address
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.gateways import listener
 from bft.gateways.etcd import messages as m

@@ -14,7 +14,7 @@ import ngh2
 import pytest
 from cryptography import x509
 
-from bft.config import Address
+from bft.common.config import Address
 from bft.gateways.etcd import health
 from bft.gateways.etcd import messages as m
 from bft.gateways.etcd.routes import Unary

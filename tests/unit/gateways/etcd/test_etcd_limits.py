@@ -16,7 +16,7 @@ import pytest
 import uvloop
 
 from bft import kv
-from bft.config import Address
+from bft.common.config import Address
 from bft.gateways import connections, limits, process
 from bft.gateways.etcd import messages as m
 from bft.gateways.etcd import multiplexer

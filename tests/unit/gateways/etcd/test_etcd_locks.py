@@ -7,8 +7,8 @@ import pytest
 
 from bft import kv
 from bft.client._held_leases import HeldLeases
-from bft.client._kv import KeyValueClient
-from bft.client._lock import held_lock
+from bft.client.store.keys import KeyValueClient
+from bft.client.store.lock import held_lock
 from bft.gateways.etcd.errors import NOT_LEADER, PERMISSION_DENIED, SESSION_EXPIRED
 from bft.gateways.etcd.feeds import Feeds
 from bft.gateways.etcd.leases import LeaseService

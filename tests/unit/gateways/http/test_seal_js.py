@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from bft.rules.limits import SEALED_BYTES_MAX
+from bft.protocol.rules.limits import SEALED_BYTES_MAX
 from bft.sealing import SealingKey, unseal
 from bft.service import Opening, Seal, Sealed
 

@@ -1,0 +1,1 @@
+"""Generates the load: `processes` starts each `worker`, whose callers record every call."""

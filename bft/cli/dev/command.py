@@ -1,0 +1,96 @@
+"""`bft dev`: runs a service while you write it."""
+
+import io
+import sys
+from collections.abc import Mapping
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from bft.cli.calls import as_client
+from bft.cli.gateways import needing_extra
+from bft.cli.options import cluster_option, require_linux, service_option
+from bft.cli.output import examples
+from bft_crypto.extras import installation_advice
+
+if TYPE_CHECKING:
+    from bft.common.config.settings import Option
+
+
+def _grants(_ctx: click.Context, _parameter: click.Parameter, words: tuple[str, ...]) -> list[tuple[str, str]]:
+    if not all("=" in word for word in words):
+        raise click.BadParameter("expected NAME=ROLE, such as alice=librarian")
+    return [word.partition("=")[::2] for word in words]
+
+
+@click.command(epilog=examples("bft dev library:Library", "bft dev library:Library --grant alice=librarian"))
+@click.argument("service", metavar="MODULE:CLASS")
+@cluster_option(
+    "The directory for its keys and data, which clients connect to.",
+    name="directory",
+    metavar="DIR",
+    envvar=None,
+    default=".bft-dev",
+    show_default=True,
+)
+@click.option(
+    "--grant",
+    "grants",
+    metavar="NAME=ROLE",
+    multiple=True,
+    callback=_grants,
+    help="Grant only these roles. Repeatable. Default: every client has every role.",
+)
+@service_option
+@click.option("--port", type=click.IntRange(1, 65535), help="The port of the page.  [default: 8000, or a free one]")
+@as_client
+@click.option("--reset", is_flag=True, help="Forget all earlier calls, and start without data.")
+def dev(
+    service: str,
+    *,
+    directory: Path,
+    grants: list[tuple[str, str]],
+    service_options: "Mapping[str, Option]",
+    port: int | None,
+    identity: str,
+    reset: bool,
+) -> None:
+    """Run your service from the current directory, and reload it whenever you save. Stop it with Ctrl-C.
+
+    Any change is allowed. The data is rebuilt by running the earlier calls again, also after a restart. The SDK and
+    the other commands connect to DIR under any name. With the extra http, a page in the browser calls the service under
+    the name that --as specifies.
+
+    This is a single replica that listens on loopback. It tolerates no fault, so use it only for development.
+    """
+    require_linux()
+    import asyncio
+
+    with needing_extra("dev"):
+        from bft.cli.dev.server import Options, page_port, serve
+        from bft.cli.dev.terminal import configure_logging, exit_at_signals
+
+    if find_spec("aiohttp") and find_spec("jwt") and find_spec("swagger_ui"):
+        port = port or page_port()
+    else:
+        port = None
+        click.echo(f"for a page in the browser, {installation_advice('dev,http')}")
+    configure_logging()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+    exit_at_signals()
+    options = Options(
+        service=service,
+        directory=directory,
+        service_options=service_options,
+        grants=grants,
+        identity=identity,
+        port=port,
+        reset=reset,
+    )
+    try:
+        asyncio.run(serve(options, click.echo))
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None

@@ -1,0 +1,98 @@
+"""What `bft dev` shows: calls with their results, and the service's own log lines and tracebacks."""
+
+import io
+import logging
+import os
+import signal
+import site
+import sys
+import sysconfig
+import traceback
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import structlog
+from structlog.processors import CallsiteParameter, CallsiteParameterAdder
+from structlog.typing import EventDict
+
+from bft.common.escaping import plain
+from bft.common.releases.search_path import BFT_FOLDER
+from bft.protocol.contract.canonical import readable_call
+from bft.protocol.contract.results import Ok, decode_result
+
+_OURS: Final = (f"{BFT_FOLDER}/", "<frozen ", str(Path(logging.__file__).parents[1] / "importlib"))
+_SHOWN_MAX: Final = 200  # characters of a call, and of a result
+
+
+def is_authors(filename: str) -> bool:
+    """Return whether a source file belongs neither to bft, nor to Python or an installed library."""
+    return not filename.startswith((*_OURS, sysconfig.get_path("stdlib"), *site.getsitepackages()))
+
+
+def call_line(client_name: str, operation: bytes, result: bytes) -> str:
+    """Describe a call or a query together with its encoded result."""
+    outcome = decode_result(result)
+    call = _shortened(readable_call(operation) or repr(operation))
+    if isinstance(outcome, Ok):
+        return plain(f"{client_name}: {call} -> {_shortened(outcome.value.decode(errors='replace'))}")
+    return plain(f"{client_name}: {call} -> {outcome.code}: {outcome.message}")
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}..."
+
+
+def traceback_of(error: BaseException) -> str:
+    """Format an exception without the frames of bft and of Python's import system."""
+    shown = traceback.TracebackException.from_exception(error)
+    link: traceback.TracebackException | None = shown
+    while link is not None:
+        link.stack[:] = [frame for frame in link.stack if not frame.filename.startswith(_OURS)]
+        link = link.__cause__ or link.__context__
+    return "".join(shown.format()).rstrip()
+
+
+def configure_logging() -> None:
+    """Show all log lines of the service, but only the errors of the replica."""
+    logging.basicConfig(level=logging.DEBUG, format="%(levelname)s %(name)s: %(message)s")
+    for name in ("aiohttp", "asyncio", "bft", "watchfiles"):
+        logging.getLogger(name).setLevel(logging.ERROR)
+    renderer = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structlog.dev.plain_traceback)
+    structlog.configure([CallsiteParameterAdder([CallsiteParameter.PATHNAME]), _without_our_notes, renderer])
+
+
+def _without_our_notes(_: object, level: str, event: EventDict) -> EventDict:
+    if event.pop("pathname").startswith(_OURS) and level not in ("error", "critical"):
+        raise structlog.DropEvent
+    return event
+
+
+def exit_at_signals() -> None:
+    """End the process immediately at SIGINT or SIGTERM.  Nothing is left to save, and the service may never return."""
+
+    def stop(_number: int, frame: FrameType | None) -> None:
+        for own in traceback.extract_stack(frame)[1:]:
+            if is_authors(own.filename):
+                os.write(2, f"stopped at {own.filename}:{own.lineno}, in {own.name}\n".encode())
+        os._exit(0)
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, stop)
+
+
+@contextmanager
+def silenced() -> Iterator[None]:
+    """Hide the output and skip the breakpoints of code that is running for the second time."""
+    hook = sys.breakpointhook
+    sys.breakpointhook = lambda *_, **__: None
+    logging.disable()
+    try:
+        with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()), warnings.catch_warnings(action="ignore"):
+            yield
+    finally:
+        logging.disable(logging.NOTSET)
+        sys.breakpointhook = hook

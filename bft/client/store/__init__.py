@@ -1,0 +1,1 @@
+"""The client's methods for the key-value store: keys, leases and locks."""

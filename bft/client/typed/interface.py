@@ -1,0 +1,138 @@
+"""Describes a typed service to callers that do not have its class, such as the command line and the HTTP gateway."""
+
+import json
+from base64 import b64encode
+from contextlib import suppress
+from typing import Any
+
+import msgspec.json
+from msgspec import Struct
+
+from bft.client import Client
+from bft.client.typed.spellings import TooManyValues, parse_number, respelled
+from bft.common.config.cluster import KEY_VALUE
+from bft.errors import ApplicationError, Timeout
+from bft.protocol.contract.canonical import DESCRIBE, is_shallow
+from bft.protocol.rules.limits import JSON_DEPTH_MAX
+from bft.protocol.rules.refusals import BAD_ARGUMENT, BAD_OPERATION, quoted_name
+from bft.protocol.values.call_encoding import encode_call
+from bft.protocol.values.scalars import is_scalar
+from bft.protocol.values.schema import Schema, alternatives
+
+
+class Signature(Struct):
+    """The signature of one operation.  See `Service.describe`."""
+
+    query: bool
+    role: str | None
+    arguments: Schema
+    result: Schema
+    description: str = ""
+    refusals: list[str] = []  # the error codes that appear in the service's source
+
+
+class Interface(Struct):
+    """The interface of a typed service in the version that is in force, as confirmed by a correct replica."""
+
+    version: int
+    operations: dict[str, Signature]
+    title: str = "Service"
+    description: str = ""
+    topics: dict[str, Schema] = {}
+
+    def signature(self, name: str) -> Signature:
+        """Return the signature of an operation.  Raises ApplicationError if the service has no such operation."""
+        if name not in self.operations:
+            raise ApplicationError(
+                BAD_OPERATION, f"no operation {quoted_name(name)}; the service has {', '.join(self.operations)}"
+            )
+        return self.operations[name]
+
+    def encode(self, name: str, arguments: object) -> bytes:
+        """Encode a call whose arguments are given as decoded JSON, in any usual spelling.  Raises ApplicationError."""
+        schema = self.signature(name).arguments
+        try:
+            return encode_call(name, arguments, schema)  # most calls need no respelling, and should not pay for it
+        except ApplicationError:
+            with suppress(TooManyValues):
+                return encode_call(name, respelled(arguments, schema, name), schema)
+            raise
+
+    def encode_words(self, name: str, words: list[str]) -> bytes:
+        """Encode a call whose arguments are shell words, such as `to=south amount=30`.  Raises ApplicationError."""
+        properties = self.signature(name).arguments["properties"]
+        arguments: dict[str, Any] = {}
+        for word in words:
+            key, equals, text = word.partition("=")
+            if not equals or key in arguments:
+                raise ApplicationError(
+                    BAD_ARGUMENT, f"each argument must be given once, as NAME=VALUE; usage: {self.usage(name)}"
+                )
+            arguments[key] = _from_word(text, properties[key]) if key in properties else text
+        return self.encode(name, arguments)
+
+    def usage(self, name: str) -> str:
+        """Return a usage line that shows how to call the operation from a shell."""
+        arguments = self.operations[name].arguments
+        words = [
+            f"{key}={_kind(schema)}" if key in arguments["required"] else f"[{key}={_kind(schema)}]"
+            for key, schema in arguments["properties"].items()
+        ]
+        return " ".join([name, *words])
+
+
+async def interface_of(client: Client) -> Interface | None:
+    """Fetch the interface of the cluster's service, or return None if the service is not typed.  Raises BftError."""
+    try:
+        return msgspec.json.decode((await client.query(DESCRIBE)).value, type=Interface)
+    except (ApplicationError, msgspec.DecodeError):  # the query may have been ordered and reached an untyped service
+        return None
+    except Timeout as error:  # this query timed out, not the caller's operation
+        raise Timeout("the cluster is not responding, so the operation was not sent", ambiguous=False) from error
+
+
+def service_text(service: str) -> str:
+    """Name a cluster's service in a message."""
+    return f"the key-value service ({service})" if service == KEY_VALUE else f"the service {service}"
+
+
+def parse_json(text: bytes) -> Any:
+    """Parse JSON from a caller, in any formatting.  Raises ValueError if it is invalid or contains a duplicate key."""
+    if not is_shallow(text):
+        raise ValueError(f"the brackets are unbalanced or nested more than {JSON_DEPTH_MAX} levels deep")
+    return json.loads(text.decode(), object_pairs_hook=_without_repeats, parse_float=parse_number)
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise ValueError("an object contains the same key twice")
+    return found
+
+
+def _from_word(text: str, schema: Schema) -> Any:
+    """Parse a word as JSON if that yields a declared type other than a string, and otherwise take it literally."""
+    members = {each["type"]: each for each in alternatives(schema)}
+    raw = text.encode(errors="surrogateescape")
+    if members.keys() - {"string"}:
+        try:
+            value = parse_json(raw)
+        except ValueError:
+            pass
+        else:
+            name = {type(None): "null", bool: "boolean", int: "integer", list: "array", dict: "object"}.get(type(value))
+            if name in members or "string" not in members:
+                return value
+    return b64encode(raw).decode() if "contentEncoding" in members.get("string", ()) else text
+
+
+def _kind(schema: Schema) -> str:
+    words = {"string": "TEXT", "integer": "NUMBER", "boolean": "true|false", "null": "null"}
+    kinds = []
+    for each in alternatives(schema):
+        if is_scalar(each):
+            kinds.append(each["format"].upper())
+        else:
+            choices = "|".join(map(str, each.get("enum", ())))
+            kinds.append(choices or words.get(each["type"], "JSON"))
+    return "|".join(dict.fromkeys(kinds))

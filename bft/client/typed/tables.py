@@ -1,0 +1,127 @@
+"""Reads the tables of a typed service without its class."""
+
+from base64 import b64encode
+from datetime import timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, Protocol
+
+import msgspec.json
+from msgspec import Struct
+
+from bft.client._result import Read
+from bft.client.typed.table_limit import bounded
+from bft.common.config import ClusterConfig
+from bft.common.config.cluster import KEY_VALUE
+from bft.errors import ApplicationError, tables_need_upgrade
+from bft.protocol.rules.refusals import DENIED, RefusalKind, TypedRefusal
+from bft.protocol.values.call_encoding import encode_call
+from bft.protocol.values.scalars import TYPE_OF_FORMAT, scalar_writer
+from bft.protocol.values.table_calls import ARGUMENTS, GET, LIST
+
+_NO_TABLES: Final = TypedRefusal.NO_TABLES.code
+PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
+
+
+class TableInfo(Struct, frozen=True):
+    """A table of the cluster's service, in the version that is in force."""
+
+    name: str  #: The name of the attribute in the service's class.
+    key_types: list[str]  #: The type of each part of a key, such as ``string`` or ``date``.
+    row_schema: dict[str, Any]  #: The JSON Schema of a row.
+    indexes: list[str]  #: The names of its indexes, including those that are still being built.
+    rows: int  #: The number of rows.
+    set_aside: int  #: The number of rows that a migration has set aside. They are missing from newer indexes.
+
+
+class TableRow(Struct, frozen=True, omit_defaults=True):
+    """A row and its key as decoded JSON, in which decimals, times and UUIDs are strings."""
+
+    key: Any  #: A list if the key has several parts.
+    row: Any  #: A dict if the row is a record.
+    unconverted: bool = False  #: Whether a migration fails on the row, which is then shown as it was stored.
+
+
+class TablePage(Struct, frozen=True):
+    """One page of a table or an index."""
+
+    items: list[TableRow]  #: The rows, which all come from the same state.
+    cursor: str | None  #: Pass this to get the next page. It is None on the last page.
+
+
+class _Client(Protocol):
+    """The part of `Client` that is needed here."""
+
+    @property
+    def cluster(self) -> ClusterConfig: ...
+
+    async def query(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Read: ...
+
+
+def encode_query(query: str, **arguments: object) -> bytes:
+    """Encode one of the queries in `bft.service.table_queries`. Raises ApplicationError."""
+    given = {name: value for name, value in arguments.items() if value is not None}
+    return bounded(encode_call(query, given, ARGUMENTS[query]))
+
+
+def row_query(table: str, key: object) -> bytes:
+    """Encode the query for one row. A key of several parts is a tuple or a list."""
+    parts = key if isinstance(key, tuple | list) else [key]
+    return encode_query(GET, table=table, key=[as_part(part) for part in parts])
+
+
+def selected_range(index: str | None, leading: tuple[object, ...], start: object, stop: object) -> dict[str, object]:
+    """Return the arguments that select the rows of a page."""
+    parts = [as_part(part) for part in leading]
+    return {"index": index, "leading": parts, "start": as_part(start), "stop": as_part(stop)}
+
+
+def as_part(value: object) -> object:
+    """Convert a part of a key, or of an index's value, to JSON. Raises TypeError for a datetime without a zone."""
+    match value:
+        case Enum():
+            return as_part(value.value)
+        case bool():
+            return int(value)
+        case bytes():
+            return b64encode(value).decode()
+        case Decimal():
+            return format(value, "f")
+    for name, python_type in TYPE_OF_FORMAT.items():
+        if isinstance(value, python_type):
+            return scalar_writer({"format": name})(value)
+    return value
+
+
+async def read_tables(client: _Client, query: bytes, answer: Any, timeout: float | timedelta | None) -> Any:
+    """Send a query about tables, and decode the result as the type `answer`. Raises BftError."""
+    try:
+        return msgspec.json.decode((await client.query(query, timeout=timeout)).value, type=answer)
+    except ApplicationError as refusal:
+        raise await _explained(client, refusal, timeout) from None
+    except ValueError:
+        raise _unsupported(client) from None
+
+
+async def _explained(client: _Client, refusal: ApplicationError, timeout: float | timedelta | None) -> ApplicationError:
+    """Return the error to report for a refused query about tables.
+
+    Before version 3 of execution the service itself receives the query, and may refuse it with any code. Such a service
+    refuses to list its tables too.
+    """
+    if refusal.message.endswith(TypedRefusal.TABLES_DENIED.error(name="").message):  # this text is frozen
+        refusal.args = (f"{refusal}; on a new cluster with a single owner, try the identity admin",)
+    if refusal.code in (DENIED, _NO_TABLES, *PAGE_TOO_LARGE):
+        return refusal
+    try:
+        await client.query(encode_query(LIST), timeout=timeout)
+    except ApplicationError as error:
+        if error.code != DENIED:
+            return _unsupported(client)
+    return refusal
+
+
+def _unsupported(client: _Client) -> ApplicationError:
+    if client.cluster.service == KEY_VALUE:
+        return TypedRefusal.NO_TABLES.error()
+    return tables_need_upgrade()

@@ -1,0 +1,1 @@
+"""Code that at least two of the higher folders use."""

@@ -1,0 +1,48 @@
+"""Network addresses in the form `host:port`, with IPv6 addresses in brackets."""
+
+import re
+from dataclasses import dataclass
+from ipaddress import IPv6Address
+from typing import Final, Self
+
+from bft.protocol.rules.limits import HOST_LENGTH_MAX, SCOPE_LENGTH_MAX
+
+ALL_ADDRESSES: Final = "::"  # listens on all IPv6 and IPv4 addresses
+ALL_IPV4_ADDRESSES: Final = "0.0.0.0"  # noqa: S104
+_ADDRESS = re.compile(r"(?:\[(?P<six>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:\[\]/@]+)):(?P<port>[0-9]{1,5})")
+# Only ASCII is allowed, because some other characters look alike.  Resolvers reject names with any other kind of label.
+_NAME = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(?:\.|$))+")
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """A TCP address.  `str()` returns the form that `parse` accepts."""
+
+    host: str
+    port: int  # 0..65535; 0 lets the system choose, which makes sense only for listening in tests
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse an address such as "host:port" or "[::1]:port".  Raises ValueError if it is invalid."""
+        match = _ADDRESS.fullmatch(text)
+        if match is None or int(match["port"]) > 65535:
+            raise ValueError(f'invalid address "{text}": expected "host:port"')
+        host = match["six"] or match["host"]
+        if len(host) > HOST_LENGTH_MAX:
+            raise ValueError(f"a host name must be at most {HOST_LENGTH_MAX} characters long, got {len(host)}")
+        if not (_is_ipv6(host) if ":" in host else _NAME.fullmatch(host)):
+            raise ValueError(
+                f'invalid host "{host}": expected an IP address or an ASCII host name such as bft.north.example'
+            )
+        return cls(host, int(match["port"]))
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def _is_ipv6(host: str) -> bool:
+    try:
+        scope = IPv6Address(host).scope_id
+    except ValueError:
+        return False
+    return scope is None or (scope.isalnum() and len(scope) <= SCOPE_LENGTH_MAX)

@@ -1,0 +1,208 @@
+"""The file `replica.toml`, which contains the settings of a single replica.
+
+Relative paths are resolved against the directory that contains the file.
+
+    id = 0                             # the number that the replica was created with
+    cluster = "cluster.toml"
+    certificate = "replica.crt"
+    key = "replica.key"
+    data = "data"
+    genesis = "genesis"                # the initial state of a restored cluster
+    listen_peer = "0.0.0.0:7100"       # all three default to the addresses advertised in cluster.toml
+    listen_client = "0.0.0.0:7200"
+    listen_admin = "127.0.0.1:7300"
+    durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
+    journal_size = "4 GiB"             # the maximum size of the journal on this replica; "0 B" keeps nothing
+    journal_minutes = 5                # tenants are throttled so that journal_size lasts this long; 0: no throttling
+    log_level = "info"                 # debug, info, warning, error
+    timeout_min_ms = 20000             # the minimum time that this replica waits for a primary
+    joins = true                       # the replica is not in cluster.toml, and waits to be added
+
+Every key except `cluster` can be overridden by an environment variable named BFT_ followed by the key in capitals, for
+example BFT_LISTEN_PEER.  (BFT_CLUSTER selects the cluster for client commands instead.)  Other variables with that
+prefix are ignored, because Kubernetes defines several for every service.
+
+A listen address follows the replica if addresses.toml overrides that address (`bft.common.config.address_overrides`).
+"""
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Final, Self
+
+import tomli_w
+
+from bft.common.config.addresses import Address
+from bft.common.config.cluster import ClusterConfig
+from bft.common.config.policy import size_text
+from bft.common.config.table import Table, read_file, read_toml
+from bft.errors import ConfigurationError
+from bft.protocol.parameters import MS, SECOND, Parameters
+from bft_crypto.certificates import Certificate, InvalidCertificate
+
+FILE_NAME: Final = "replica.toml"
+FIRST_START: Final = "first-start"
+MEMBER_CARD: Final = "member.card"
+WANTED_IMAGE: Final = "image"
+IMAGE_VARIABLE: Final = "BFT_IMAGE"
+LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+_TIMEOUT_MAX_MS: Final = 3_600_000
+_JOURNAL_BYTES: Final = 4 << 30  # about twice a segment of batches at the default `batch_cost_max`
+_JOURNAL_MINUTES: Final = 5
+_ONLY_THIS_MACHINE: Final = ("127.0.0.1", "::1", "localhost")
+_PREFIX: Final = "BFT_"
+_KEYS: Final = (
+    "id",
+    "cluster",
+    "certificate",
+    "key",
+    "data",
+    "genesis",
+    "listen_peer",
+    "listen_client",
+    "listen_admin",
+    "durability",
+    "journal_size",
+    "journal_minutes",
+    "log_level",
+    "timeout_min_ms",
+    "joins",
+)
+
+
+class Durability(StrEnum):
+    """Which failures an acknowledged operation survives."""
+
+    FSYNC = "fsync"  # a simultaneous power loss at all replicas
+    OS = "os"  # a crash of the process, but not of the machine
+    MEMORY = "memory"  # nothing: for tests and measurements
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaConfig:
+    """A replica's own settings, together with the cluster's configuration."""
+
+    id: int  # in the epoch of `cluster`: when a replica leaves, the last replica gets its number
+    first_id: int  # the id in replica.toml, which identifies the replica's data
+    cluster: ClusterConfig
+    cluster_file: Path
+    certificate: Path
+    key: Path
+    data: Path
+    listen_peer: Address
+    listen_client: Address
+    listen_admin: Address
+    genesis: Path  # the restored state, if cluster.toml has a genesis_root
+    first_start: Path  # marks a replica that never ran
+    durability: Durability = Durability.FSYNC
+    journal_bytes_max: int = _JOURNAL_BYTES
+    journal_minutes: int = _JOURNAL_MINUTES
+    log_level: str = "info"
+    timeout_min_ms: int = 0
+    joins: bool = False
+    image: str = ""  # the container image, if the replica was started by a manifest from `bft cluster kubernetes`
+
+    @property
+    def member_card(self) -> Path:
+        """The path of the card of this replica's member.  It is only needed until that member is admitted."""
+        return self.cluster_file.with_name(MEMBER_CARD)
+
+    @property
+    def wanted_image(self) -> Path:
+        """The file in which Kubernetes stores the name of the most recently applied image."""
+        return self.cluster_file.with_name(WANTED_IMAGE)
+
+    @property
+    def own_parameters(self) -> Parameters:
+        """The cluster's parameters, combined with those that each replica sets for itself."""
+        return replace(
+            self.cluster.parameters,
+            timeout_min_ns=self.timeout_min_ms * MS,
+            journal_bytes_max=0 if self.durability is Durability.MEMORY else self.journal_bytes_max,
+            journal_lasts_ns=self.journal_minutes * 60 * SECOND,
+        )
+
+    def read_public_key(self) -> bytes:
+        """Return the key in the replica's certificate.  Raises ConfigurationError or EnvironmentFailure."""
+        try:
+            return Certificate.from_pem(read_file(self.certificate)).public_key.raw
+        except InvalidCertificate as error:
+            raise ConfigurationError(f"{self.certificate}: {error}") from error
+
+    def in_epoch(self, cluster: ClusterConfig, key: bytes) -> Self:
+        """Return this configuration adapted to another epoch, looking up the replica's id by its public key."""
+        number = cluster.number_of(key)
+        return replace(self, cluster=cluster, id=self.id if number is None else number)
+
+    @classmethod
+    def load(cls, path: Path, environment: Mapping[str, str] | None = None) -> Self:
+        """Load the file `path` and the cluster file that it refers to.
+
+        Raises ConfigurationError or EnvironmentFailure.
+        """
+        variables = os.environ if environment is None else environment
+        overrides = {
+            key: (f"environment variable {_PREFIX}{key.upper()}", variables[_PREFIX + key.upper()])
+            for key in _KEYS
+            if key != "cluster" and _PREFIX + key.upper() in variables
+        }
+        table = Table(read_toml(path), str(path), _KEYS, overrides)
+        base = path.parent
+        cluster_file = table.path("cluster", base, "cluster.toml")
+        cluster = ClusterConfig.load(cluster_file)
+        replica_id = table.integer("id")
+        joins = table.flag("joins", default=False)
+        entry = cluster.replicas[replica_id] if replica_id < len(cluster.replicas) and not joins else None
+        if entry is None and not joins:
+            last_id = len(cluster.replicas) - 1
+            raise table.fail("id", f"is {replica_id}, but the cluster only has replicas 0 to {last_id}")
+        timeout_min_ms = table.integer("timeout_min_ms", 0)
+        if timeout_min_ms > _TIMEOUT_MAX_MS:
+            raise table.fail("timeout_min_ms", f"must be at most {_TIMEOUT_MAX_MS} (one hour), got {timeout_min_ms}")
+        config = cls(
+            id=replica_id,
+            first_id=replica_id,
+            cluster=cluster,
+            cluster_file=cluster_file,
+            certificate=table.path("certificate", base, "replica.crt"),
+            key=table.path("key", base, "replica.key"),
+            data=table.path("data", base, "data"),
+            genesis=table.path("genesis", base, "genesis"),
+            first_start=base / FIRST_START,
+            listen_peer=table.address("listen_peer", entry.peer if entry else None),
+            listen_client=table.address("listen_client", entry.client if entry else None),
+            listen_admin=table.address("listen_admin", entry.admin if entry else None),
+            durability=Durability(table.choice("durability", tuple(Durability), Durability.FSYNC)),
+            journal_bytes_max=table.size("journal_size", size_text(_JOURNAL_BYTES)),
+            journal_minutes=table.integer("journal_minutes", _JOURNAL_MINUTES),
+            log_level=table.choice("log_level", LOG_LEVELS, "info"),
+            timeout_min_ms=timeout_min_ms,
+            joins=joins,
+            image=variables.get(IMAGE_VARIABLE, ""),
+        )
+        return config._after_moves() if cluster.overrides.moves else config
+
+    def _after_moves(self) -> Self:
+        """Apply addresses.toml to the listen addresses, without exposing the admin port, which has no login."""
+        key = self.read_public_key()
+        overrides = self.cluster.overrides
+        admin = self.listen_admin
+        return replace(
+            self,
+            listen_peer=overrides.follow(key, "peer", self.listen_peer),
+            listen_client=overrides.follow(key, "client", self.listen_client),
+            listen_admin=admin if admin.host in _ONLY_THIS_MACHINE else overrides.follow(key, "admin", admin),
+        )
+
+
+def load_replica(directory: Path, environment: Mapping[str, str] | None = None) -> ReplicaConfig:
+    """Load the configuration of the replica in `directory`.  Raises ConfigurationError or EnvironmentFailure."""
+    return ReplicaConfig.load(directory / FILE_NAME, environment)
+
+
+def dump_replica(replica_id: int, **settings: str | int | bool) -> str:
+    """Return the text of a replica.toml with the given settings.  All other settings keep their defaults."""
+    document: dict[str, Any] = {"id": replica_id} | settings
+    return tomli_w.dumps(document)

@@ -1,0 +1,163 @@
+"""Reading TOML tables key by key, with type checks and with suggestions for misspelled keys."""
+
+import re
+import tomllib
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Annotated, Any, Final, TypeVar
+
+from msgspec import Meta, ValidationError, convert
+
+from bft.common.config.addresses import Address
+from bft.errors import ConfigurationError, EnvironmentFailure, OtherFormat
+
+T = TypeVar("T")
+
+FORMAT_VERSION: Final = 1  # applies to every TOML file; a file in a later format declares it with the key `format`
+UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
+_SIZE: Final = re.compile(rf"([0-9]{{1,19}}) ?({'|'.join(UNITS)})")
+_Text = Annotated[str, Meta(min_length=1)]
+_Tables = Annotated[list[dict[str, Any]], Meta(min_length=1)]
+
+
+def read_file(path: Path) -> bytes:
+    """Return the contents of a file.  Raises EnvironmentFailure if the file cannot be read."""
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise EnvironmentFailure.of_file(path, error) from error
+
+
+def read_toml(path: Path) -> dict[str, Any]:
+    """Read and parse a TOML file.
+
+    Raises ConfigurationError if the file is invalid, or EnvironmentFailure if it cannot be read.
+    """
+    return parse_toml(read_file(path), path)
+
+
+def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
+    """Parse the TOML `content` that was read from `path`.  Raises ConfigurationError if it is invalid."""
+    try:
+        values = tomllib.loads(content.decode())
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ConfigurationError(f"{path}: not valid TOML: {' '.join(str(error).split())}") from error
+    found = Table(values, str(path), values).integer("format", FORMAT_VERSION, least=1)
+    if found != FORMAT_VERSION:
+        raise ConfigurationError(str(OtherFormat(path, found, FORMAT_VERSION)))
+    return {key: value for key, value in values.items() if key != "format"}
+
+
+def _shown(value: object) -> str:
+    """Quote the beginning of a value for an error message.  The file may come from another member."""
+    try:
+        return f"{value!r:.40}"
+    except (ValueError, RecursionError):  # a number with thousands of digits, or deeply nested tables
+        return "a value that is too large to show"
+
+
+class Table:
+    """A table from a TOML file, which may only contain the given `keys`.
+
+    `origin` identifies the file and the table in error messages.  `overrides` maps keys to pairs of an origin and a
+    string, which takes precedence over the value in the file.
+    """
+
+    def __init__(
+        self,
+        values: Mapping[str, Any],
+        origin: str,
+        keys: Collection[str],
+        overrides: Mapping[str, tuple[str, str]] | None = None,
+    ) -> None:
+        for key in values:
+            if key not in keys:
+                from difflib import get_close_matches  # noqa: PLC0415 (a valid file does not need it)
+
+                near = get_close_matches(key, keys, n=1)
+                hint = f'; did you mean "{near[0]}"?' if near else ""
+                raise ConfigurationError(f'{origin}: unknown key "{key}"{hint}')
+        self._values = values
+        self._origin = origin
+        self._overrides = overrides or {}
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._values or key in self._overrides
+
+    def fail(self, key: str, problem: str) -> ConfigurationError:
+        """Return an error that reports `problem` with the value of `key`, for the caller to raise."""
+        if key in self._overrides:
+            return ConfigurationError(f"{self._overrides[key][0]}: {problem}")
+        return ConfigurationError(f'{self._origin}: "{key}" {problem}')
+
+    def text(self, key: str, default: str | None = None) -> str:
+        """Return the value of `key`, which must be a non-empty string."""
+        return self._typed(key, _Text, "must be a non-empty string in quotes", default)
+
+    def texts(self, key: str) -> list[str]:
+        return self._typed(key, list[str], 'must be a list of strings, such as ["a", "b"]')
+
+    def hex(self, key: str) -> bytes:
+        try:
+            return bytes.fromhex(self._get(key, None))
+        except (ValueError, TypeError):
+            raise self.fail(key, "must be a quoted string of hexadecimal digits") from None
+
+    def integer(self, key: str, default: int | None = None, *, least: int = 0) -> int:
+        value = self._get(key, default)
+        if isinstance(value, str) and key in self._overrides and value.isdecimal():
+            value = int(value)
+        if not isinstance(value, int) or isinstance(value, bool) or not least <= value < 2**63:
+            raise self.fail(key, f"must be an integer between {least} and 2**63 - 1, got {_shown(value)}")
+        return value
+
+    def size(self, key: str, default: str | None = None) -> int:
+        """Return the value of `key` in bytes.  It must be a string with a unit, such as "100 MiB"."""
+        value = self._get(key, default)
+        match = _SIZE.fullmatch(value) if isinstance(value, str) else None
+        if match is None:
+            units = ", ".join(UNITS)
+            raise self.fail(key, f'must be an integer with a unit ({units}), such as "100 MiB", got {_shown(value)}')
+        return int(match[1]) * UNITS[match[2]]
+
+    def flag(self, key: str, *, default: bool | None = None) -> bool:
+        return self._typed(key, bool, "must be true or false", default)
+
+    def choice(self, key: str, choices: Collection[str], default: str) -> str:
+        value = self._get(key, default)
+        if value not in choices:
+            raise self.fail(key, f"must be one of {', '.join(choices)}, got {_shown(value)}")
+        return str(value)
+
+    def address(self, key: str, default: Address | None = None) -> Address:
+        default_text = None if default is None else str(default)
+        value = self._typed(key, str, 'must be an address in the form "host:port"', default_text)
+        try:
+            return Address.parse(value)
+        except ValueError as error:
+            raise self.fail(key, f"could not be parsed: {error}") from error
+
+    def path(self, key: str, base: Path, default: str | None = None) -> Path:
+        """Return the value of `key` as a path, resolving a relative path against `base`."""
+        return base / self.text(key, default)
+
+    def tables(self, key: str) -> list[dict[str, Any]]:
+        return self._typed(key, _Tables, f"must be one or more tables, each with the header [[{key}]]")
+
+    def table(self, key: str) -> Mapping[str, Any]:
+        """Return the nested table `key`, or an empty table if it is absent."""
+        return self._typed(key, dict[str, Any], f"must be a table with the header [{key}]", {})
+
+    def _typed(self, key: str, kind: type[T], problem: str, default: T | None = None) -> T:
+        try:
+            return convert(self._get(key, default), kind)
+        except ValidationError:
+            raise self.fail(key, problem) from None
+
+    def _get(self, key: str, default: object) -> Any:
+        if key in self._overrides:
+            return self._overrides[key][1]
+        value = self._values.get(key, default)
+        if value is None:
+            raise ConfigurationError(f'{self._origin}: "{key}" is missing')
+        return value

@@ -1,0 +1,111 @@
+"""Host name resolution in which an unresponsive name server delays nothing else.
+
+A lookup cannot be cancelled.  The resolvers of asyncio and uvloop run lookups in a small thread pool, where one name
+can hold up others, and the process waits for that pool before it exits.  Here, each lookup runs in its own daemon
+thread instead, and callers that need the same address share one lookup.
+"""
+
+import asyncio
+import os
+import socket
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from bft.common.config import Address
+
+TIMEOUT_S: Final = 8.0  # the system's resolver tries the second name server after 5 s
+_lookups: Final[dict[Address, Future[list[str]]]] = {}  # in progress, or finished after all callers gave up
+_unhelpful: Final[dict[Address, list[str]]] = {}  # the IP addresses passed to `try_last`, most recent last
+_UNHELPFUL_MAX: Final = 8  # per name
+os.register_at_fork(after_in_child=_lookups.clear)  # the threads stay with the parent
+
+
+async def resolve(address: Address) -> list[str]:
+    """Resolve an address to a non-empty list of IP addresses.
+
+    Raises OSError if the lookup fails, or UnicodeError if the name is malformed.
+    """
+    if _is_numeric(address):
+        return [address.host]
+    lookup = _lookup_of(address)
+    loop = asyncio.get_running_loop()
+    ended = asyncio.Event()
+
+    def wake(_: object) -> None:
+        with suppress(RuntimeError):  # the loop was closed meanwhile
+            loop.call_soon_threadsafe(ended.set)
+
+    lookup.add_done_callback(wake)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(TIMEOUT_S):
+            await ended.wait()
+    return _result(address, lookup, 0)
+
+
+def resolve_blocking(address: Address, timeout_s: float = TIMEOUT_S) -> list[str]:
+    """Resolve an address to a non-empty list of IP addresses, blocking the calling thread.
+
+    Raises OSError if the lookup fails, or UnicodeError if the name is malformed.
+    """
+    return [address.host] if _is_numeric(address) else _result(address, _lookup_of(address), timeout_s)
+
+
+def try_last(address: Address, host: str) -> None:
+    """List the IP address `host` last in future lookups, because it accepted a connection that turned out useless."""
+    if not _is_numeric(address):
+        earlier = [each for each in _unhelpful.get(address, ()) if each != host]
+        _unhelpful[address] = [*earlier, host][-_UNHELPFUL_MAX:]
+
+
+def unanswered(address: Address) -> str:
+    """Explain a caller's timeout if a lookup of `address` is still in progress.  Returns "" otherwise."""
+    lookup = _lookups.get(address)
+    return "" if lookup is None or lookup.done() else _no_answer(address)
+
+
+def _no_answer(address: Address) -> str:
+    return f"the name server has not answered the lookup of {address.host}"
+
+
+def _is_numeric(address: Address) -> bool:
+    try:
+        ip_address(address.host)
+    except ValueError:
+        return False
+    return True
+
+
+def _lookup_of(address: Address) -> Future[list[str]]:
+    new: Future[list[str]] = Future()
+    lookup = _lookups.setdefault(address, new)
+    if lookup is new:
+        try:
+            threading.Thread(target=_look_up, args=(address, new), name="bft resolver", daemon=True).start()
+        except RuntimeError as error:  # the system cannot start another thread
+            new.set_exception(OSError(str(error)))
+    return lookup
+
+
+def _look_up(address: Address, lookup: Future[list[str]]) -> None:
+    try:
+        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        lookup.set_result(
+            [socket.getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found]
+        )
+    except Exception as error:  # noqa: BLE001 (the caller raises the error)
+        lookup.set_exception(error)
+
+
+def _result(address: Address, lookup: Future[list[str]], timeout_s: float) -> list[str]:
+    """Return the result of a lookup.  It is not cached, because the name may move to another address."""
+    try:
+        lookup.exception(timeout_s)
+    except TimeoutError:
+        raise socket.gaierror(socket.EAI_AGAIN, _no_answer(address)) from None
+    if _lookups.get(address) is lookup:
+        _lookups.pop(address, None)
+    ranks = {host: rank for rank, host in enumerate(_unhelpful.get(address, ()), 1)}
+    return sorted(lookup.result(), key=lambda host: ranks.get(host, 0))

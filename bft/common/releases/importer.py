@@ -1,0 +1,236 @@
+"""Importing a service from the exact bytes of its release, regardless of what is on disk at import time.
+
+The modules are compiled from memory, and no byte code is read or written.  `__file__` points into a private copy of
+the release, so the service finds its data files there, as they were when the digest was computed.
+
+Under version 1 of execution, a service must be able to find every file that it finds with 0.1.0, including files
+outside its release.  In that case `__file__` points to where the release is installed.
+"""
+
+import marshal
+import sys
+import tempfile
+import typing
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import spec_from_file_location
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Final
+
+from bft.common.config.cluster import KEY_VALUE
+from bft.common.releases.dependencies import neighbouring_libraries
+from bft.common.releases.release import Release, find_release
+from bft.common.releases.search_path import Isolation
+from bft.kv import KeyValue  # noqa: F401 (loaded on first use, which must not be in the middle of a call)
+from bft.protocol.contract.loader import ServiceNotFound, load_service, service_class
+from bft.protocol.contract.state_machine import StateMachine
+from bft.protocol.contract.typed_hooks import typed_hooks_of
+
+COPY_PREFIX: Final = "release-"  # the name prefix of the folders that contain private copies
+
+
+class _Loader(SourceFileLoader):
+    def __init__(self, name: str, path: Path, source: bytes, *, as_cached: bool) -> None:
+        super().__init__(name, str(path))
+        self._source = source
+        self._is_as_cached = as_cached
+
+    def get_code(self, _fullname: str) -> CodeType:
+        code = compile(self._source, self.path, "exec", dont_inherit=True, optimize=0)
+        return marshal.loads(marshal.dumps(code)) if self._is_as_cached else code  # noqa: S302 (our own bytes)
+
+
+class _Finder:
+    """An import finder that handles every module of the release's package, so that no other finder reads the disk."""
+
+    serves_release: Final = True
+
+    def __init__(self, release: Release, parent: Path | None, *, as_cached: bool, in_place: bool) -> None:
+        self.name: Final = release.name
+        self._paths: Final = release.paths
+        self._is_as_cached: Final = as_cached
+        self._copy: tempfile.TemporaryDirectory[str] | None = None
+        if in_place and release.folder is not None:
+            self.folder = release.folder
+            return
+        try:
+            self._copy = _private_copy(self._paths, parent)
+        except OSError:  # a replica must be able to start even if its disk is full
+            self._copy = _private_copy(self._paths, None)
+        self.folder = Path(self._copy.name)
+
+    def find_spec(
+        self, fullname: str, _path: Sequence[str] | None = None, _target: ModuleType | None = None, /
+    ) -> ModuleSpec | None:
+        if fullname.partition(".")[0] != self.name:
+            return None
+        stem = fullname.replace(".", "/")
+        for path in (f"{stem}/__init__.py", f"{stem}.py"):
+            if path in self._paths:
+                loader = _Loader(fullname, self.folder / path, self._paths[path], as_cached=self._is_as_cached)
+                return spec_from_file_location(fullname, loader.path, loader=loader)
+        if not any(path.startswith(f"{stem}/") for path in self._paths):
+            raise ModuleNotFoundError(f"No module named {fullname!r}", name=fullname)
+        spec = ModuleSpec(fullname, None, is_package=True)  # a folder without `__init__.py`
+        spec.submodule_search_locations = [str(self.folder / stem)]
+        return spec
+
+    def close(self) -> None:
+        if self._copy is not None:
+            self._copy.cleanup()
+
+
+def _private_copy(paths: Mapping[str, bytes], parent: Path | None) -> "tempfile.TemporaryDirectory[str]":
+    copy = tempfile.TemporaryDirectory(prefix=COPY_PREFIX, dir=parent, ignore_cleanup_errors=True)
+    try:
+        for path, content in paths.items():
+            file = Path(copy.name, path)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(content)
+    except OSError:
+        copy.cleanup()
+        raise
+    return copy
+
+
+def _take_modules(name: str) -> dict[str, ModuleType]:
+    """Remove the package's modules from `sys.modules` and return them."""
+    # `typing` caches `Optional["Loan"]` together with the class that the name first referred to.
+    for clear_cache in typing._cleanups:  # type: ignore[attr-defined]  # noqa: SLF001 (there is no public way)
+        clear_cache()
+    names = [each for each in sys.modules if each.partition(".")[0] == name]
+    return {each: sys.modules.pop(each) for each in names}
+
+
+def _require_no_zipped_library(release: Release) -> None:
+    """Raise ServiceNotFound now, because an import that fails inside an operation would change its result."""
+    if release.place is None or not release.place.parent.is_file():
+        return
+    if libraries := neighbouring_libraries(release):
+        raise ServiceNotFound(
+            f"{release.name} imports {libraries[0]}, which is in {release.place.parent} but not covered by the "
+            "release's digest; save the release alone with `bft release --out`, and install the library separately"
+        )
+
+
+class LoadedService:
+    """The class of a service, imported from its release.
+
+    Until `close` is called, importing the service's package returns the modules of this release, and the files
+    that arrived next to it are off the import path (`bft.common.releases.search_path`).
+
+    The private copy is created in `parent`, which defaults to TMPDIR.  With `in_place`, which version 1 of execution
+    requires, `__file__` points to the installed files instead.  Code that has `objections` is also imported in the way
+    that version 1 requires.  If you pass `options`, an instance is created as well, to detect objections to the
+    constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.  `editable` imports it only
+    in place, so that its top level runs once and every traceback names the files that the author edits.
+
+    Raises ServiceNotFound if the service cannot be loaded.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        release: Release | None = None,
+        *,
+        parent: Path | None = None,
+        in_place: bool = False,
+        options: Mapping[str, object] | None = None,
+        as_cached: bool = False,
+        editable: bool = False,
+    ) -> None:
+        self.service: Final = service
+        self.release: Final = None if service == KEY_VALUE else release or find_release(service)
+        self._new_finder: Final = partial(_Finder, parent=parent, as_cached=as_cached)
+        self._finder: _Finder | None = None
+        self._displaced: dict[str, ModuleType] = {}
+        self._objection = "" if self.release is None else self.release.objection
+        self._isolation: Isolation | None = None
+        if self.release is not None:
+            _require_no_zipped_library(self.release)
+            self._isolation = Isolation(self.release.name)
+        try:
+            if self.release is None or self._objection:
+                self.cls = service_class(service)
+                return
+            if not editable:
+                self._import_from_copy(self.release, options)
+            if self._objection or in_place or editable:
+                self._import(self.release, in_place=True)
+        except BaseException:
+            self.close()
+            raise
+
+    def _import(self, release: Release, *, in_place: bool) -> None:
+        self._unload()
+        self._displaced = _take_modules(release.name)
+        self._finder = self._new_finder(release, in_place=in_place)
+        sys.meta_path.insert(0, self._finder)
+        self.cls = service_class(self.service)
+
+    def _import_from_copy(self, release: Release, options: Mapping[str, object] | None) -> None:
+        """Import the service from a private copy, and record an objection if it needs a file outside the copy."""
+        try:
+            self._import(release, in_place=False)
+            if options is not None:
+                self.create(options)
+        except ServiceNotFound as error:
+            if not isinstance(error.__cause__, FileNotFoundError) or release.folder is None:
+                raise
+            self._objection = (
+                f"{release.name} cannot be a release because it reads {Path(str(error.__cause__.filename)).name}, "
+                "which is hidden or outside its package; make the service a package and move the file into it"
+            )
+        if not self._objection and b"__file__" in release.files.get(b"", b""):
+            self._objection = (
+                f"{release.name} cannot be a release because it uses `__file__`, but files next to a single module "
+                "are not part of its release; make the service a package and move its files into it"
+            )
+
+    @property
+    def copy(self) -> Path | None:
+        """The folder that `__file__` points into."""
+        return None if self._finder is None else self._finder.folder
+
+    @property
+    def objections(self) -> list[str]:
+        """The reasons why version 2 of execution refuses this service, one line each."""
+        return (
+            [self._objection, *typed_hooks_of(self.cls).objections()]
+            if self._objection
+            else typed_hooks_of(self.cls).objections()
+        )
+
+    def create(self, options: Mapping[str, object]) -> StateMachine:
+        """Create a new instance of the service.  Raises ServiceNotFound if that fails."""
+        return load_service(self.service, options, found=self.cls)
+
+    def close(self) -> None:
+        """Remove the private copy and restore the modules that were previously imported under the package's name."""
+        self._unload()
+        if self._isolation is not None:
+            self._isolation.close()
+
+    def _unload(self) -> None:
+        finder = self._finder
+        self._finder = None
+        if finder is not None:
+            sys.meta_path.remove(finder)
+            _take_modules(finder.name)
+            sys.modules.update(self._displaced)
+            finder.close()
+
+
+@contextmanager
+def loaded(
+    service: str, release: Release | None = None, *, options: Mapping[str, object] | None = None
+) -> Iterator[LoadedService]:
+    """Load a service for the duration of a `with` block, and close it afterwards."""
+    code = LoadedService(service, release, options=options)
+    try:
+        yield code
+    finally:
+        code.close()

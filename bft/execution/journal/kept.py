@@ -1,0 +1,481 @@
+"""The part of the journal that one replica keeps.  This module decides when segments are written, sealed and removed.
+
+An *open* segment is being written, either by execution or by a fetch.  Once complete, an executed segment is
+*unproven* until a stable checkpoint certifies it, at which point it is *sealed*.  Only sealed segments are read, so
+re-executing batches to replace a wrong state never changes anything that a reader has seen.
+
+Unproven segments survive a restart.  This matters because a state transfer truncates the WAL before the fetch has
+worked its way back to them, and every replica that executed a segment may have been overtaken by a state transfer.
+
+The journal has the lowest priority: a disk error or a lack of space loses segments, but has no other effect.
+If a segment was removed or never kept, only its hashes in `bft.execution.journal.hashes` remain.
+"""
+
+import errno
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from enum import IntEnum, auto
+from itertools import accumulate
+from typing import Final, NamedTuple, Protocol
+
+from bft.consensus.scheduling.disk_guard import DiskUse
+from bft.execution.journal.hashes import HashFile, HashTree, Run
+from bft.execution.journal.records import RecordsCheck
+from bft.execution.journal.segments import Head, NotKept, SegmentFiles, Segments
+from bft.protocol.messages import Digest, Seq
+from bft_crypto.merkle import Edge
+
+HEADROOM_BYTES: Final = 256 << 20  # disk space to leave free, in addition to room for a copy of the state
+HEADROOM_FILES: Final = 256  # inodes to leave free
+_BLOCK_BYTES: Final = 4096  # a file occupies whole blocks
+_UNPROVEN_MAX: Final = 4  # segments
+_REMOVED_AT_ONCE: Final = 32  # bounded so that lowering the limit does not stall a round
+
+
+class UnprovenSegment(NamedTuple):
+    """A complete segment that this replica has executed, but that no stable checkpoint has certified yet."""
+
+    root: Digest  # the root of the tree at the end of the segment
+    size: int
+
+
+class JournalDisk(NamedTuple):
+    """The room for the journal on its file system."""
+
+    spare_bytes: int  # how much the journal may still add; negative if it has to shrink
+    spare_files: int | None  # the same for inodes, or None if the file system does not count them
+
+
+class JournalFiles(SegmentFiles, Protocol):
+    """The files in which a replica stores its journal.  Open segments do not survive a restart."""
+
+    @property
+    def opened(self) -> Collection[Seq]: ...
+
+    @property
+    def unproven(self) -> Mapping[Seq, UnprovenSegment]: ...
+
+    @property
+    def hashes(self) -> HashFile:
+        """The file with the tree's upper levels.  Writes become durable before the next commit of the state."""
+        ...
+
+    def measure_own_disk(self) -> JournalDisk | None:
+        """Measure the journal's file system.  Returns None unless it is separate from the state's."""
+        ...
+
+    def append(self, first: Seq, data: bytes) -> None:
+        """Append to an open segment, creating it if necessary.  Raises OSError on failure."""
+        ...
+
+    def discard(self, first: Seq) -> None:
+        """Remove an open segment, if it exists."""
+        ...
+
+    def seal(self, first: Seq) -> None:
+        """Seal an open segment that was fetched from a peer.  Raises OSError on failure."""
+        ...
+
+    def finish(self, first: Seq, root: Digest) -> None:
+        """Turn an open segment into an unproven one.
+
+        The change becomes durable before the next commit of the state.  Raises OSError on failure.
+        """
+        ...
+
+    def prove(self, first: Seq) -> None:
+        """Seal an unproven segment, replacing any sealed segment for the same batches.
+
+        The change becomes durable before the next commit of the state.  Raises OSError on failure.
+        """
+        ...
+
+    def drop(self, first: Seq) -> None:
+        """Remove an unproven segment."""
+        ...
+
+    def remove(self, first: Seq) -> None:
+        """Remove a sealed segment."""
+        ...
+
+    def save_checkpoint(self, note: bytes) -> None:
+        """Store the latest journal checkpoint for tools that read the directory."""
+        ...
+
+    def save_reports(self, encoded: bytes) -> None:
+        """Store the archives' reports for the next start, ignoring disk errors."""
+        ...
+
+    def load_reports(self) -> bytes:
+        """Return the stored reports of the archives, or empty bytes if there are none."""
+        ...
+
+
+class _State(IntEnum):
+    """The stages in the life of a segment.  The module's docstring describes them."""
+
+    OPEN = auto()
+    UNPROVEN = auto()
+    SEALED = auto()
+
+
+class _SegmentTable:
+    """The size of every segment file, and the disk space that they use together.
+
+    The key includes the state, because the same batches can have one file in each state at the same time.  For example,
+    a segment that is executed again is open while its sealed copy is still being read.
+    """
+
+    def __init__(self) -> None:
+        self._sizes: dict[tuple[_State, Seq], int] = {}
+        self.total_bytes = 0  # always the sum of `_space` over the table; kept up to date because each batch reads it
+        self.sealed_after: dict[Seq, int] = {}  # likewise, for the sealed segments after each of a few batches
+
+    def __len__(self) -> int:
+        return len(self._sizes)
+
+    def size(self, state: _State, first: Seq) -> int:
+        """Return the size of a segment's file, or 0 if there is no such file."""
+        return self._sizes.get((state, first), 0)
+
+    def put(self, state: _State, first: Seq, size: int) -> None:
+        """Add a segment, replacing any segment with the same state and the same first batch."""
+        self.remove(state, first)
+        self._sizes[state, first] = size
+        self._count(state, first, self._space(state, size))
+
+    def remove(self, state: _State, first: Seq) -> None:
+        """Remove a segment if it is in the table."""
+        self._count(state, first, -self._space(state, self._sizes.pop((state, first), 0)))
+
+    def _count(self, state: _State, first: Seq, added_bytes: int) -> None:
+        self.total_bytes += added_bytes
+        if state is _State.SEALED:
+            for seq in self.sealed_after:
+                if first > seq:
+                    self.sealed_after[seq] += added_bytes
+
+    @staticmethod
+    def _space(state: _State, size: int) -> int:
+        """Return the space that a segment counts for.  Only complete segments are rounded up to whole blocks."""
+        return size if state is _State.OPEN else _on_disk(size)
+
+
+class KeptJournal:
+    """The newest segments of the journal, up to a total size of `bytes_max`."""
+
+    def __init__(self, files: JournalFiles, *, interval: int, bytes_max: int) -> None:
+        self.files: Final = files
+        self.segments: Final = Segments(files, interval)
+        self.hashes: Final = HashTree(files.hashes, interval)
+        self.bytes_max: Final = bytes_max
+        self.limit = bytes_max  # reduced while the disk is short of space
+        self._quota = bytes_max  # reduced once a write has exceeded a file system quota
+        self._files_max: int | None = None  # set while the disk is short of inodes
+        self._units: tuple[Edge, list[Digest]] = Edge(), []  # the tree before the segment in execution, and its units
+        self._table: Final = _SegmentTable()
+        self.certified = Edge()  # at the latest stable checkpoint that this replica has reached
+        self.damaged = 0  # how many segments were removed because they were damaged
+        self._interval = interval
+        self._before: Edge | None = None  # the tree before the open segment that execution writes
+        self._leaves: list[bytes] = []  # in that segment
+        for first, size in files.sizes.items():
+            self._table.put(_State.SEALED, first, size)
+        for first, unproven in files.unproven.items():
+            self._table.put(_State.UNPROVEN, first, unproven.size)
+        for first in list(files.opened):  # left over from a fetch in the previous epoch
+            files.discard(first)
+
+    # --- execution
+
+    def on_entry(self, before: Edge, entry: bytes, record: bytes) -> None:
+        """Append an executed batch to the open segment.  This is the callback for `JournalTree.on_entry`."""
+        if not before.size % self._interval:
+            self._stop_writing()  # re-execution or a state transfer may have interrupted a segment
+            self._before = before
+            self._leaves = []
+            self._units = before, []
+        if not (before.size + 1) % self.hashes.unit and self.bytes_max:
+            self._on_unit(before.subtree(before.size + 1 - self.hashes.unit, entry))
+        begins = self._before
+        if begins is not None and self.append(begins.size + 1, record):
+            self._leaves.append(entry)
+            if len(self._leaves) == self._interval:
+                self._finish(Head(begins, tuple(self._leaves)), before.extended(entry).root)
+
+    def _on_unit(self, node: Digest) -> None:
+        """Collect a unit's hash.  Writing hashes before they are certified is safe: `HashFetch` replaces wrong ones."""
+        before, nodes = self._units
+        nodes.append(node)
+        if len(nodes) * self.hashes.unit == self._interval:
+            with suppress(OSError):
+                self.hashes.add(Run(before, self.hashes.unit, tuple(nodes)))
+
+    def run_before(self, size: int) -> Run:
+        """Return the last run of hashes in the certified tree of `size` batches.
+
+        The reader must verify the run.  Raises NotKept if the hashes are not available.
+        """
+        if size > self.certified.size:
+            raise NotKept
+        try:
+            return self.hashes.run_before(size)
+        except NotKept:  # for example after an upgrade from 0.1
+            if size % self._interval:
+                raise
+            return Run.of(self.segments.head(size))
+
+    def _stop_writing(self) -> None:
+        if self._before is not None:
+            self.discard(self._before.size + 1)
+
+    def _finish(self, head: Head, root: Digest) -> None:
+        first = head.first
+        self._drop(first)
+        if self.append(first, head.trailer()):
+            with self._writing():
+                self.files.finish(first, root)
+                self._table.put(_State.UNPROVEN, first, self.files.unproven[first].size)
+            self.discard(first)
+
+    def on_certified(self, edge: Edge) -> None:
+        """Seal the executed segments that lead up to `edge`, the tree at a new stable checkpoint.
+
+        Segments executed before a state transfer are kept until the fetch reaches them, because possibly no peer has
+        them.
+        """
+        self.certified = edge
+        if self._before is not None and self._before.size < edge.size:
+            self._stop_writing()
+        self.seal_executed(edge)
+        for first in self._overtaken[:-_UNPROVEN_MAX]:
+            self._drop(first)
+        self._trim()
+
+    @property
+    def _overtaken(self) -> list[Seq]:
+        return sorted([first for first in self.files.unproven if first <= self.certified.size])
+
+    def seal_executed(self, end: Edge) -> None:
+        """Seal the unproven segments that lead up to the certified tree `end`, and drop the first one that does not."""
+        files = self.files
+        first = end.size - self._interval + 1
+        with suppress(OSError, NotKept):
+            while first in files.unproven and files.unproven[first].root == end.root:
+                files.prove(first)
+                self._table.remove(_State.UNPROVEN, first)
+                self._on_sealed(first)
+                if first - self._interval not in files.unproven:
+                    return
+                end = self.segments.head(first).before
+                first -= self._interval
+        self._drop(first)
+
+    def _on_sealed(self, first: Seq) -> None:
+        """Record a newly sealed segment, which replaces any damaged copy."""
+        self._table.put(_State.SEALED, first, self.files.sizes[first])
+        self.segments.damaged.discard(first)
+
+    def _drop(self, first: Seq) -> None:
+        if first in self.files.unproven:
+            self._table.remove(_State.UNPROVEN, first)
+            self.files.drop(first)
+
+    # --- open segments
+
+    def append(self, first: Seq, data: bytes) -> bool:
+        """Append to an open segment.  Returns False if the segment had to be abandoned instead."""
+        self._table.put(_State.OPEN, first, self._table.size(_State.OPEN, first) + len(data))
+        has_room = not self._is_too_large
+        if not has_room:
+            self._trim(before=first, added=len(data))
+            has_room = not self._is_too_large or any(older < first for older in self.files.firsts[:1])
+        if has_room:
+            try:
+                self.files.append(first, data)
+            except OSError as error:
+                self._on_write_error(error)
+            else:
+                return True
+        self.discard(first)
+        return False
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        """Suppress a disk error.  Writes are buffered, so it may not appear until the segment is complete."""
+        try:
+            yield
+        except OSError as error:
+            self._on_write_error(error)
+
+    def _on_write_error(self, error: OSError) -> None:
+        if error.errno == errno.EDQUOT:  # quotas do not show up in measurements, and the WAL would hit it next
+            self.limit = self._quota = max(0, self.bytes - HEADROOM_BYTES)
+
+    def seal(self, head: Head) -> None:
+        """Complete and seal the open segment that contains the fetched journal records of the certified `head`."""
+        first = head.first
+        if self.append(first, head.trailer()):
+            with self._writing():
+                self.files.seal(first)
+                self._on_sealed(first)
+            self.discard(first)
+            self._trim()
+
+    def discard(self, first: Seq) -> None:
+        """Abandon an open segment and free its space."""
+        if self._before is not None and first == self._before.size + 1:
+            self._before = None
+        self._table.remove(_State.OPEN, first)
+        self.files.discard(first)
+
+    # --- space
+
+    @property
+    def bytes(self) -> int:
+        """The disk space that all segments use, including the open ones."""
+        return self._table.total_bytes
+
+    def on_measured(self, use: DiskUse) -> None:
+        """Shrink the journal if its disk is filling up.
+
+        `use` describes the state's disk.  There the journal shrinks long before the disk guard would refuse a write.
+        """
+        disk = self.files.measure_own_disk() or _beside_state(use)
+        self.limit = max(0, min(self._quota, self.bytes + disk.spare_bytes))
+        if disk.spare_files is not None and disk.spare_files < 3 * HEADROOM_FILES:
+            self._files_max = max(0, len(self._table) + disk.spare_files)
+        else:
+            self._files_max = None
+        if self._files_max == 0:
+            self.limit = 0
+        self._trim()
+        if self._is_too_large and not self.files.firsts:
+            self._stop_writing()
+            for first in list(self.files.unproven):
+                self._drop(first)
+
+    @property
+    def allowed_bytes(self) -> int:
+        """The part of `bytes_max` for which the disk has enough space and inodes."""
+        lacks_inodes = self._files_max is not None and 10 * len(self._table) >= 9 * self._files_max
+        return min(self.limit, self.bytes) if lacks_inodes else self.limit
+
+    def bytes_after(self, sizes: Sequence[Seq]) -> list[int]:
+        """For each of the tree sizes in `sizes`, return the total size in bytes of the sealed segments after it.
+
+        The answers are kept up to date, so polling an archive that is weeks behind does not add them up again.
+        """
+        known = self._table.sealed_after
+        if new := set(sizes).difference(known):
+            later = self.files.firsts[bisect_right(self.files.firsts, min(new)) :]
+            sums = list(accumulate([_on_disk(self.files.sizes[first]) for first in later], initial=0))
+            known |= {size: sums[-1] - sums[bisect_right(later, size)] for size in new}
+        self._table.sealed_after = {size: known[size] for size in sizes}
+        return [known[size] for size in sizes]
+
+    @property
+    def _is_too_large(self) -> bool:
+        return self.bytes > self.limit or (self._files_max is not None and len(self._table) > self._files_max)
+
+    def _trim(self, before: Seq | None = None, *, added: int = 0) -> None:
+        """Remove old segments while the journal is too large: enough to offset `added`, however small they are."""
+        if not self._is_too_large:
+            return
+        count = _REMOVED_AT_ONCE + added // _BLOCK_BYTES
+        for first in sorted({*self.files.firsts[:count], *self._overtaken})[:count]:
+            if not self._is_too_large or (before is not None and first >= before):
+                return
+            if first in self.files.sizes:
+                self._keep_hashes(first)
+                self._remove(first)
+            else:
+                self._drop(first)
+
+    def _keep_hashes(self, first: Seq) -> None:
+        """Save a segment's hashes.  A segment written by release 0.1 may be removed before `HashFetch` reaches it."""
+        try:
+            self.hashes.node(first - 1, self.hashes.unit)
+        except NotKept:
+            with suppress(NotKept, OSError):
+                if self.bytes_max:
+                    self.hashes.add(Run.of(self.segments.head(first)))
+
+    def _remove(self, first: Seq) -> None:
+        self._table.remove(_State.SEALED, first)
+        self.files.remove(first)
+
+    def is_worth_fetching(self, head: Head) -> bool:
+        """Check whether there is room to keep a segment if it is fetched.
+
+        A tenth of the limit is held in reserve, so that a segment is not fetched and removed over and over.
+        """
+        firsts = self.files.firsts
+        sizes = self.files.sizes
+        place = bisect_left(firsts, head.first)
+        if self._files_max is not None and 10 * (len(self._table) - place + 1) > 9 * self._files_max:
+            return False
+        older = sum([_on_disk(sizes[first]) for first in firsts[:place]])
+        size = sum([entry.record_bytes for entry in head.entries]) + len(head.trailer())
+        return self.bytes - older + size <= self.limit - self.limit // 10
+
+    # --- gaps and damage
+
+    def newest_gap(self, until: Seq) -> Edge | None:
+        """Find the newest missing segment that ends no later than `until` and can be verified.
+
+        Returns the tree at the end of that segment, or None if there is no such segment.
+        """
+        sizes = self.files.sizes
+        interval = self._interval
+        if 0 < self.certified.size <= until and self.certified.size - interval + 1 not in sizes:
+            return self.certified
+        firsts = self.files.firsts
+        for place in range(bisect_left(firsts, min(until, self.certified.size) + 2) - 1, -1, -1):
+            first = firsts[place]
+            if first > 1 and first - interval not in sizes:
+                with suppress(NotKept):
+                    return self.segments.head(first).before
+        return None
+
+    def scrub(self) -> Iterator[None]:
+        """Verify the hashes of all sealed segments, yielding after each chunk.
+
+        The scrub starts with the newest segment, because each segment proves the one before it.
+        """
+        proven = self.certified
+        for first in self.files.firsts[::-1]:
+            with suppress(NotKept):
+                head = self.segments.read_head(first)
+                if head.after == proven:
+                    proven = head.before
+                elif head.after.size == proven.size:  # the file belongs to a different journal
+                    self.segments.damaged.add(first)
+                check = RecordsCheck(head.entries)
+                while check.left:
+                    if not check.take(self.segments.chunk(first, check.offset)):
+                        self.segments.damaged.add(first)
+                        break
+                    yield
+
+    def remove_damaged(self) -> bool:
+        """Remove the segments that a reader or the scrub found to be damaged.  Returns whether there were any."""
+        if not self.segments.damaged:
+            return False
+        found = self.segments.damaged & self.files.sizes.keys()
+        self.segments.damaged.clear()
+        for first in found:
+            self._remove(first)
+        self.damaged += len(found)
+        return bool(found)
+
+
+def _beside_state(use: DiskUse) -> JournalDisk:
+    spare_bytes = use.free - use.unsaved - use.used - HEADROOM_BYTES
+    spare_files = None if use.free_files is None else use.free_files - HEADROOM_FILES
+    return JournalDisk(spare_bytes, spare_files)
+
+
+def _on_disk(size: int) -> int:
+    return -(-size // _BLOCK_BYTES) * _BLOCK_BYTES

@@ -1,0 +1,368 @@
+"""Dates, times, UUIDs and decimals, which JSON represents as strings, each with one canonical text.
+
+A replica uses msgspec only to read the canonical texts, not to write them or to parse client input, because it rounds
+nanoseconds up, shifts an instant whose UTC offset includes seconds, and formats small decimals with an exponent.
+"""
+
+import operator
+import re
+from collections.abc import Callable
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+import msgspec
+from msgspec import Meta
+from msgspec import inspect as kinds
+
+from bft.errors import ApplicationError
+from bft.protocol.contract.units import ARITHMETIC, EPOCH, MICROSECOND
+from bft.protocol.rules.limits import DECIMAL_DIGITS_MAX, DECIMAL_PLACES_MAX
+from bft.protocol.rules.refusals import FORMAT_WORDS, TypedRefusal
+
+_Schema: TypeAlias = dict[str, Any]
+Writer: TypeAlias = Callable[[Any], Any]
+_WriterFactory: TypeAlias = Callable[[_Schema], Writer | None]
+
+_SCALING: Final = ARITHMETIC.copy()  # arithmetic sets the flags of its context, which a service must not see
+_SCALAR_TEXT: Final = re.compile(rb'"(?:-?[0-9]|-?PT|[0-9a-f]{8}-)')
+_PLACES_KEY: Final = "bft.places"
+_BOUNDS: Final = {  # our own schema keywords, because JSON Schema has none for a number inside a string
+    "x-gt": (operator.gt, ">"),
+    "x-ge": (operator.ge, ">="),
+    "x-lt": (operator.lt, "<"),
+    "x-le": (operator.le, "<="),
+}
+_FRACTION: Final = r"(?:\.([0-9]{1,9}))?"
+_DATE: Final = r"([0-9]{4}-[0-9]{2}-[0-9]{2})"
+_DATE_TIME: Final = re.compile(
+    _DATE + r"[Tt]((?:[01][0-9]|2[0-3]):[0-9]{2}:[0-9]{2})" + _FRACTION + r"([Zz]|[+-][0-9]{2}:[0-5][0-9])"
+)
+_COUNT: Final = "([0-9]{1,14})"
+_DURATION: Final = re.compile(
+    f"(-?)P(?=.)(?:{_COUNT}D)?(?:T(?=.)(?:{_COUNT}H)?(?:{_COUNT}M)?(?:{_COUNT}{_FRACTION}S)?)?"
+)
+_DAY: Final = re.compile(_DATE)
+_UUID: Final = re.compile("[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_NUMBER: Final = re.compile(r"-?[0-9]{1,64}(?:\.[0-9]{1,64})?")
+
+
+def places(
+    count: int,
+    *,
+    gt: int | Decimal | None = None,
+    ge: int | Decimal | None = None,
+    lt: int | Decimal | None = None,
+    le: int | Decimal | None = None,
+) -> Meta:
+    """Declare the number of decimal places of a Decimal, and optionally its bounds.
+
+    For example: ``Annotated[Decimal, places(2, gt=0)]``.  `count` can be at most 18, and a value can have at most 38
+    digits in total.  A value with too many decimal places is refused, never rounded.
+    """
+    if type(count) is not int or not 0 <= count <= DECIMAL_PLACES_MAX:
+        raise TypeError(f"`places` expects a number from 0 to {DECIMAL_PLACES_MAX}, got {count!r}")
+    keywords: _Schema = {"x-places": count}
+    for keyword, bound in zip(_BOUNDS, (gt, ge, lt, le), strict=True):
+        if bound is not None and type(bound) not in (int, Decimal):
+            raise TypeError(f"a bound of `places` must be an int or a Decimal, got {bound!r}")
+        if bound is not None:
+            keywords[keyword] = _write_decimal(Decimal(bound), {"format": "decimal", "x-places": count})
+    return Meta(extra={_PLACES_KEY: keywords})
+
+
+def nanoseconds_of(moment: datetime) -> int:
+    """Return the nanoseconds since 1970 (UTC).  Raises TypeError for a datetime without a time zone."""
+    return (_aware(moment) - EPOCH) // MICROSECOND * 1000
+
+
+def scaled(number: Decimal, count: int) -> int:
+    """Return `number` multiplied by 10 ** `count`, as an integer.
+
+    Raises TypeError if the result would not be exact, and ApplicationError if it has too many digits.
+    """
+    if not number.is_finite():
+        raise TypeError(f"expected a number, got {number}")
+    if number and number.adjusted() >= DECIMAL_DIGITS_MAX - count:
+        raise TypedRefusal.DECIMAL_TOO_LARGE.error(digits_max=DECIMAL_DIGITS_MAX)
+    whole = int(number.scaleb(count, _SCALING))
+    if unscaled(whole, count) != number:
+        raise TypeError(f"expected a Decimal with at most {count} places: round it first, as in round(value, {count})")
+    return whole
+
+
+def unscaled(whole: int, count: int) -> Decimal:
+    """Return `whole` divided by 10 ** `count`, reversing `scaled`."""
+    return Decimal(whole).scaleb(-count, _SCALING)
+
+
+# --- one value
+
+
+def _aware(moment: datetime) -> datetime:
+    if moment.utcoffset() is None:
+        raise TypeError("expected a datetime with a zone, such as UTC")
+    return moment
+
+
+def in_utc(moment: datetime) -> datetime:
+    """Convert a datetime to UTC.  Raises TypeError if it has no time zone or is outside the years 1 to 9999."""
+    try:
+        return _aware(moment).astimezone(UTC)
+    except OverflowError:
+        raise TypeError("expected a datetime in the years 1 to 9999") from None
+
+
+def _microseconds(fraction: str | None) -> int:
+    """Convert a fraction of a second to microseconds, truncating so that 23:59:59.999999999 stays on the same day."""
+    return int((fraction or "")[:6].ljust(6, "0"))
+
+
+def _parts(pattern: re.Pattern[str], text: str) -> re.Match[str]:
+    match = pattern.fullmatch(text)
+    if match is None:
+        raise ValueError("the text does not have the expected format")
+    return match
+
+
+def _read_datetime(text: str) -> datetime:
+    day, time, fraction, zone = _parts(_DATE_TIME, text).groups()
+    return datetime.fromisoformat(f"{day}T{time}{zone.upper()}").replace(microsecond=_microseconds(fraction))
+
+
+def _write_datetime(moment: datetime, _: _Schema) -> str:
+    return datetime.isoformat(in_utc(moment)).removesuffix("+00:00") + "Z"
+
+
+def _read_duration(text: str) -> timedelta:
+    sign, *counts, fraction = _parts(_DURATION, text).groups()
+    days, hours, minutes, seconds = [int(count or 0) for count in counts]
+    length = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds, microseconds=_microseconds(fraction))
+    return -length if sign else length
+
+
+def _write_duration(length: timedelta, _: _Schema) -> str:
+    total = length // MICROSECOND
+    seconds, microseconds = divmod(abs(total), 10**6)
+    sign = "-" if total < 0 else ""
+    return f"{sign}PT{seconds}.{microseconds:06d}S" if microseconds else f"{sign}PT{seconds}S"
+
+
+def _write_decimal(number: Decimal, schema: _Schema) -> str:
+    count = schema["x-places"]
+    exact = unscaled(scaled(number, count), count)
+    for keyword, (holds, _) in _BOUNDS.items():
+        if keyword in schema and not holds(exact, Decimal(schema[keyword])):
+            raise TypeError(f"expected {expectation_of(schema)}")
+    return format(exact, "f")
+
+
+class _Format(NamedTuple):
+    python_type: type
+    kind: type[kinds.Type]
+    read: Callable[[str], Any]
+    write: Callable[[Any, _Schema], str]
+
+
+_FORMATS: Final = {  # keyed by JSON Schema's "format"; a datetime is also a date, so it must come first
+    "date-time": _Format(datetime, kinds.DateTimeType, _read_datetime, _write_datetime),
+    "date": _Format(
+        date, kinds.DateType, lambda text: date.fromisoformat(_parts(_DAY, text)[0]), lambda day, _: date.isoformat(day)
+    ),
+    "duration": _Format(timedelta, kinds.TimeDeltaType, _read_duration, _write_duration),
+    "uuid": _Format(
+        UUID, kinds.UUIDType, lambda text: UUID(_parts(_UUID, text)[0]), lambda each, _: UUID.__str__(each)
+    ),
+    "decimal": _Format(Decimal, kinds.DecimalType, lambda text: Decimal(_parts(_NUMBER, text)[0]), _write_decimal),
+}
+TYPE_OF_FORMAT: Final = {name: each.python_type for name, each in _FORMATS.items()}
+SCALARS: Final = tuple(TYPE_OF_FORMAT.values())
+PYTHON_TYPES: Final = {each.kind: each.python_type for each in _FORMATS.values()}
+
+
+def schema_of(kind: kinds.Type, where: str) -> _Schema | None:
+    """Return the schema of a date, time, duration, UUID or decimal type, or None for any other type.
+
+    Raises TypeError if the declaration is invalid.
+    """
+    keywords = (kind.extra or {}).get(_PLACES_KEY) if isinstance(kind, kinds.Metadata) else None
+    bare = kind.type if isinstance(kind, kinds.Metadata) else kind
+    if isinstance(bare, kinds.DecimalType) != (keywords is not None):
+        raise TypeError(
+            f"{where}: `places` is required for a Decimal and is not allowed for any other type: write "
+            "Annotated[Decimal, places(2)]"
+        )
+    if isinstance(bare, kinds.DateTimeType) and bare.tz is False:
+        raise TypeError(f"{where}: a datetime must have a time zone, so `tz=False` is not supported")
+    for name, each in _FORMATS.items():
+        if isinstance(bare, each.kind):
+            return {"type": "string", "format": name, **(keywords or {})}
+    return None
+
+
+def is_scalar(schema: _Schema) -> bool:
+    """Return whether the schema describes a date, time, duration, UUID or decimal."""
+    return schema.get("format") in _FORMATS
+
+
+def expectation_of(schema: _Schema) -> str:
+    """Describe the values that a scalar's schema allows, for use in a refusal."""
+    bounds = [f" {symbol} {schema[keyword]}" for keyword, (_, symbol) in _BOUNDS.items() if keyword in schema]
+    return FORMAT_WORDS[schema["format"]].format(bounds=" and".join(bounds), places=schema.get("x-places"))
+
+
+def canonical_text(text: str, schema: _Schema) -> str:
+    """Return the canonical text of a value that a client wrote in any accepted form.  Raises ValueError."""
+    each = _FORMATS[schema["format"]]
+    try:
+        return each.write(each.read(text), schema)
+    except (ApplicationError, OverflowError, TypeError) as error:
+        raise ValueError(str(error)) from None
+
+
+def value_in(text: str, format_name: str) -> object:
+    """Parse a text in one of the formats.  Raises ValueError or OverflowError."""
+    return _FORMATS[format_name].read(text)
+
+
+def require_type(value: object, schema: _Schema) -> None:
+    """Raise TypeError unless the value has the Python type of a scalar's schema.  A datetime is not a valid date."""
+    expected = _FORMATS[schema["format"]].python_type
+    if not isinstance(value, expected) or (expected is date and isinstance(value, datetime)):
+        raise TypeError(f"expected a {expected.__name__}, got {type(value).__name__}")
+
+
+# --- scalars nested in a larger value
+
+
+def scalars_in(json: bytes) -> int:
+    """Return an upper bound on the number of scalars in canonical JSON, without parsing it."""
+    return len(_SCALAR_TEXT.findall(json))
+
+
+def with_scalars(value: object) -> Any:
+    """Convert a value to lists, dicts and plain values, leaving dates, UUIDs and decimals unchanged."""
+    return msgspec.to_builtins(value, builtin_types=SCALARS, order="deterministic")
+
+
+def scalar_writer(schema: _Schema) -> Writer:
+    """Return a function that gives a scalar's canonical text, or raises TypeError if it does not match the schema."""
+    text_of = _FORMATS[schema["format"]].write
+
+    def write(value: object) -> str:
+        require_type(value, schema)
+        return text_of(value, schema)
+
+    return write
+
+
+def corrector(schema: _Schema) -> Writer | None:
+    """Return a client's writer for a scalar of the right Python type, or None if msgspec always writes it canonically.
+
+    The writer skips the conversion of a value that needs none, and passes any other to `scalar_writer`.
+    """
+    write = scalar_writer(schema)
+    match schema["format"]:
+        case "date" | "uuid":
+            return None
+        case "date-time":
+            return lambda moment: moment if moment.tzinfo is UTC else write(moment)
+        case "decimal":
+            return _decimal_corrector(schema, write)
+    return write
+
+
+def _decimal_corrector(schema: _Schema, write: Writer) -> Writer:
+    unit = unscaled(1, schema["x-places"])
+    end = unscaled(10**DECIMAL_DIGITS_MAX, schema["x-places"])
+    low = max(Decimal(schema.get(keyword, end.copy_negate())) for keyword in ("x-gt", "x-ge"))
+    high = min(Decimal(schema.get(keyword, end)) for keyword in ("x-lt", "x-le"))
+
+    def correct(number: Decimal) -> Any:
+        if number.same_quantum(unit) and low < number < high and number:  # a zero may have a sign
+            return f"{number:f}"
+        return write(number)
+
+    return correct
+
+
+def writer_for(schema: _Schema, of_scalar: _WriterFactory = scalar_writer) -> Writer | None:
+    """Return a function that replaces the scalars in the output of `with_scalars` with their canonical texts.
+
+    Returns None if the schema contains no scalars.  The function raises TypeError for a scalar that does not match the
+    schema, and leaves all other mismatches for the decoder to report.
+    """
+    if is_scalar(schema):
+        return of_scalar(schema)
+    if "anyOf" in schema:
+        return _of_union(schema["anyOf"], of_scalar)
+    if "properties" in schema:
+        return _of_record(schema["properties"], of_scalar)
+    if "prefixItems" in schema:
+        return _of_tuple(schema["prefixItems"], of_scalar)
+    part = schema.get("items") or schema.get("additionalProperties")
+    write = None if part is None else writer_for(part, of_scalar)
+    if write is None:
+        return None
+    if "items" in schema:
+        return lambda items: [write(item) for item in items] if isinstance(items, list | tuple) else items
+    return lambda items: {key: write(item) for key, item in items.items()} if isinstance(items, dict) else items
+
+
+def _of_record(properties: dict[str, _Schema], of_scalar: _WriterFactory) -> Writer | None:
+    candidates = [(name, writer_for(field, of_scalar)) for name, field in properties.items()]
+    writers = [(name, write) for name, write in candidates if write is not None]
+
+    def write_fields(record: Any) -> Any:
+        if not isinstance(record, dict):
+            return record
+        written = dict(record)
+        for name, write in writers:
+            try:
+                if name in record:
+                    written[name] = write(record[name])
+            except TypeError as error:
+                raise TypeError(f"in {name}, {error}") from None
+        return written
+
+    return write_fields if writers else None
+
+
+def _of_tuple(parts: list[_Schema], of_scalar: _WriterFactory) -> Writer | None:
+    writers = [writer_for(part, of_scalar) for part in parts]
+
+    def write_parts(items: Any) -> Any:
+        if not isinstance(items, list | tuple) or len(items) != len(writers):
+            return items
+        return [item if write is None else write(item) for write, item in zip(writers, items, strict=True)]
+
+    return write_parts if any(writers) else None
+
+
+def _of_union(members: list[_Schema], of_scalar: _WriterFactory) -> Writer | None:
+    candidates = [(member, writer_for(member, of_scalar)) for member in members]
+    writers = [(member, write) for member, write in candidates if write is not None]
+
+    def write_member(value: Any) -> Any:
+        for member, write in writers:
+            if _is_of_member(value, member):
+                return write(value)
+        return value
+
+    return write_member if writers else None
+
+
+def _is_of_member(value: object, member: _Schema) -> bool:
+    """Return whether `value` belongs to this member of a union.
+
+    A union has at most one string member and one array member, and its records differ in their first field.
+    """
+    if member["type"] == "string":
+        return isinstance(value, SCALARS)
+    if member["type"] == "array":
+        return isinstance(value, list | tuple)
+    if not isinstance(value, dict):
+        return False
+    name, first = next(iter(member.get("properties", {"": {}}).items()))
+    return "enum" not in first or name not in value or value[name] in first["enum"]

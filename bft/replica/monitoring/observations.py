@@ -1,0 +1,111 @@
+"""Counting and logging the core's effects for operators."""
+
+import time
+from collections import deque
+from typing import Final
+
+import structlog
+
+from bft.common.config.status import VIEW_EVENTS_MAX, ViewEvent
+from bft.consensus import effects as fx
+from bft.consensus.effects import Effect
+from bft.errors import DivergedError
+from bft.protocol.messages import ReplicaId, Seq, View
+from bft.replica.monitoring.counters import Counters
+from bft.replica.monitoring.delays import DelayMeter
+from bft.replica.monitoring.phases import Phase, Phases
+from bft.replica.monitoring.timeline import Timeline
+from bft.replica.monitoring.transfer import TransferProgress
+
+_log = structlog.get_logger()
+
+
+class Observations:
+    """The counters, timings and history that one replica collects about itself."""
+
+    def __init__(self, history: Timeline) -> None:
+        self.history: Final = history
+        self.counters: Final = Counters()
+        self.delays: Final = DelayMeter()
+        self.phases: Final = Phases()
+        self.transfer: Final = TransferProgress()
+        self.view_events: Final[deque[ViewEvent]] = deque(maxlen=VIEW_EVENTS_MAX)
+        self.evidence_times: Final[dict[ReplicaId, float]] = {}  # in seconds since 1970, by accused replica
+
+    def note(self, effect: Effect, *, in_view: View) -> None:  # noqa: C901, PLR0912 - one case an effect
+        """Count and log an effect of the core.  Raises DivergedError if a wrong state cannot be replaced."""
+        counters = self.counters
+        match effect:
+            case fx.Executed(seq=seq, batch=batch, operations=operations, seen_ns=seen_ns):
+                self.phases.passed(seq, Phase.EXECUTED)
+                counters.executed_batches += 1
+                counters.executed_requests += len(batch.requests)
+                counters.executed_operations += operations
+                if batch.requests:
+                    self.history.on_executed(operations, time.monotonic_ns() - seen_ns)
+            case fx.Rejected(_, _, reason):
+                counters.rejections[reason] += 1
+            case fx.BecameStable(seq, root):
+                _log.debug("stable checkpoint", seq=seq, root=root.hex())
+            case fx.Complained(view, cause):
+                counters.complaints[cause.label] += 1
+                _log.warning("complained about the primary", view=view, cause=str(cause))
+            case fx.ViewChangeStarted(view, cause):
+                counters.view_changes += 1
+                counters.view_change_causes[cause.label] += 1
+                self.view_events.append(ViewEvent(time.time(), view, is_entered=False))
+                _log.warning("view change started", view=view, cause=str(cause))
+            case fx.ViewEntered(view, primary):
+                self.view_events.append(ViewEvent(time.time(), view, is_entered=True))
+                _log.info("view entered", view=view, primary=primary)
+            case fx.EvidenceFound(evidence):
+                self.evidence_times[evidence.accused] = time.time()
+                kind = type(evidence.first.message).__name__
+                _log.error("replica proven faulty", accused=evidence.accused, conflicting=kind)
+            case fx.Convicted(accused, seq):
+                _log.error("replica recorded as faulty", accused=accused, seq=seq)
+            case fx.AmnesiaDetected(until, above):
+                _log.warning(
+                    "amnesia: earlier votes are lost, so the replica may not sign yet", until=until, above_view=above
+                )
+            case fx.Rejoined(was_amnesiac):
+                event = "rejoined" if was_amnesiac else "no earlier vote is lost: the replica may sign"
+                _log.info(event, view=in_view)
+            case fx.CatchingUp():
+                self.transfer.advanced(effect, time.monotonic_ns())
+            case fx.Diverged(seq, ours, certified):
+                counters.divergences += 1
+                _log.error(
+                    "state diverged: fetching the certified state", seq=seq, local=ours.hex(), certified=certified.hex()
+                )
+            case fx.DryRunDiffered(seq):
+                _log.error(
+                    "the service is not deterministic: it gave two results for one operation in the same state; "
+                    "it must keep all its state in the store, and read no clock, file or randomness",
+                    seq=seq,
+                )
+            case fx.Repaired(seq, differences):
+                _log.warning("state repaired", seq=seq, differences=len(differences))
+                for difference in differences:
+                    _log.error("state difference", seq=seq, **_described(difference))
+            case fx.CannotRepair(seq, repaired):
+                raise DivergedError(_divergence_error(seq, repaired))
+
+
+def _described(difference: fx.Difference) -> dict[str, str]:
+    """Describe a difference for the log, with its key in the tree and the hashes of both values."""
+    return {
+        "key": repr(difference.key),
+        "local": "absent" if difference.ours is None else difference.ours.hex(),
+        "certified": "absent" if difference.certified is None else difference.certified.hex(),
+    }
+
+
+def _divergence_error(seq: Seq, repaired: Seq | None) -> str:
+    if repaired is None:
+        return "the state is damaged and there is no stable checkpoint to repair it from; restart the replica"
+    return (
+        f"the state diverged again at checkpoint {seq}, soon after it was repaired at {repaired}: either the service "
+        "is not deterministic on this replica (different code, a different version or hidden input), or the machine's "
+        "memory is faulty"
+    )

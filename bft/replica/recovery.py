@@ -1,0 +1,76 @@
+"""Starting a replica from the state in its data directory, or from the genesis state of a restored cluster."""
+
+import structlog
+
+from bft.common.config import ReplicaConfig
+from bft.errors import DataDirectoryError, ForeignDataError
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import GENESIS
+from bft.replica.rounds.rounds import Rounds
+from bft.replica.storage.backup import read_genesis
+from bft.replica.storage.directory import DataDirectory, Recovered
+from bft.replica.storage.snapshot import Saved, SnapshotStore
+
+_log = structlog.get_logger()
+
+
+def recover(
+    config: ReplicaConfig, data: DataDirectory, recovered: Recovered, state: ReplicatedState, rounds: Rounds
+) -> bool:
+    """Recover the replicated state and a new core from the data directory.  Returns False if there was nothing to do.
+
+    Raises DataDirectoryError if the snapshot's head is damaged, or if this version cannot read the snapshot.
+    """
+    store = data.snapshots
+    saved = recovered.saved
+    genesis_root = config.cluster.genesis_root
+    if store is not None:
+        state.checkpoints.keep_blocks_in(store.blocks)
+    if store is not None and saved is not None:
+        is_lost = not _open(store, saved, state)
+        rounds.recover(recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost)
+        return True
+    is_first_start = not (recovered.amnesiac or recovered.record_count)
+    if genesis_root is not None and not is_first_start and not config.genesis.exists():
+        _log.warning("the initial state is missing, so the replica will fetch a later one", file=str(config.genesis))
+        rounds.recover(recovered.records, GENESIS, is_lost=True)
+        return True
+    if genesis_root is not None:
+        _begin_restored(config, state, genesis_root)
+    elif config.cluster.epoch > 0 and config.genesis.exists():
+        _restore(config, state)  # a recent state, so that less has to be fetched
+    if recovered.record_count or genesis_root is not None:
+        rounds.recover(recovered.records, GENESIS)
+        return True
+    return False
+
+
+def _open(store: SnapshotStore, saved: Saved, state: ReplicatedState) -> bool:
+    """Adopt the saved state.  Returns False if some of its blocks are missing."""
+    try:
+        if saved.is_salvaged:
+            root = state.checkpoints.open_salvaged(saved.certificate.seq, saved.name)
+        else:
+            root = state.checkpoints.open(saved.certificate.seq, saved.name)
+    except ValueError as error:
+        raise ForeignDataError(
+            f"{store.path}: the saved state is intact, but this version cannot read it ({error}); "
+            "run the version that wrote it"
+        ) from error
+    return root is not None
+
+
+def _begin_restored(config: ReplicaConfig, state: ReplicatedState, genesis_root: bytes) -> None:
+    """Adopt the state that the cluster was restored from, and check its root."""
+    if _restore(config, state) != genesis_root:
+        raise DataDirectoryError(
+            f"{config.genesis}: the state in this file does not match genesis_root in cluster.toml; copy it again"
+        )
+
+
+def _restore(config: ReplicaConfig, state: ReplicatedState) -> bytes:
+    """Adopt the state in the genesis file and return its root."""
+    try:
+        return state.checkpoints.restore(0, read_genesis(config.genesis))
+    except ValueError as error:
+        raise DataDirectoryError(f"{config.genesis}: the file is damaged: {error}; copy it again") from error

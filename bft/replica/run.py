@@ -1,0 +1,284 @@
+"""The lifecycle of a replica's process, from reading its directory to returning an exit code."""
+
+import asyncio
+import faulthandler
+import gc
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable, Coroutine
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from shlex import quote
+from typing import Any, Final
+
+import structlog
+import uvloop
+
+from bft.common.config import ReplicaConfig, load_replica
+from bft.common.net.log_output import drain_output, protect_output
+from bft.common.net.tcp import allow_open_files
+from bft.common.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
+from bft.common.releases.release import top_level_of
+from bft.common.releases.search_path import RELEASE_PATH, imported_neighbours
+from bft.consensus.replica import Replica
+from bft.errors import BftError, ExitCode, Outdated, ServiceError, StorageFailure
+from bft.execution.governance.versions import UnknownVersion
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.state.blocks import StateDamage
+from bft.protocol.contract.loader import ServiceNotFound
+from bft.replica import logs
+from bft.replica.allocator import keep_large_blocks, return_free_pages
+from bft.replica.first_start import begin_volume, prepare_volume
+from bft.replica.identity import OwnIdentity
+from bft.replica.local_releases import LocalReleases
+from bft.replica.monitoring.server import MonitoringServer
+from bft.replica.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, ReplicaFactory, StateFactory
+from bft.replica.non_member import NonMember
+from bft.replica.service_watch import STACK_SIGNAL
+from bft.replica.storage.directory import note_lost
+from bft.replica.storage.snapshot import DAMAGE_REPORT, report_damage
+from bft.replica.storage.wal import FileWal
+
+# The WAL's writer thread needs the interpreter after each system call.  With the default of 5 ms the thread would wait
+# that long twice for each commit while the protocol is busy.
+_SWITCH_INTERVAL_S: Final = 0.0005
+# Messages are trees, which reference counting frees, so a full collection is hardly ever needed.  A collection pauses
+# the replica, and since replicas allocate alike they all pause together.  Each collection must therefore be small.
+_COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
+# The pauses before the full collections that free the previous epoch's node.
+_COLLECTION_PAUSES_S: Final = (0, 1, 10, 60)
+# 512 client connections, plus half-open connections, peers and administrators, come close to 1024, the default limit on
+# many systems.  A replica that reaches the limit cannot open the next segment of its WAL, and stops.
+_OPEN_FILES: Final = 4096
+_log = structlog.get_logger()
+
+
+def run(
+    directory: Path, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
+) -> ExitCode:
+    """Run the replica configured in `directory` until SIGTERM or SIGINT, and return the exit code."""
+    protect_output()
+    # SIGHUP is sent when a terminal closes or logs are rotated, and by default it silently kills the process.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        config = load_replica(directory)
+        if make_replica is Replica and make_state is ReplicatedState:  # a behaviour may be defined next to the service
+            _require_no_imported_neighbour(config.cluster.service)
+    except BftError as error:
+        return _fail(error, directory)
+    logs.configure(config.log_level)
+    structlog.contextvars.bind_contextvars(replica=config.id)
+    allow_open_files(_OPEN_FILES)
+    keep_large_blocks()
+    sys.setswitchinterval(_SWITCH_INTERVAL_S)
+    collect_in_small_steps()
+    _report_crashes(config.data)
+    faulthandler.register(STACK_SIGNAL, file=2, all_threads=False)  # `sys.stderr` may not be a real file
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.run(serve(config, make_replica=make_replica, make_state=make_state))
+    except BftError as error:
+        return _fail(error, directory)
+    except StateDamage as damage:
+        return _fail(_start_anew(config.data, damage), directory)
+    except UnknownVersion as error:
+        return _fail(_outdated(error), directory)
+    except Exception:  # noqa: BLE001 (the top level: our own bug stops the replica, and is logged in full)
+        _log.critical("stopped by a bug", exc_info=True)
+        return ExitCode.FAILED
+    return ExitCode.OK
+
+
+def _require_no_imported_neighbour(service: str) -> None:
+    with suppress(ServiceNotFound):  # loading the service reports an invalid name
+        if imported := imported_neighbours(top_level_of(service)):
+            raise ServiceError(
+                f"refusing to start: Python has imported {imported[0]}, which is next to the release but not covered "
+                f"by its digest; remove that file, or put the release on {RELEASE_PATH} instead of PYTHONPATH"
+            )
+
+
+def _report_crashes(data: Path) -> None:
+    """Record crashes, so that the next start checks the whole state.  A damaged page or sector can crash LMDB."""
+    with suppress(OSError):  # opening the data directory will hit the same error and report it
+        data.mkdir(mode=0o700, exist_ok=True)
+        create = 0 if FileWal.exists(data) else os.O_CREAT  # data of another format stays untouched
+        report = os.open(data / DAMAGE_REPORT, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | create, 0o600)
+        faulthandler.enable(report)
+
+
+def _start_anew(data: Path, damage: StateDamage) -> BftError:
+    """Replace this process with a new replica that heals the state.  Returns only if the replica has to stop.
+
+    The damage interrupted the core at an unknown point, so the replica continues as it would after a crash.
+    """
+    _log.error("the state on disk is damaged", damage=str(damage))
+    try:
+        if report_damage(data, damage):
+            drain_output()
+            os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 (this very program)
+    except OSError as error:
+        return StorageFailure.of_file(data, error)
+    return StorageFailure(f"{data}: the state was damaged again while it was being healed ({damage}); replace the disk")
+
+
+def collect_in_small_steps() -> None:
+    """Configure the garbage collector to examine about 10,000 objects at a time, which takes roughly 10 ms."""
+    gc.set_threshold(*_COLLECTOR_THRESHOLDS)
+
+
+async def serve(
+    config: ReplicaConfig, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
+) -> None:
+    """Serve one epoch after another until SIGTERM or SIGINT.
+
+    Raises the BftError, the StateDamage or the bug that stopped the replica.
+    """
+    with closing(LocalReleases(config)) as code:
+        await _serve_epochs(config, code, partial(Node, make_replica=make_replica, make_state=make_state, code=code))
+
+
+async def _serve_epochs(config: ReplicaConfig, code: LocalReleases, new_node: Callable[..., Node]) -> None:
+    stop = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    identity = OwnIdentity(config)
+    prepare_volume(config)
+    epochs = known_epochs(config)
+    key = identity.key.public.raw
+    make_node = partial(new_node, identity=identity)
+    handoff: EpochHandoff | None = None
+    listening: dict[str, socket.socket] | None = None
+    if not gc.get_freeze_count():
+        gc.freeze()  # the modules are permanent; a node is not
+    while not stop.is_set():
+        if epochs.proofs:
+            config = config.in_epoch(epochs.current, key)
+            structlog.contextvars.bind_contextvars(replica=config.id)
+        if epochs.current.unused_edit:
+            _log.warning("an edited address is not used", reason=epochs.current.unused_edit)
+        inherited = handoff
+        handoff = None
+        if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
+            try:
+                await _serve_epoch(make_node(config, epochs=epochs, handoff=inherited, listening=listening), stop)
+            except NextEpoch as following:
+                epochs = following.epochs
+                handoff = following.handoff
+                listening = None
+                note_lost(config.data, lost=following.amnesiac)
+            except FirstStartOrdered as ordered:
+                listening = ordered.ports
+                begin_volume(config)
+        else:
+            if inherited is not None:
+                await inherited.close()
+            epochs = await _unless(stop, NonMember(config, identity, epochs, code).run()) or epochs
+        epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
+    if handoff is not None:
+        await handoff.close()
+
+
+async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> Epochs | None:
+    """Wait for `finding` and return its epochs, or return None if `stop` is set first."""
+    found = asyncio.ensure_future(finding)
+    stopped = asyncio.ensure_future(stop.wait())
+    try:
+        await asyncio.wait((found, stopped), return_when=asyncio.FIRST_COMPLETED)
+        return found.result() if found.done() else None
+    finally:
+        found.cancel()
+        stopped.cancel()
+        await asyncio.gather(found, stopped, return_exceptions=True)
+
+
+async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
+    """Serve one epoch until told to stop.  Also raises NextEpoch and FirstStartOrdered."""
+    config = node.config
+    admin = MonitoringServer(
+        config.listen_admin,
+        node,
+        node.network.strangers,
+        lambda: node.data.wal.waiting_ns,
+        lambda: node.watch.hang,
+    )
+    collecting = asyncio.ensure_future(_collect_earlier_node(config))
+    try:
+        node.bind()
+        await admin.start()
+        return_free_pages()  # recovery has read whole segments of the WAL
+        _log.info(
+            "serving",
+            peer=str(config.listen_peer),
+            client=str(config.listen_client),
+            admin=str(config.listen_admin),
+            durability=str(config.durability),
+            epoch=config.cluster.epoch,
+        )
+        await _until(stop, node)
+    finally:
+        collecting.cancel()
+        await admin.stop()
+        await node.close()
+    _log.info("stopped", last_executed=node.core.last_executed)
+
+
+async def _collect_earlier_node(config: ReplicaConfig) -> None:
+    """Free the requests, batches and results of the previous epoch.
+
+    The old node contains reference cycles, so only a full collection frees it, and only after its last timer or thread
+    has released it.
+    """
+    if not config.cluster.epoch:
+        return
+    for pause_s in _COLLECTION_PAUSES_S:
+        await asyncio.sleep(pause_s)
+        gc.collect()
+
+
+async def _until(stop: asyncio.Event, node: Node) -> None:
+    async def leadership_transferred() -> None:
+        await stop.wait()
+        await node.transfer_leadership()
+
+    running = asyncio.ensure_future(node.run())
+    stopping = asyncio.ensure_future(leadership_transferred())
+    try:
+        await asyncio.wait((running, stopping), return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        stopping.cancel()
+        running.cancel()
+        results = await asyncio.gather(running, stopping, return_exceptions=True)
+    if isinstance(results[0], BaseException) and not isinstance(results[0], asyncio.CancelledError):
+        raise _cause(results[0])
+
+
+def _cause(error: BaseException) -> BaseException:
+    """Return the error that stopped a task group, preferring one that is meant for the user."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    causes = [_cause(inner) for inner in error.exceptions]
+    return next((cause for cause in causes if isinstance(cause, BftError | StateDamage)), causes[0])
+
+
+def _outdated(error: UnknownVersion) -> Outdated:
+    agreed = error.agreed
+    known = error.known
+    missing = "bft" if agreed.bft > known.bft else "service"
+    return Outdated(
+        f"the cluster uses execution version {agreed}, but this replica only supports up to {known}; install a newer "
+        f"{missing} and restart the replica, which will resume where it stopped"
+    )
+
+
+def _fail(error: BftError, directory: Path) -> ExitCode:
+    text = f"error: {error}\n"
+    # The code that suggests these commands only knows the data directory, so the replica's directory is added here.
+    for command in ("`bft replica repair", "`bft replica accept-results"):
+        text = text.replace(command, f"{command} {quote(str(directory))}")
+    sys.stderr.write(text)
+    return error.exit_code

@@ -1,0 +1,132 @@
+"""The `release.json` file in a data directory, which stores what the replica last knew about the service's releases.
+
+A replica starts from an old checkpoint, so it may need releases that are no longer in force.  This note lists them,
+together with the operator's overrides.  It also contains the declarations in force, so that code that contradicts them
+is refused at the start.  Without the note, a replica executes with the release in force.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec.json
+from msgspec import Struct
+from msgspec.structs import replace
+
+from bft.execution.own_release import Inherited
+from bft.protocol.contract.state_machine import StateMachine
+from bft.protocol.messages import Seq
+from bft.protocol.values.declarations import Declarations, conflicts_between, declarations_of
+from bft_crypto import files
+
+FILE_NAME: Final = "release.json"
+
+
+class Declared(Struct, frozen=True):
+    """The declarations of the release in force, for the version of the service that was in force."""
+
+    version: int
+    is_binding: bool  # the cluster executes by version 2 or later
+    declarations: Declarations
+
+    def conflicts_with(self, service: type[StateMachine]) -> list[str]:
+        """Return the conflicts between these declarations and those of `service` (see `conflicts_between`).
+
+        Code that does not know this version cannot execute under it, and so has no conflicts.
+        """
+        if service.version < self.version:
+            return []
+        return conflicts_between(self.declarations, declarations_of(service, self.version), self.version)
+
+
+class ReleaseNote(Struct, frozen=True):
+    """The content of `release.json`."""
+
+    seq: Seq = 0  # the last executed batch
+    approved: tuple[str, ...] = ()  # the release in force and its successors; none if the cluster binds no release
+    declared: Declared | None = None
+    replaced: tuple[str, ...] = ()  # the earlier releases that may have been in force since the saved checkpoint
+    switched_at: Seq = 0  # a batch after which none of them has been in force
+    overrides: dict[str, str] = {}  # the release that the operator runs instead of each of these
+    override_ends: dict[str, Seq] = {}  # the batch of the next switch, for the overrides that it has ended
+    inherited: Inherited | None = None  # None in a note of 0.3 or earlier
+    override: str = ""  # the override of the release in force, in the form that 0.3 reads and writes
+    is_from_0_2: bool = True  # no later bft has started on the directory since 0.2 wrote the note, without this field
+
+    @property
+    def needed(self) -> set[str]:
+        """The releases with which the replica may have to execute, now or after a restart."""
+        inherited = self.inherited or Inherited()
+        return {*self.approved, *self.replaced, *self.overrides.values(), inherited.code} - {""}
+
+    def taken_over(self, installed: str) -> "ReleaseNote":
+        """Return a note of 0.3 or earlier in today's form.  Such a replica has only the installed release."""
+        if self.inherited is not None:
+            return self
+        if not self.approved:
+            return replace(self, inherited=Inherited())
+        if installed and installed == self.override:
+            overrides = {self.approved[0]: installed, **self.overrides}
+            return replace(self, inherited=Inherited(self.approved[0], self.seq), overrides=overrides)
+        code = installed if installed in self.approved else self.approved[0]
+        return replace(self, inherited=Inherited(code, self.seq))
+
+    def after(self, seq: Seq, approved: tuple[str, ...]) -> "ReleaseNote":
+        """Return the note for the state after batch `seq`.  A replay of earlier batches changes nothing."""
+        if seq < self.seq:
+            return self
+        note = replace(self, seq=seq, approved=approved)
+        if not self.approved and approved and seq:
+            return replace(note, inherited=Inherited(approved[0], seq))
+        if self.approved and approved[:1] != self.approved[:1]:
+            old = self.approved[0]
+            note = replace(note, replaced=(*self.replaced, old), switched_at=seq)
+            if old in self.overrides and seq:  # at 0, a restored state only replaces the one of the founding
+                note = replace(note, override_ends={old: seq} | self.override_ends)
+        return note
+
+    def once_saved(self, checkpoint: Seq) -> "ReleaseNote":
+        """Return the note without the releases and overrides that a start from this checkpoint does not need."""
+        note = self
+        if self.inherited is not None and checkpoint >= self.inherited.until:
+            note = replace(note, inherited=Inherited())
+        if checkpoint >= self.switched_at:
+            ended = (set(self.replaced) - set(self.approved[:1])) | set(self.override_ends)
+            overrides = {code: other for code, other in self.overrides.items() if code not in ended}
+            note = replace(note, replaced=(), overrides=overrides, override_ends={})
+        return note
+
+    def overriding(self, replaced: str, code: str) -> "ReleaseNote":
+        """Return the note with `code` running instead of `replaced`.  They are the same to cancel an override."""
+        ends = {each: seq for each, seq in self.override_ends.items() if each != replaced}
+        return replace(self, overrides=self.overrides | {replaced: code}, override_ends=ends)
+
+    def objection_to(self, installed: str) -> str:
+        """Return why the replica must not move on from bft 0.2 with the release `installed`, or "" if it may.
+
+        Under 0.2, a successor that is not in force yet charges some refused calls wrongly, and this code does not.
+        """
+        if not self.is_from_0_2 or installed not in self.approved or installed == self.approved[0]:
+            return ""
+        return (
+            f"bft cannot be upgraded from 0.2 while the release {installed[:12]} is installed but not in force; finish "
+            f"that upgrade with bft 0.2, or go back to the release {self.approved[0][:12]} until bft is upgraded"
+        )
+
+    @classmethod
+    def read(cls, data: Path) -> "ReleaseNote":
+        """Return the note, or an empty one if the file is missing or cannot be read."""
+        with suppress(OSError, ValueError):
+            return msgspec.json.decode((data / FILE_NAME).read_bytes(), type=cls)
+        return cls()
+
+    def write(self, data: Path) -> None:
+        """Replace the file durably.  Raises OSError."""
+        override = self.overrides.get(self.approved[0], "") if self.approved else ""
+        files.replace(data / FILE_NAME, msgspec.json.encode(replace(self, override=override)), mode=0o600)
+
+
+def refusal_for(conflicts: list[str], version: int) -> str:
+    """Return a one-line error message for code whose declarations conflict with the version in force."""
+    more = f" (and {len(conflicts) - 1} more: see `bft.testing.check_declarations`)" if len(conflicts) > 1 else ""
+    return f"the installed code changes version {version} of the service, which is in force: {conflicts[0]}{more}"

@@ -1,0 +1,1 @@
+"""The simulator's correct clients, and the operations, queries and watches that they send."""

@@ -1,0 +1,56 @@
+"""A short run of `make fuzz`, and a check that its oracles can fail."""
+
+import os
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from bft.execution.event_log import EventLog
+from bft.execution.state.keyspace import KeySpace
+from bft.service import Table
+from tests.campaigns.fuzz.followers import OtherProcess
+from tests.campaigns.fuzz.model import Violation
+from tests.campaigns.fuzz.search import Run
+
+
+@pytest.mark.essential
+@pytest.mark.parametrize("seed", range(2))
+def test_generated_services_match_the_model_across_upgrades(seed):
+    Run(seed, Counter()).run()
+
+
+@pytest.mark.parametrize(
+    ("owner", "method"),
+    [(Table, "_move_entries"), (KeySpace, "return_to"), (EventLog, "return_to")],
+)
+def test_the_fuzzer_detects_an_injected_bug(owner, method, monkeypatch):
+    def search() -> None:
+        for seed in range(40):
+            Run(seed, Counter()).run()
+
+    monkeypatch.setattr(owner, method, lambda *_: None)
+    with pytest.raises(Violation):
+        search()
+
+
+@pytest.mark.slow
+def test_a_follower_with_another_hash_seed_skips_batches_and_agrees():
+    seen = Counter[str]()
+    with OtherProcess() as other:
+        assert other.submit(hash, "text").result() != hash("text")
+        Run(2, seen).run(other)
+    assert seen["follower: skip"] + seen["follower: skip across a switch"]
+
+
+@pytest.mark.slow
+def test_the_fuzzer_does_not_expect_version_2_to_order_nested_sets(pytestconfig):
+    """This seed's service returns a set of sets, whose order differs between hash seed 0 and the follower's."""
+    command = (sys.executable, "-m", "tests.campaigns.fuzz.run", "--seed", "887106557")
+    environment = os.environ | {"PYTHONHASHSEED": "0"}
+    done = subprocess.run(
+        command, cwd=pytestconfig.rootpath, env=environment, capture_output=True, text=True, check=False
+    )
+    assert "return {frozenset(" in done.stdout
+    assert done.returncode == 0, done.stderr

@@ -1,0 +1,20 @@
+"""States from dictionaries, and the initial state of a restored cluster, for tests with a whole state in memory."""
+
+from collections.abc import Iterable, Mapping
+
+from bft.execution.position import restored_state
+from bft.execution.state.blocks import Blocks
+from bft.execution.state.snapshot import Snapshot
+from bft.execution.state.working_tree import WorkingTree
+
+
+def snapshot_of(content: Mapping[bytes, bytes], blocks: Blocks | None = None) -> Snapshot:
+    """The same content always gets the same root."""
+    tree = WorkingTree(Blocks() if blocks is None else blocks)
+    for key, value in sorted(content.items()):
+        tree.put(key, value)
+    return tree.snapshot()
+
+
+def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> dict[bytes, bytes]:
+    return dict(restored_state(snapshot_of(dict(items)), now_ns=now_ns).items())

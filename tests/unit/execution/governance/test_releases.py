@@ -1,0 +1,297 @@
+"""A release is published, is approved, and takes effect once a quorum runs it. No step can be skipped."""
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from bft.common.codec.signer import KeySigner
+from bft.common.releases.release import Release
+from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.execution.governance.policy import Policy
+from bft.execution.governance.releases import Override, ReleaseCommand, Runs, decode_files, encode_files
+from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.versions import FIRST, UpgradeCommand, Versions
+from bft.execution.own_release import Inherited, OwnRelease
+from bft.execution.replicated_state import ReplicatedState
+from bft.ops.descriptions.commands import describe_audit_line
+from bft.ops.releases import command_for
+from bft.protocol.contract.results import NotOk, Ok
+from bft.protocol.messages import RequestKind
+from bft.protocol.parameters import SECOND
+from bft.protocol.rules.limits import SUCCESSORS_MAX
+from bft.protocol.rules.refusals import RefusalKind
+from bft.service import Context, Service, operation
+from bft.sim.machine.releases import SimulatedReleases
+from tests.unit.execution.governance.consortium import FOUR, GovernedCluster, code, founded, key_of
+from tests.unit.ops.journaled import Journaled, shown
+
+OLD, NEW, OTHER = [Release.of_files("shop", {b"": source}) for source in (b"old", b"new", b"other")]
+NOW, NEXT = Versions(2, 1), Versions(2, 2)
+RUNS_NEW = Runs(NEW.digest, NEXT).encode()
+
+
+class Shop(Service):
+    version = 2
+
+    @operation(since=2)
+    def sell(self, ctx: Context) -> None: ...
+
+
+class OldShop(Service): ...
+
+
+class OtherShop(Shop): ...
+
+
+SERVICES: dict[str, type[Service]] = {OLD.digest: OldShop, NEW.digest: Shop, OTHER.digest: OtherShop}
+
+
+def running(
+    release: Release, versions: Versions = NOW, *, kept: tuple[Release, ...] = (OLD,), **own: Any
+) -> GovernedCluster:
+    """One replica of a cluster that was founded with OLD, on which `release` is installed."""
+    cluster = GovernedCluster(service=SERVICES[release.digest])
+    cluster.state.set_initial_versions(versions, OLD.digest)
+    cluster.state.in_force.replica_keys = tuple(cluster.config.replica_keys)
+    store = SimulatedReleases({each.digest: SERVICES[each.digest] for each in (release, *kept)}, release.digest)
+    cluster.state.in_force.use_releases(OwnRelease(release.digest, release.digest, **own), store)
+    return cluster
+
+
+def executing(cluster: GovernedCluster) -> type | None:
+    return type(cluster.state.calls.service) if cluster.executor.may_execute else None
+
+
+def statement_of(cluster: GovernedCluster) -> bytes | None:
+    return cluster.state.in_force.statement_due(key_of("r0").public.raw)
+
+
+def publish(cluster: GovernedCluster, release: Release, name: str = "north/admin") -> Ok | NotOk:
+    return cluster.call(name, encode_decision("publish", release.encode()), kind=RequestKind.PROPOSAL)
+
+
+def proposed(
+    cluster: GovernedCluster, command: bytes, kind: CommandKind = CommandKind.RELEASE
+) -> PendingCommand | NotOk:
+    return cluster.submit(cluster.draft("north", kind, command))
+
+
+def approve(
+    cluster: GovernedCluster, release: Release, command: ReleaseCommand | None = None, members: int = 3
+) -> None:
+    publish(cluster, release)
+    proposal = cluster.propose("north", CommandKind.RELEASE, (command or command_for(release, Shop, NEXT)).encode())
+    for member in ("south", "east")[: members - 1]:
+        cluster.approve(member, proposal)
+
+
+def say(cluster: GovernedCluster, subject: bytes, *keys: str, age_ns: int = 0) -> None:
+    for name in keys:
+        statement = ready_statement(key_of(name).public.raw, subject, cluster.now_ns - age_ns)
+        cluster.execute(KeySigner(key_of(name), cluster.config.domain).sign(statement))
+
+
+def in_force(cluster: GovernedCluster) -> tuple[str, Versions]:
+    return cluster.state.in_force.approved_code, cluster.state.in_force.versions
+
+
+def test_an_approved_release_takes_effect_once_a_quorum_runs_it():
+    cluster = running(OLD)
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1")
+    assert (in_force(cluster), cluster.executor.may_execute) == ((OLD.digest, NOW), True)
+    say(cluster, RUNS_NEW, "r2")
+    assert (in_force(cluster), cluster.executor.may_execute) == ((NEW.digest, NEXT), False)
+
+
+@pytest.mark.parametrize(("before", "after", "count"), [(2, 2, 0), (2, 3, 0), (3, 3, 1)])
+def test_release_activation_is_audited_and_journaled_from_version_3(tmp_path, before, after, count):
+    cluster = Journaled(founded(*FOUR, threshold=3), Shop)
+    cluster.state.set_initial_versions(Versions(before, 1), OLD.digest)
+    versions = Versions(after, 2)
+    runs = Runs(NEW.digest, versions).encode()
+    approve(cluster, NEW, command_for(NEW, Shop, versions))
+    cluster.call("north/alice", UpgradeCommand(versions, OTHER.digest).encode(), kind=RequestKind.READY)
+    say(cluster, runs, "r0", "r0", "stranger", "r1", "r2")
+    text = f"the release {NEW.digest} takes effect: execution version {versions} is now in force"
+    expected = [(cluster.now_ns, text)] * count
+    say(cluster, runs, "r2", "r3")
+    assert in_force(cluster) == (NEW.digest, versions)
+    assert [(line.time_ns, *describe_audit_line(line)) for line in cluster.trail(after=1).lines] == expected
+    notes = [each for each in shown(cluster.archive(tmp_path / "archive")) if each["kind"] == "release"]
+    assert [(each["time_ns"], each["text"]) for each in notes] == expected
+
+
+def test_the_old_release_executes_until_the_switch_and_the_new_one_after_it():
+    cluster = running(NEW)
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1")
+    assert executing(cluster) is OldShop
+    say(cluster, RUNS_NEW, "r2")
+    assert executing(cluster) is Shop
+
+
+def test_a_replica_is_ready_for_the_installed_release_only_after_its_approval():
+    cluster = running(NEW)
+    approve(cluster, NEW, members=2)
+    assert statement_of(cluster) is None
+    approve(cluster, NEW)
+    assert statement_of(cluster) == RUNS_NEW
+
+
+def test_a_replica_with_only_the_successor_neither_executes_nor_is_ready():
+    cluster = running(NEW, kept=())
+    approve(cluster, NEW)
+    assert (executing(cluster), statement_of(cluster)) == (None, None)
+
+
+@pytest.mark.parametrize("unsaved", [OLD, NEW])
+def test_a_replica_is_not_ready_until_it_has_saved_both_releases(monkeypatch, unsaved):
+    monkeypatch.setattr(SimulatedReleases, "is_kept", lambda _, code: code != unsaved.digest)
+    cluster = running(NEW)
+    approve(cluster, NEW)
+    assert statement_of(cluster) is None
+
+
+def test_a_replica_is_ready_for_new_rules_whichever_release_is_installed():
+    cluster = running(NEW)
+    approve(cluster, OLD, command_for(OLD, OldShop, Versions(3, 1)))
+    assert statement_of(cluster) == Runs(OLD.digest, Versions(3, 1)).encode()
+
+
+def test_an_adopted_state_selects_its_release():
+    cluster = running(NEW)
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1", "r2")
+    cluster.executor.checkpoint()
+    snapshot = cluster.state.checkpoints.snapshot_at(cluster.executor.last_executed)
+    assert snapshot is not None
+    lagging = running(NEW, kept=())
+    lagging.state.checkpoints.restore(cluster.executor.last_executed, snapshot.export())
+    assert executing(lagging) is Shop
+
+
+def test_an_override_runs_only_while_the_release_that_it_names_is_in_force():
+    cluster = running(OTHER, kept=(OLD, NEW), overrides={NEW.digest: OTHER.digest})
+    approve(cluster, NEW)
+    assert (executing(cluster), statement_of(cluster)) == (OldShop, None)
+    say(cluster, RUNS_NEW, "r1", "r2", "r3")
+    declared = Override(OTHER.digest, cluster.executor.last_executed).encode()
+    assert (executing(cluster), statement_of(cluster)) == (OtherShop, declared)
+
+
+def test_a_replica_waits_for_its_operator_once_more_than_f_others_override():
+    cluster = running(OTHER)
+    say(cluster, Override(OTHER.digest, 0).encode(), "r1")
+    assert executing(cluster) is OldShop
+    say(cluster, Override(OTHER.digest, 0).encode(), "r2")
+    assert executing(cluster) is None
+    assert OTHER.digest in cluster.state.in_force.obstacle
+
+
+def test_overrides_that_are_ordered_again_after_a_switch_are_taken_back():
+    cluster = running(NEW)
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1", "r2")
+    switched_at = cluster.executor.last_executed
+    say(cluster, Override(OTHER.digest, 0).encode(), "r0", "r1", "r2")
+    assert (executing(cluster), statement_of(cluster)) == (Shop, Override(NEW.digest, switched_at).encode())
+
+
+def test_a_cancelled_override_is_declared():
+    cluster = running(OLD, overrides={OLD.digest: OLD.digest})
+    assert statement_of(cluster) is None
+    say(cluster, Override(OTHER.digest, 0).encode(), "r0", "r1")
+    assert statement_of(cluster) == Override(OLD.digest, 0).encode()
+
+
+def test_the_batches_that_an_earlier_bft_executed_are_replayed_with_its_release():
+    cluster = running(NEW, inherited=Inherited(NEW.digest, until=2))
+    found = []
+    for _ in range(3):
+        found.append(executing(cluster))
+        cluster.execute()
+    assert found == [Shop, Shop, OldShop]
+
+
+def test_a_switch_makes_a_checkpoint_due():
+    cluster = running(NEW, Versions(4, 1))
+    approve(cluster, NEW, command_for(NEW, Shop, Versions(4, 2)))
+    assert cluster.executor.journal_due_ns != 0
+    say(cluster, Runs(NEW.digest, Versions(4, 2)).encode(), "r0", "r1", "r2")
+    assert cluster.executor.journal_due_ns == 0
+
+
+def test_foreign_duplicate_stale_or_mismatched_ready_statements_do_not_count():
+    cluster = running(OLD)
+    say(cluster, RUNS_NEW, "r0", "r1", "r2")  # before the approval
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1", "r1", "north", "stranger")
+    say(cluster, RUNS_NEW, "r2", age_ns=3600 * SECOND)
+    say(cluster, Runs(NEW.digest, Versions(2, 3)).encode(), "r2")
+    assert in_force(cluster) == (OLD.digest, NOW)
+    cluster.now_ns += 600 * SECOND  # the two may have gone back to the old release since
+    say(cluster, RUNS_NEW, "r2", "r3")
+    assert in_force(cluster) == (OLD.digest, NOW)
+
+
+def test_a_replica_does_not_report_ready_if_the_proposed_declarations_differ():
+    cluster = running(NEW)
+    approve(cluster, NEW, command_for(NEW, Service, NEXT))
+    assert cluster.state.in_force.statement_due(key_of("r0").public.raw) is None
+
+
+def test_releases_are_published_per_member_before_they_can_be_proposed():
+    cluster = running(OLD)
+    command = command_for(NEW, Shop, NEXT).encode()
+    assert code(publish(cluster, NEW, "north/alice")) == "permission_denied"
+    assert code(proposed(cluster, command)) == "bad_release"
+    publish(cluster, NEW)
+    publish(cluster, OTHER, "west/admin")
+    assert code(proposed(cluster, command)) == "open"
+
+
+def test_a_legacy_upgrade_command_cannot_replace_the_approved_release():
+    upgrade = UpgradeCommand(NEXT, NEW.digest).encode()
+    assert code(proposed(running(OLD), upgrade, CommandKind.UPGRADE)) == "bad_upgrade"
+
+
+def test_execution_version_1_still_refuses_releases_and_suspensions():
+    cluster = running(OLD, FIRST)
+    suspension = Policy().change_to(Policy([("suspend", "sell")])).encode()
+    refused = publish(cluster, NEW), proposed(cluster, b"x"), proposed(cluster, suspension, CommandKind.POLICY)
+    expected = RefusalKind.DECISION_MALFORMED, RefusalKind.COMMAND_INVALID, RefusalKind.POLICY_CHANGE_MALFORMED
+    assert [code(each) for each in refused] == [kind.code for kind in expected]
+
+
+def test_reapproving_the_current_release_withdraws_its_successors():
+    cluster = running(NEW)
+    approve(cluster, NEW)
+    approve(cluster, OLD, command_for(OLD, Shop, NOW))
+    assert (cluster.state.in_force.approved_codes, statement_of(cluster)) == ((OLD.digest,), None)
+
+
+def test_pending_releases_and_overrides_are_bounded_and_survive_a_state_transfer():
+    cluster = running(OLD)
+    releases = [Release.of_files("shop", {b"": b"%d" % number}) for number in range(SUCCESSORS_MAX + 2)]
+    for release in releases:
+        approve(cluster, release)
+        say(cluster, Override(release.digest, 0).encode(), "r3", "stranger")
+    cluster.executor.checkpoint()
+    snapshot = cluster.state.checkpoints.snapshot_at(cluster.executor.last_executed)
+    assert snapshot is not None
+    other = ReplicatedState(Shop())
+    other.checkpoints.restore(cluster.executor.last_executed, snapshot.export())
+    assert len(other.in_force.releases.successors) == SUCCESSORS_MAX
+    assert other.in_force.releases.overrides == {key_of("r3").public.raw: releases[-1].digest}
+
+
+@given(st.binary(max_size=40) | st.dictionaries(st.binary(max_size=3), st.binary(max_size=3)).map(encode_files))
+def test_the_files_of_a_release_have_one_encoding(encoded):
+    try:
+        files = decode_files(encoded)
+    except ValueError:
+        return
+    assert encode_files(files) == encoded

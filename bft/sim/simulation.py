@@ -39,6 +39,7 @@ from bft.sim.checkers.invariants import Checker
 from bft.sim.clients.correct import ByzantineClient, SimulatedClient
 from bft.sim.clients.watchers import Watchers
 from bft.sim.coverage import Occasion
+from bft.sim.dense import draw_dense
 from bft.sim.epoch import Epoch
 from bft.sim.faults import Faults
 from bft.sim.first_starts import FirstStarts
@@ -50,9 +51,8 @@ from bft.sim.machine.network import FIRST_CLIENT, Address, SimulatedNetwork
 from bft.sim.machine.observed_state import UPGRADE_PATH, UPGRADED
 from bft.sim.members import HOSTILE, Members
 from bft.sim.operator import Operator
-from bft.sim.options import SimOptions
+from bft.sim.options import RunKind, SimOptions
 from bft.sim.reconfiguration import draw_previous, following
-from bft.sim.replay import replay_command
 from bft.sim.rollout import Rollout
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry
@@ -726,6 +726,28 @@ def _position(host: Host, core: Replica) -> str:
     view = f"view {core.view}" if core.active else f"view {core.view} (changing)"
     progress = f"executed {core.last_executed} stable {core.stable.seq} {core.recovery_state}"
     return f"{host.id} in epoch {host.parameters.begins.epoch}: {view} {progress}".rstrip()
+
+
+def replay_command(options: SimOptions) -> str:
+    """Return a shell command that repeats the run: `bft sim` if the seed draws these options, otherwise `python -c`."""
+    seed = options.seed
+    n = options.n
+    command = f"bft sim --seed {seed} -n {n}"
+    if options.beat_ns:
+        kind = RunKind.DENSE
+        drawn = draw_dense(seed, n)
+    elif options.timely:
+        kind = RunKind.TIMELY
+        drawn = SimOptions.draw_timely(seed, n)
+    else:
+        kind = RunKind.FAULTS
+        drawn = SimOptions.draw(seed, n)
+    if options == drawn:
+        return command if kind is RunKind.of(seed) else f"{command} --kind {kind}"
+    if options.families and options == SimOptions.draw(seed, n, options.families):
+        return command + "".join(f" --family {family}" for family in options.families)
+    imports = "from bft.protocol.parameters import *; from bft.sim.attacks import *; from bft.sim.simulation import *"
+    return f"python -c '{imports}; simulate({options.describe()}, print)'"
 
 
 def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:

@@ -7,10 +7,9 @@ import pytest
 from bft.consensus.effects import ViewChangeCause
 from bft.sim.attacks import RequestStream, Sabotage
 from bft.sim.options import RunKind, SimOptions
-from bft.sim.replay import replay_command
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.search.campaign import Draw
-from bft.sim.simulation import simulate
+from bft.sim.simulation import replay_command, simulate
 from bft.sim.violation import Violation
 from tests.helpers.seeds import some_of
 

@@ -14,10 +14,9 @@ from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import Family, SimOptions
-from bft.sim.replay import replay_command
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner
-from bft.sim.simulation import simulate
+from bft.sim.simulation import replay_command, simulate
 
 
 def stable(seq):

@@ -7,12 +7,13 @@ read a megabyte.
 
 from __future__ import annotations
 
+import math
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, TypeAlias
 
-from bft.consensus.scheduling.execution_speed import ExecutionSpeed
 from bft.protocol.messages import Authenticated, Request, RequestKind
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import MS, Parameters
 from bft.protocol.rules.prices import (
     CERTIFICATE_COST,
     OPERATION_COST,
@@ -27,6 +28,9 @@ Tenant: TypeAlias = str  # see `bft_crypto.names.tenant_of`: more keys or names 
 UNIT_NS: Final = 5
 SESSIONLESS_MAX: Final = SMALL // 4  # the maximum cost of a request without a session; enough for a registration
 _REMEMBERED_TIMEOUTS: Final = 4
+_BATCH_NS: Final = 3 * MS  # the part of a batch's time that is not due to its requests
+_COMPARED: Final = 4  # a measured time counts for at most twice the longest of this many earlier ones
+_MEASURED_NS: Final = 500 * MS  # the speed is averaged over about this much execution
 
 
 def declared(request: Authenticated[Request]) -> int:
@@ -77,6 +81,41 @@ class Estimate(NamedTuple):
     @property
     def is_small(self) -> bool:
         return self.declared <= SMALL and self.surplus < SMALL
+
+
+class ExecutionSpeed:
+    """The recent ratio of cost to elapsed time on this replica.
+
+    The cost model does not know about a slow machine, or about a service that computes without charging for it.  The
+    primary would then propose seconds of work in one batch, and the backups would time more requests than any primary
+    can execute before their deadlines.  The measurement is local, so a peer can only influence it with work that is
+    that slow.
+    """
+
+    def __init__(self) -> None:
+        self._cost = 0
+        self._took_ns = 0
+        self._earlier_ns = deque([0], maxlen=_COMPARED)
+        self._unmeasured_cost = 0
+
+    def on_executed(self, cost: int) -> None:
+        self._unmeasured_cost += cost
+
+    def on_measured(self, took_ns: int) -> None:
+        """Record how long the batches since the previous measurement took.  A single stall hardly counts."""
+        if not self._unmeasured_cost:
+            return
+        credible_ns = _BATCH_NS + 2 * max(self._earlier_ns)
+        self._earlier_ns.append(took_ns)
+        took_ns = min(took_ns, credible_ns)
+        kept = max(0.0, 1 - max(took_ns, _BATCH_NS) / _MEASURED_NS)
+        self._cost = int(kept * self._cost) + self._unmeasured_cost
+        self._took_ns = int(kept * self._took_ns) + max(0, took_ns - _BATCH_NS)
+        self._unmeasured_cost = 0
+
+    def cost_within(self, span_ns: int) -> float:
+        """Return the cost that the replica can execute in that time, or infinity if it has not been measurable."""
+        return span_ns * self._cost / self._took_ns if self._took_ns else math.inf
 
 
 class ExpectedCosts:

@@ -8,6 +8,7 @@ what the stored bytes mean nor pass an old state off as current.  It can only de
 import asyncio
 import socket
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass
@@ -38,7 +39,6 @@ from bft.errors import (
 from bft.execution.state.blocks import StateDamage
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.copy.cache import StateCache, clear_cache, lock_cache
-from bft.ops.copy.lag import Lag
 from bft.ops.copy.scrub import Scrub
 from bft.ops.copy.tables import Migrating, SourceTable, bytes_table, key_value_table, typed_tables
 from bft.ops.copy.writer import CopyWriter, Head
@@ -52,6 +52,8 @@ from bft_crypto.certificates import Role
 _POLL_S: Final = 2.0
 _TIME_SLICE_S: Final = 5.0
 _OUTAGES: Final = (DatabaseUnavailable, NoQuorum, Overloaded, SessionLost, Timeout, ApplicationError)
+_OBSERVATIONS_MAX: Final = 10_000
+_REQUESTS_PER_WAIT: Final = 4  # a migration that is stuck must not fill the journal with no-op requests
 
 
 class CopyStatus(NamedTuple):
@@ -80,6 +82,33 @@ class CopyOptions:
     on_status: Callable[[CopyStatus], None]  # called every few seconds, also during an outage
     progress: Report
     report: Report
+
+
+class Lag:
+    """Compares the cluster's progress with the copy's.  Times are seconds on the monotonic clock."""
+
+    def __init__(self, wait_s: float) -> None:
+        self._wait_s = wait_s
+        self._observations: deque[tuple[float, int]] = deque(maxlen=_OBSERVATIONS_MAX)
+        self._requested_at = -inf
+        self.current_at = -inf  #: the copy contains every write that was acknowledged before this time
+
+    def on_observed(self, seq: int, asked_at: float) -> None:
+        """Note that the cluster had not passed batch `seq` at that time."""
+        self._observations.append((asked_at, seq))
+
+    def on_copied(self, seq: int) -> None:
+        """Note that the copy contains the state after batch `seq`."""
+        while self._observations and self._observations[0][1] <= seq:
+            self.current_at, _ = self._observations.popleft()
+
+    def needs_checkpoint(self, now: float) -> bool:
+        """Return whether a batch has waited too long for the cluster to take a checkpoint by itself."""
+        is_overdue = bool(self._observations) and now - self.current_at >= self._wait_s
+        return is_overdue and now - self._requested_at >= self._wait_s / _REQUESTS_PER_WAIT
+
+    def on_checkpoint_requested(self, now: float) -> None:
+        self._requested_at = now
 
 
 class _Session(NamedTuple):

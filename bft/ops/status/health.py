@@ -2,6 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -10,17 +11,53 @@ from msgspec import to_builtins
 from bft.common.config.status import DISK_HANGS_MS, ReportedStatus
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.finding import Finding, Kind, listed, named
-from bft.ops.status.first_start import awaiting_first_start
 from bft.ops.status.observation import Observation, answers, check_certificate, denial, observe
 from bft.ops.status.participation import Participation, participation_of
 from bft.ops.status.releases import is_idle_for_release
 from bft.ops.status.service import service_report
 from bft.ops.status.slowness import causes_of_slowness
 from bft.ops.status.symptoms import find_symptoms
-from bft.ops.status.waits import Overdue, find_overdue, request_timeout_ms
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import MS, Parameters
 from bft.protocol.quorum import Quorums
 from bft.protocol.voting import Obstacle
+from bft.replica.storage.first_start import Marker
+
+
+@dataclass(frozen=True, slots=True)
+class Overdue:
+    """Waits that are longer than the request timeout."""
+
+    longest_ms: int
+    # Sorted with the longest wait first.  May be empty, because each replica reports only a few tenants.
+    tenants_ms: dict[str, int]
+
+
+def _request_timeout_ms(observations: Sequence[Observation], parameters: Parameters) -> int:
+    """Return the request timeout in force, according to f+1 replicas.
+
+    A replica that does not report a timeout is assumed to use the initial value.
+    """
+    claims = [o.status.request_timeout_ms or parameters.request_timeout_ns // MS for o in observations]
+    return Quorums.of(parameters.n).vouched(claims)
+
+
+def _find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
+    """Return the waits that exceed the request timeout, or None if at most f replicas report such a wait.
+
+    A wait is accepted only if f+1 replicas report one at least that long.  As a result, f faulty replicas can neither
+    invent nor hide a wait, and every tenant name that is shown comes from a correct replica.
+    """
+    reports = [o.status.waits_ms for o in observations]
+    quorums = Quorums.of(parameters.n)
+    timeout_ms = _request_timeout_ms(observations, parameters)
+    longest_ms = quorums.vouched([max(report.values(), default=0) for report in reports])
+    if longest_ms <= timeout_ms:
+        return None
+    waits_ms = {
+        tenant: quorums.vouched([report.get(tenant, 0) for report in reports]) for tenant in set().union(*reports)
+    }
+    tenants = sorted(waits_ms, key=lambda tenant: (-waits_ms[tenant], tenant))
+    return Overdue(longest_ms, {tenant: waits_ms[tenant] for tenant in tenants if waits_ms[tenant] > timeout_ms})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,9 +91,9 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
     halt = _halt(observations, participation, parameters)
     diverged_at = _batch_without_shared_state(statuses, quorums)
     findings = list(find_symptoms(observations, participation, quorums, unstarted))
-    overdue = find_overdue(observations, parameters)
+    overdue = _find_overdue(observations, parameters)
     if overdue:
-        findings.append(_long_waits(overdue, request_timeout_ms(observations, parameters)))
+        findings.append(_long_waits(overdue, _request_timeout_ms(observations, parameters)))
         causes = causes_of_slowness(statuses, quorums)
         findings += causes
         if not halt and not _explain_waits(causes, participation, quorums):
@@ -91,7 +128,24 @@ def judge(observations: Sequence[Observation], parameters: Parameters, unstarted
 
 def judge_with_markers(cluster: ClusterDirectory, observations: Sequence[Observation]) -> Verdict:
     """Evaluate the cluster's health, taking the first-start markers in the directory into account."""
-    return judge(observations, cluster.config.parameters, awaiting_first_start(cluster, observations))
+    return judge(observations, cluster.config.parameters, _awaiting_first_start(cluster, observations))
+
+
+def _awaiting_first_start(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[int]:
+    """Return the replicas that are on blank volumes and whose first-start markers are still in the directory.
+
+    They are waiting for `bft cluster begin`, and would otherwise look as if they had lost their disks.  The list is
+    empty once the cluster has a stable checkpoint.
+    """
+    begins = cluster.config.parameters.begins.seq
+    if any(o.status.stable_checkpoint.seq > begins for o in observations):
+        return []
+    awaiting = []
+    for o in observations:
+        with suppress(OSError):  # the user may not be allowed to read the replica's directory
+            if Marker.of(cluster.replica(o.id)).allows(o.status.blank_volume):
+                awaiting.append(o.id)
+    return awaiting
 
 
 def _batch_without_shared_state(statuses: Sequence[ReportedStatus], quorums: Quorums) -> int | None:

@@ -20,14 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bft.common.config import Address, ClusterConfig
 from bft.common.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
-from bft.common.config.status import ReportedStatus
+from bft.common.config.status import Accusation, ReportedStatus
 from bft.common.escaping import plain
 from bft.common.net.resolver import resolve_blocking, unanswered
 from bft.common.proofs.epochs import store_beside
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
 from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
 from bft.ops.machines import launcher
-from bft.ops.status.accusations import verify_accusations
 from bft.ops.status.replica_status import read_process, read_status
 from bft.protocol.quorum import Quorums
 
@@ -309,7 +308,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
         return unreachable(f"the response is not a valid replica status: {error}")
     except BftError as error:
         return replace(unreachable(str(error)), denies_access=isinstance(error, _Denied))
-    proofs, invalid_evidence = verify_accusations(status.evidence, config)
+    proofs, invalid_evidence = _verify_accusations(status.evidence, config)
     return Observation(
         id=replica,
         address=config.located[replica].peer,
@@ -319,6 +318,24 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
         proofs=proofs,
         invalid_evidence=invalid_evidence,
     )
+
+
+def _verify_accusations(shown: Sequence[Accusation], config: ClusterConfig) -> "tuple[tuple[Evidence, ...], str]":
+    """Return the valid proofs, and the reason why the first invalid one failed verification ("" if all are valid).
+
+    `shown` is the `evidence` field of a replica's status.  An invalid accusation says something about the accuser, but
+    nothing about the accused.
+    """
+    from bft.common.proofs.evidence import open_evidence
+
+    proofs = []
+    trouble = ""
+    for accusation in shown:
+        try:
+            proofs.append(open_evidence(bytes.fromhex(accusation.frame), config))
+        except (VerificationFailed, ValueError) as error:
+            trouble = trouble or str(error)
+    return tuple(proofs), trouble
 
 
 def why_not_ready(listen_admin: Address) -> str:

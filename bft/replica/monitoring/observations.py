@@ -1,23 +1,73 @@
 """Counting and logging the core's effects for operators."""
 
 import time
-from collections import deque
+from collections import Counter, deque
+from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
+from msgspec.structs import asdict
 
-from bft.common.config.status import VIEW_EVENTS_MAX, ViewEvent
+from bft.common.config.status import VIEW_EVENTS_MAX, TransferFigures, ViewEvent
 from bft.consensus import effects as fx
 from bft.consensus.effects import Effect
 from bft.errors import DivergedError
 from bft.protocol.messages import ReplicaId, Seq, View
-from bft.replica.monitoring.counters import Counters
 from bft.replica.monitoring.delays import DelayMeter
 from bft.replica.monitoring.phases import Phase, Phases
 from bft.replica.monitoring.timeline import Timeline
-from bft.replica.monitoring.transfer import TransferProgress
 
+_LOG_INTERVAL_NS: Final = 1_000_000_000
 _log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class Counters:
+    """Counts of events since the process started."""
+
+    executed_batches: int = 0
+    executed_requests: int = 0
+    executed_operations: int = 0
+    view_changes: int = 0  # view changes started
+    divergences: int = 0  # how often the local state differed from the certified state and was replaced
+    complaints: Counter[str] = field(default_factory=Counter)  # complaints begun, by cause
+    view_change_causes: Counter[str] = field(default_factory=Counter)  # view changes started, by cause
+    rejections: Counter[str] = field(default_factory=Counter)  # keyed by reason, which comes from a fixed set
+
+
+class TransferProgress:
+    """The core's latest report on a state transfer.  Logs the first answer, one line per second, and the end."""
+
+    def __init__(self) -> None:
+        self._latest: fx.CatchingUp | None = None
+        self._logged_ns = 0  # monotonic
+
+    def advanced(self, progress: fx.CatchingUp, now_ns: int) -> None:
+        """Record the progress after an answer from a peer, and log it if a line is due."""
+        begins = self._latest is None or self._latest.since_ns != progress.since_ns
+        ends = not progress.nodes_wanted
+        self._latest = progress
+        if begins or ends or now_ns - self._logged_ns >= _LOG_INTERVAL_NS:
+            self._logged_ns = now_ns
+            event = "state received" if ends else "catching up"
+            _log.info(event, **asdict(_figures(progress, now_ns)))
+
+    def document(self, now_ns: int) -> TransferFigures | None:
+        """Return the figures of the current transfer for the status, or None before its first answer."""
+        latest = self._latest
+        return None if latest is None or not latest.nodes_wanted else _figures(latest, now_ns)
+
+
+def _figures(progress: fx.CatchingUp, now_ns: int) -> TransferFigures:
+    seconds = (now_ns - progress.since_ns) / 1e9
+    return TransferFigures(
+        seq=progress.seq,
+        nodes_received=progress.nodes_received,
+        nodes_wanted=progress.nodes_wanted,
+        bytes_received=progress.bytes_received,
+        seconds=round(seconds, 3),
+        bytes_per_s=round(progress.bytes_received / seconds) if seconds > 0 else 0,
+    )
 
 
 class Observations:

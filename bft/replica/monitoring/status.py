@@ -1,5 +1,6 @@
 """Building a replica's status document for administrators."""
 
+import mmap
 import os
 import time
 from bisect import bisect_right
@@ -8,6 +9,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from functools import cache
+from itertools import islice
+from pathlib import Path
 from typing import Final, Protocol, runtime_checkable
 
 from bft import __version__
@@ -19,6 +22,7 @@ from bft.common.config.settings import PROTOCOL, value_of
 from bft.common.config.status import (
     CERTIFICATES_MAX,
     DECLARED_MAX,
+    THREADS_MAX,
     THROTTLED_MAX,
     Accusation,
     ArchiveLag,
@@ -43,6 +47,7 @@ from bft.common.config.status import (
     StableRoot,
     StoreSize,
     TurnAroundStatus,
+    Usage,
     WalTotals,
 )
 from bft.common.net.remote import Remote
@@ -58,7 +63,6 @@ from bft.protocol.values.declarations import declarations_of
 from bft.replica.disk_keeper import DiskKeeper
 from bft.replica.first_start import FirstStart
 from bft.replica.monitoring.observations import Observations
-from bft.replica.monitoring.usage import own_usage
 from bft.replica.monitoring.voting import Voting
 from bft.replica.network import Network
 from bft.replica.release_keeper import ReleaseKeeper
@@ -107,6 +111,24 @@ def image_status(config: ReplicaConfig) -> ImageStatus | None:
     except OSError:
         return None
     return ImageStatus(running=config.image, wanted=wanted)
+
+
+def own_usage() -> Usage | None:
+    """Return the resource usage of this process, or None if the system has no /proc."""
+    try:
+        resident_pages = int(Path("/proc/self/statm").read_bytes().split()[1])
+        threads = list(islice(Path("/proc/self/task").iterdir(), THREADS_MAX))
+    except OSError:
+        return None
+    threads_cpu_us = {}
+    for thread in threads:
+        with suppress(OSError):  # the thread has ended, or the kernel keeps no such statistics
+            threads_cpu_us[thread.name] = int((thread / "schedstat").read_bytes().split()[0]) // 1000
+    return Usage(
+        cpu_us=time.process_time_ns() // 1000,
+        threads_cpu_us=threads_cpu_us,
+        resident_bytes=resident_pages * mmap.PAGESIZE,
+    )
 
 
 def _account(account: Account) -> dict[str, int]:

@@ -7,19 +7,20 @@ from __future__ import annotations
 
 import random
 import sys
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from msgspec import Struct
 
 from bft.common.codec import Limits
-from bft.consensus.effects import Record
+from bft.consensus.effects import Record, batch_in
 from bft.execution.state.blocks import MemoryBlockStore
-from bft.protocol.messages import GENESIS, CheckpointCertificate, Digest, Seq
+from bft.protocol.invariants import InvariantViolated
+from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, Digest, Seq
 from bft.protocol.parameters import Beginning
 from bft.replica.storage import records as wal
 from bft.replica.storage.release_note import ReleaseNote
 from bft.sim.machine.journal import MemoryJournal
-from bft.sim.machine.recorded_batches import RecordedBatches
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +52,26 @@ class DiskCopy:
     is_marked_lost: bool
     journal: dict[Seq, bytes]
     history: tuple[tuple[Record, ...], ...]
+
+
+class RecordedBatches:
+    """The core's `WrittenBatches` for a list of WAL records.  A core that relies on a lost record fails."""
+
+    def __init__(self, records: Callable[[], Iterable[Record]]) -> None:
+        self._records = records
+
+    def holds(self, seq: Seq, digest: Digest) -> bool:
+        return self._find(seq, digest) is not None
+
+    def read(self, seq: Seq, digest: Digest) -> Batch:
+        batch = self._find(seq, digest)
+        if batch is None:
+            raise InvariantViolated(f"the WAL does not contain batch {seq}")
+        return batch
+
+    def _find(self, seq: Seq, digest: Digest) -> Batch | None:
+        found = filter(None, map(batch_in, self._records()))
+        return next((batch for at, batch in found if at == seq and batch.digest == digest), None)
 
 
 class SimulatedDisk:

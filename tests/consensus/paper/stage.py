@@ -32,7 +32,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Parameters
 from bft.protocol.rejections import Rejection
 from bft.service import StateMachine
-from bft.sim.machine.recorded_batches import RecordedBatches
+from bft.sim.machine.disk import RecordedBatches
 from bft.sim.signatures.symbolic import (
     ClientSigner,
     Registry,

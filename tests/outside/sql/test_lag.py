@@ -1,6 +1,6 @@
 """When the copier requests a checkpoint, and what it reports as its lag."""
 
-from bft.ops.copy.lag import Lag
+from bft.ops.copy.copier import Lag
 
 
 def current_at_100() -> Lag:

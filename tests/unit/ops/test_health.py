@@ -8,9 +8,8 @@ import pytest
 from bft.consensus.recovery.amnesia import LOST
 from bft.ops.doctor.stalls import is_stalled, stuck
 from bft.ops.running.lifecycle import last_message
-from bft.ops.status.health import Verdict, judge
+from bft.ops.status.health import Overdue, Verdict, judge
 from bft.ops.status.observation import Observation
-from bft.ops.status.waits import Overdue
 from bft.protocol.parameters import Parameters
 from bft.protocol.quorum import Quorums
 from tests.unit.ops.reports import ADDRESS, PARAMETERS, down, up

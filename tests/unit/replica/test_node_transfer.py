@@ -4,7 +4,7 @@ import structlog
 from msgspec import to_builtins
 
 from bft.consensus.effects import CatchingUp
-from bft.replica.monitoring.transfer import TransferProgress
+from bft.replica.monitoring.observations import TransferProgress
 
 SECOND = 1_000_000_000
 

@@ -9,8 +9,8 @@ from bft.common.config.status import VIEW_EVENTS_MAX
 from bft.consensus.effects import ViewEntered
 from bft.ops.status.replica_status import read_status
 from bft.replica.monitoring.observations import Observations
+from bft.replica.monitoring.status import own_usage
 from bft.replica.monitoring.timeline import Timeline
-from bft.replica.monitoring.usage import own_usage
 from tests.unit.ops.reports import document
 
 

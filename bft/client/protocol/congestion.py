@@ -20,6 +20,7 @@ _TIMEOUT_MIN_S: Final = 1.0  # a few impatient callers must not slow down all ot
 _TIMEOUT_MAX_S: Final = 30.0
 _NOISE_PART: Final = 4  # a delay below this part of the target never shrinks the window
 _SILENCE_PART: Final = 25  # after this part of the timeout without any outcome, nothing more is sent
+_FEW: Final = 4  # calls; with more in flight, the window shrinks instead of pausing
 _PAUSE_FACTOR: Final = 1.5
 _DELAY_MIN_S: Final = 0.001
 _BUNDLES: Final = 4  # the window is divided, so that sending, ordering and execution overlap
@@ -40,12 +41,21 @@ class CongestionWindow:
         self._cost_max = math.inf
         self._lowest_latency = math.inf
         self._slack = _TIMEOUT_MAX_S  # the delay at which the callers give up
+        self._paused_until: float | None = None
+        self.awaits_probe = False  # no call is sent until a no-op has been answered
+
+    @property
+    def pause_ends_at(self) -> float:
+        """When to call `end_pause_if_over`, or infinity if there is no pause."""
+        return math.inf if self._paused_until is None else self._paused_until
 
     def room(self, in_flight: Load, *, silent_s: float) -> float:
         """Return how much the next bundle may cost, or 0 if it has to wait.  A single call may exceed that cost.
 
         `silent_s` is how long the client has been waiting without any outcome.
         """
+        if self._paused_until is not None or self.awaits_probe:
+            return 0
         bundle_cost = max(self._cost_max / _BUNDLES, min(self._cost_max / 2, _BUNDLE_COST_MIN))
         if not in_flight.calls:
             return bundle_cost
@@ -70,14 +80,29 @@ class CongestionWindow:
         else:
             self._cost_max = max(self._cost_max, load.cost * factor)
 
-    def is_critical(self, latency: float) -> bool:
-        """Return whether a call would fail if it had waited for this latency and then took as long itself."""
-        return 2 * (latency - self._lowest_latency) > self._slack
+    def back_off(self, latency: float, load: Load, *, latency_before: float, now: float) -> None:
+        """Pause, or wait for a probe, if a request was slow although only a few calls were in flight.
 
-    def pause(self, latency: float) -> float:
-        """Return how long to send nothing after a few calls, since even one call for each client can be too many."""
-        excess = latency - self._lowest_latency - self._slack / _TARGET_PART
-        return min(max(0.0, _PAUSE_FACTOR * excess), self._slack)
+        Even one call for each client can be too many.  A pause requires two slow answers in a row.  After a single
+        one, a probe is needed if a call would fail that had waited for this latency and then took as long itself.
+        """
+        if load.calls > _FEW:
+            return
+        excess = min(latency, latency_before) - self._lowest_latency - self._slack / _TARGET_PART
+        if excess > 0:
+            self._paused_until = now + min(_PAUSE_FACTOR * excess, self._slack)
+            self.awaits_probe = False
+        else:
+            self._paused_until = None
+            self.awaits_probe = 2 * (latency - self._lowest_latency) > self._slack
+
+    def end_pause_if_over(self, now: float) -> None:
+        if self.pause_ends_at <= now:
+            self._paused_until = None
+
+    def end_probe(self) -> None:
+        """Stop waiting for a probe, because the cluster has answered."""
+        self.awaits_probe = False
 
     @property
     def _target_min(self) -> float:

@@ -16,7 +16,6 @@ from bft.protocol.messages import Outcome
 from bft.protocol.parameters import Parameters
 from bft.protocol.renewals import is_renewal
 
-_FEW: Final = 4  # calls
 _FULL: Final = 256  # so many calls gain nothing by waiting for more to share their signature
 
 
@@ -39,8 +38,6 @@ class Outbox:
         self._window = CongestionWindow()
         self._full_bundles_max = settings.bundles_max  # the limit on requests while a full bundle is waiting
         self.answered_at = -math.inf
-        self._paused_until: float | None = None
-        self._awaits_probe = False
         self._renewal_timeout = math.inf  # roughly the shortest recent one
         self._renewal_deadline = -math.inf  # that timeout counts until then
 
@@ -50,9 +47,9 @@ class Outbox:
     @property
     def earliest_deadline(self) -> float:
         """When to call `expired`, and then to look for a bundle."""
-        pause_ends = math.inf if self._paused_until is None else self._paused_until
         ordinary = self._ordinary.queue
-        return min(ordinary.earliest_deadline, ordinary.shed_at, self._renewals.queue.earliest_deadline, pause_ends)
+        renewals = self._renewals.queue
+        return min(ordinary.earliest_deadline, ordinary.shed_at, renewals.earliest_deadline, self._window.pause_ends_at)
 
     @property
     def latest_latency(self) -> float:
@@ -76,8 +73,7 @@ class Outbox:
 
     def expired(self, now: float) -> list[PendingCall]:
         """Remove and return the calls that have run out of time, and end a pause that is over."""
-        if self._paused_until is not None and self._paused_until <= now:
-            self._paused_until = None
+        self._window.end_pause_if_over(now)
         return self._renewals.queue.expired(now) + self._ordinary.queue.shed(now) + self._ordinary.queue.expired(now)
 
     def take_renewals(self, in_flight: Collection[Exchange], now: float) -> list[PendingCall]:
@@ -91,7 +87,7 @@ class Outbox:
         queued = len(self._ordinary.queue)
         ordinary = [each for each in in_flight if not each.is_renewal]
         bundles_max = self._full_bundles_max if queued >= _FULL else self._settings.bundles_max
-        if not queued or len(ordinary) >= bundles_max or self._paused_until is not None or self._awaits_probe:
+        if not queued or len(ordinary) >= bundles_max:
             return []
         load = load_of(ordinary)
         silent_s = now - max(self.answered_at, ordinary[0].sent_at) if ordinary else 0.0
@@ -102,7 +98,7 @@ class Outbox:
 
     def needs_probe(self, in_flight: Collection[Exchange]) -> bool:
         """Return whether to send a no-op, to learn if a very slow answer was due to a pause or to an overload."""
-        return self._awaits_probe and all(each.is_renewal for each in in_flight)
+        return self._window.awaits_probe and all(each.is_renewal for each in in_flight)
 
     def on_registered(self, latency: float) -> None:
         """Note the latency of a registration, which does not include any work of the service."""
@@ -113,18 +109,14 @@ class Outbox:
         if exchange.is_renewal:
             return  # it has overtaken the other requests
         self.answered_at = now
-        self._awaits_probe = False
-        if exchange.was_interrupted:
-            return  # the pause says nothing about the load
+        self._window.end_probe()
         latency = now - exchange.sent_at
-        if not exchange.calls and 2 * latency < self.latest_latency:
-            return  # a quick no-op does not show that a call would be quick
+        if not self._reflects_load(exchange, latency):
+            return
         self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=exchange.latency_before)
         self._window.on_outcome(latency, exchange.load, timeout=self._timeout(exchange.calls, now))
-        if exchange.load.calls <= _FEW and self._ordinary.queue:
-            pause = self._window.pause(min(latency, exchange.latency_before))
-            self._paused_until = now + pause if pause else None
-            self._awaits_probe = not pause and self._window.is_critical(latency)
+        if self._ordinary.queue:
+            self._window.back_off(latency, exchange.load, latency_before=exchange.latency_before, now=now)
 
     def on_executed(self, exchange: Exchange, outcome: Outcome) -> None:
         """Requeue the calls that the replicas have left out, and learn how many fit into one request.
@@ -139,6 +131,13 @@ class Outbox:
         elif executed >= _FULL:
             cached = self._cached_bytes_max // max(1, outcome.result_bytes)
             self._full_bundles_max = max(bundles_max, min(bundles_max**2, cached))
+
+    def _reflects_load(self, exchange: Exchange, latency: float) -> bool:
+        """Return whether a request's latency shows how long the next call would take."""
+        if exchange.was_interrupted:
+            return False
+        is_quick_no_op = not exchange.calls and 2 * latency < self.latest_latency
+        return not is_quick_no_op
 
     def _timeout(self, calls: Sequence[PendingCall], now: float) -> float:
         """Return how long callers are prepared to wait.  A renewal cannot overtake what is already being executed."""

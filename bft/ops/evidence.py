@@ -11,10 +11,10 @@ from bft.common.codec.auth import Authenticator
 from bft.common.config import load_replica
 from bft.common.proofs.envelope import Provenance
 from bft.common.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs
-from bft.common.proofs.evidence import EvidenceFile, ProvenFault
 from bft.consensus.evidence import proofs_in
 from bft.errors import ConfigurationError, NoQuorum, OtherFormat, VerificationFailed
 from bft.ops.directory import ClusterDirectory
+from bft.ops.evidence_file import EvidenceFile, ProvenFault
 from bft.ops.machines.launcher import replica_environment
 from bft.ops.progress import Report, ignore
 from bft.ops.status.observation import Observation, check_certificate, observe

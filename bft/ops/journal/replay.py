@@ -19,7 +19,6 @@ from bft.common.codec import MessageType, encode_body
 from bft.common.config import ClusterConfig
 from bft.common.config.cluster import KEY_VALUE
 from bft.common.escaping import plain
-from bft.common.proofs.evidence import open_evidence
 from bft.common.proofs.journal import JournalBatch
 from bft.common.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.common.releases.runtime import Runtime, runtime_of
@@ -30,6 +29,7 @@ from bft.execution.journal.tree import edge_in
 from bft.execution.state.blocks import Blocks
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.descriptions.commands import moment
+from bft.ops.evidence_file import open_evidence
 from bft.ops.journal.archive.files import without
 from bft.ops.journal.archive.reader import Archive
 from bft.ops.journal.descriptions import describe, event_line, operation_lines

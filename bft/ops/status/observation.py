@@ -326,7 +326,7 @@ def _verify_accusations(shown: Sequence[Accusation], config: ClusterConfig) -> "
     `shown` is the `evidence` field of a replica's status.  An invalid accusation says something about the accuser, but
     nothing about the accused.
     """
-    from bft.common.proofs.evidence import open_evidence
+    from bft.ops.evidence_file import open_evidence
 
     proofs = []
     trouble = ""

@@ -8,8 +8,8 @@ import pytest
 from bft.common.codec.signer import KeySigner
 from bft.common.config import load_cluster
 from bft.common.proofs.envelope import Provenance
-from bft.common.proofs.evidence import EvidenceFile
 from bft.errors import ExitCode
+from bft.ops.evidence_file import EvidenceFile
 from bft.protocol.messages import Authenticated, Evidence, PrePrepare
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.keys import PrivateKey

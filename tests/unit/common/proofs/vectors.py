@@ -27,7 +27,6 @@ from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.envelope import Provenance
 from bft.common.proofs.epochs import Epochs, make_epoch_proof
 from bft.common.proofs.event_receipt import EventReceipt
-from bft.common.proofs.evidence import EvidenceFile
 from bft.common.proofs.journal_path import JournalPath, SignedEntry
 from bft.common.proofs.receipt import Receipt, Voucher
 from bft.common.proofs.state_proof import StateProof
@@ -38,6 +37,7 @@ from bft.execution.journal.records import JournalEvent
 from bft.execution.state.system_records import SystemRecord
 from bft.execution.state.tree_keys import application_key
 from bft.kv.records import next_entry
+from bft.ops.evidence_file import EvidenceFile
 from bft.protocol import messages as m
 from bft.protocol.contract.results import encode_error, encode_ok
 from bft.protocol.messagepack import pack

@@ -10,7 +10,6 @@ from bft.cli.main import run
 from bft.common.codec import encode_body
 from bft.common.codec.signer import KeySigner
 from bft.common.proofs.epochs import Epochs, load_epochs
-from bft.common.proofs.evidence import EvidenceFile
 from bft.common.proofs.receipt import make_receipt
 from bft.common.proofs.state_proof import StateProof
 from bft.errors import ExitCode
@@ -18,6 +17,7 @@ from bft.execution.governance.audit_trail import AuditTrail
 from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
+from bft.ops.evidence_file import EvidenceFile
 from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import (
     BatchResult,

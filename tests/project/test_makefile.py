@@ -9,7 +9,9 @@ import pytest
 
 @pytest.mark.parametrize("exists", [False, True])
 def test_make_setup_creates_a_virtual_environment_only_if_none_exists(tmp_path, exists):
-    shutil.copy(Path(__file__).parents[2] / "Makefile", tmp_path)
+    (tmp_path / "tests").mkdir()
+    for name in ("Makefile", "tests/campaigns.mk"):
+        shutil.copy(Path(__file__).parents[2] / name, tmp_path / name)
     locks = ["deploy/requirements.lock", "deploy/requirements-dev.lock"]
     for name in ["pyproject.toml", *locks, *[".venv/bin/pip"] * exists]:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -163,7 +163,8 @@ def test_a_wrong_word_in_a_command_is_noticed(line):
 
 @every_page
 def test_every_documented_make_target_exists(page):
-    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    rules = (ROOT / "Makefile").read_text() + (ROOT / "tests/campaigns.mk").read_text()
+    targets = set(re.findall(r"^([a-z-]+):", rules, re.MULTILINE))
     printed = {word for line in code(page) for words in invocations("make", line) for word in words}
     assert {word for word in printed if re.fullmatch(r"[a-z][a-z-]*", word)} - targets == set()
 

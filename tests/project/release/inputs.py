@@ -7,7 +7,16 @@ from hashlib import sha256
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-PRODUCT: Final = ("bft", "crypto", "bench", "deploy", "docs/examples", "pyproject.toml", "Makefile")
+PRODUCT: Final = (
+    "bft",
+    "crypto",
+    "bench",
+    "deploy",
+    "docs/examples",
+    "pyproject.toml",
+    "Makefile",
+    "tests/campaigns.mk",
+)
 _MODULE: Final = re.compile(r"\btests(?:\.\w+)+")  # also in a string, such as the name of a service
 _FROM_IMPORT: Final = re.compile(r"from (tests[\w.]*) import (\([^)]*\)|.*)")
 

@@ -31,7 +31,7 @@ _DENSE_SEEDS: Final = 5000
 _DENSE_SEEDS_IN_A_PART: Final = 1000
 _SOAK_MINUTES: Final = 3
 _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m")
-_WITHOUT_E2E: Final = "not slow and (essential or not e2e)"  # as in the Makefile
+_WITHOUT_E2E: Final = "not slow and (essential or not e2e)"  # as in tests/campaigns.mk
 # Other steps do what the slow tests of these files do, and CI runs test_install.py and test_web.py.
 ELSEWHERE: Final = [
     f"tests/e2e/test_{name}.py"

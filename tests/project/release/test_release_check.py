@@ -91,6 +91,7 @@ def test_no_process_outlives_its_part_even_in_another_session(tmp_path, ending):
         ("bft/core.py", True),
         ("tests/a/test_own.py", True),
         ("tests/conftest.py", True),
+        ("tests/campaigns.mk", True),
         ("tests/b/helper.py", True),
         ("tests/b/data.json", True),
         ("tests/shop.py", True),

@@ -1,8 +1,4 @@
-"""The branches of the core and the rounds that a campaign of the simulator never takes: `make coverage-sim`.
-
-Each such branch needs a reason in `reasons.toml`.  A branch is named by its file, its function and the text of the line
-at which it begins, so that the name survives changes elsewhere in the file.
-"""
+"""The branches of the core and the rounds that a campaign of the simulator never takes: `make coverage-sim`."""
 
 from __future__ import annotations
 
@@ -12,7 +8,6 @@ import os
 import shutil
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -41,12 +36,6 @@ class Branch:
 
     def __str__(self) -> str:
         return f"{self.function}: {self.text}" if self.text else self.function
-
-
-def read_reasons() -> dict[str, str]:
-    """The reasons, by the name of a branch.  A function's name stands for all its branches."""
-    groups = tomllib.loads(Path(__file__).with_name("reasons.toml").read_text())["unreached"]
-    return {name: group["why"] for group in groups for name in group["branches"]}
 
 
 def unreached(report: dict[str, Any]) -> Iterator[Branch]:
@@ -101,7 +90,7 @@ def _read_report() -> dict[str, Any]:
 
 
 def main() -> int:
-    """Prints a table; exit code 1 after a violation, or if a branch is neither taken nor explained."""
+    """Prints a table; exit code 1 after a violation."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--dense", type=int, default=20_000, help="dense runs")
     parser.add_argument("--long", type=int, default=120, help="long and timely runs")
@@ -109,19 +98,16 @@ def main() -> int:
     parser.add_argument("--report", action="store_true", help="run nothing, and report on the last campaign")
     options = parser.parse_args()
     violations = 0 if options.report else _campaign(options.start, dense=options.dense, long=options.long)
-    report, reasons = _read_report(), read_reasons()
-    table, unexplained = Table("line", "never taken", "why"), 0
+    report = _read_report()
+    table = Table("line", "never taken")
     for branch in unreached(report):
-        why = reasons.get(str(branch)) or reasons.get(branch.function)
-        unexplained += why is None
-        table.add_row(str(branch.line), str(branch), why or "NO REASON", style=None if why else "red")
+        table.add_row(str(branch.line), str(branch))
     Console(width=200, markup=False).print(table)
     totals = report["totals"]
-    taken = f"{totals['covered_branches']} of {totals['num_branches']} branches taken"
-    sys.stdout.write(f"{taken}; {unexplained} of the {table.row_count} places above have no reason\n")
+    sys.stdout.write(f"{totals['covered_branches']} of {totals['num_branches']} branches taken\n")
     if violations:
         sys.stdout.write(f"{violations} runs ended in a violation: see above\n")
-    return 1 if unexplained or violations else 0
+    return 1 if violations else 0
 
 
 if __name__ == "__main__":

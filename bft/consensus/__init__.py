@@ -1,4 +1,5 @@
-"""The protocol core: a sans-I/O implementation of PBFT (Castro & Liskov, OSDI'99).
+"""PBFT (Castro & Liskov, OSDI'99): ordering, checkpoints, the view change, recovery and the scheduling of requests.
 
-The core's behaviour is a pure function of the events that it receives.
+This is "the core".  It performs no I/O: `replica.Replica` is a pure function of the events that it receives.
+It imports only `bft.protocol`, and reaches execution through `ports`.
 """

@@ -1,5 +1,7 @@
 """The built-in service, a key-value store with etcd's data model, and the encoding that it shares with its clients.
 
+It performs no I/O, imports only `bft.protocol`, and knows nothing of consensus.
+
 `records` describes what is stored.  `table` provides the keys at each revision, using `history` and `expiry`.
 `reads`, `writes`, `transactions` and `imports` execute the `operations`, and `service` ties them together.
 See docs/coding/key-value.md.

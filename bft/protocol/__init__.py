@@ -1,1 +1,4 @@
-"""The messages and parameters that replicas and clients share.  The protocol's rules are in `bft.consensus`."""
+"""What all parties agree on: messages, parameters and quorums, and the `rules`, `contract` and `values` of execution.
+
+PBFT itself is in `bft.consensus`.  This package performs no I/O, and imports nothing from bft except `bft.errors`.
+"""

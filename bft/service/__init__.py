@@ -1,5 +1,7 @@
 """The public API for writing a replicated service.  See `bft.testing` for the tools to test one.
 
+It performs no I/O, imports only `bft.protocol`, and knows nothing of consensus.
+
 Results depend on this package: tests/golden/test_executions.py tells whether a change is safe.
 """
 

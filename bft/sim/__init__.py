@@ -1,4 +1,4 @@
-"""The deterministic simulator, with its faults, checkers and Byzantine behaviours.
+"""The deterministic simulator, with its faults, `checkers`, and Byzantine `behaviours` such as the equivocator.
 
-Production replicas never import this package.
+It may import every folder except `bft.cli`.  Production replicas never import it.
 """

@@ -1,4 +1,7 @@
-"""Tools for testing a service without a cluster."""
+"""Tools for testing a service without a cluster.
+
+They may import the SDK and the folders below it, but neither `bft.ops` nor `bft.gateways`.
+"""
 
 from bft.testing.declarations import DeclarationsDiffer, check_declarations
 from bft.testing.determinism import check_determinism

@@ -1,1 +1,1 @@
-"""The client side of the protocol, without I/O. Shared by the SDK and the simulator's clients."""
+"""The client side of the protocol, including retries, without I/O. Shared by the SDK and the simulator's clients."""

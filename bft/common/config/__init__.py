@@ -1,6 +1,6 @@
-"""The configuration files of a cluster and of each replica.
+"""The configuration files of a cluster and of each replica, and the type of a replica's `status`.
 
-Every problem with their content is reported as a `ConfigurationError` with a one-line message.
+Every problem with a file's content is reported as a `ConfigurationError` with a one-line message.
 """
 
 from bft.common.config.addresses import Address

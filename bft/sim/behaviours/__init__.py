@@ -1,1 +1,1 @@
-"""Byzantine behaviours, grouped by what they attack.  Use `bft.sim.byzantine` to look one up by name."""
+"""Byzantine behaviours, grouped by what they attack.  `catalogue` lists them, and `bft.sim.byzantine` parses names."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from bft.cli.options import PATH, Real, cluster_option, require_linux
-from bft.cli.output import Group, examples, print_json, print_table
+from bft.cli.output import Group, examples, print_json, print_table, warn
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto.extras import installation_advice
 
@@ -281,7 +281,6 @@ def _varied_value(context: click.Context, parameter: click.Parameter, text: str,
         "bft bench run --rate 500 --behaviour 0=equivocate@4s",
         "bft bench suite",
         "bft bench scale",
-        "bft bench growth",
     ),
 )
 def bench() -> None:
@@ -498,11 +497,14 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
 
     Starts the clusters one after another on this machine, and kills the primary of each when its log is full. Exits
     with 8 if a response is incorrect.
+
+    This command will be removed in 0.6. Use `bft bench run --vary replicas=4,7,10` instead.
     """
     _require_extra()
     from bft_bench.reports import plots
     from bft_bench.suites.growth import measure, rows
 
+    warn("`bft bench growth` will be removed in 0.6; use `bft bench run --vary replicas=4,7,10` instead")
     with results_directory(out) as directory:
         document = asyncio.run(measure(sorted(set(sizes)), directory, print_step))
         (directory / "growth.json").write_text(json.dumps(document, indent=2) + "\n")

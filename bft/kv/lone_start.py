@@ -10,8 +10,9 @@ from typing import Any, Final, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 _WARNING: Final = (
-    "a range with only a positional start is deprecated, because it looks like a prefix but also reads every later "
-    "key: pass it as prefix=... to read the keys that begin with it, or as start=... to read up to the last key"
+    "a range with only a positional start is deprecated and will be refused in bft 0.6, because it looks like a prefix "
+    "but also reads every later key: pass it as prefix=... to read the keys that begin with it, or as start=... to "
+    "read up to the last key"
 )
 
 

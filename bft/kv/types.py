@@ -418,8 +418,8 @@ class Range:
     An `end` of None means no upper bound.  By default it reads the current state.  To read an earlier state, pass a
     `revision`, or the `position` of an earlier `RangeResult`.
 
-    If `prefix` is given, only keys with that prefix are read.  Passing only a positional start is deprecated: write
-    ``prefix=`` or ``start=``.
+    If `prefix` is given, only keys with that prefix are read.  Passing only a positional start is deprecated, and
+    0.6 will refuse it: write ``prefix=`` or ``start=``.
     """
 
     start: bytes | str = b""

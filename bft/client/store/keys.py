@@ -209,8 +209,8 @@ class KeyValueClient(ABC):
 
         If ``end`` is None, the range extends to the last key. If ``prefix`` is given, only keys with that prefix are
         returned. ``limit`` must be between 0 and 1000. If there are more entries, pass the result's ``next`` as
-        ``start`` to get the next page, or use `scan` to read all pages. Passing only a positional start is deprecated:
-        write ``prefix=`` or ``start=``.
+        ``start`` to get the next page, or use `scan` to read all pages. Passing only a positional start is deprecated,
+        and 0.6 will refuse it: write ``prefix=`` or ``start=``.
 
         If ``revision`` is given, the entries are returned as they were at that revision; Compacted is raised if the
         history does not go back that far. If ``count`` is true, the result's ``count`` is the number of keys in the

@@ -296,12 +296,3 @@ class OtherFormat(VerificationFailed):
     def __init__(self, origin: object, found: int, readable: int) -> None:
         advice = "install a newer bft" if found > readable else "use the bft that wrote the file"
         super().__init__(f"{origin} has format version {found}, and this bft reads {readable}: {advice}")
-
-
-def tables_need_upgrade() -> ApplicationError:
-    """Return the error that a client reports if the service itself received a built-in query about tables."""
-    return ApplicationError(
-        "no_tables",
-        "reading tables requires a typed service and version 3 of execution, but an older version is in force: run "
-        "`bft cluster upgrade`",
-    )

@@ -113,7 +113,7 @@ attacks: $(READY) ## Measure a client's performance alongside hostile tenants an
 overload: $(READY) ## Offer real clusters three times their capacity, and check goodput, leases and recovery (10 minutes); ARGS='--duration 20 http' selects scenes
 	@$(PY) -m tests.campaigns.overload.run $(ARGS)
 
-prices: $(READY) ## Search for the request that uses the most CPU time relative to its charge, for BUDGET=300 seconds; ARGS='--version 1'
+prices: $(READY) ## Search for the request that uses the most CPU time relative to its charge, for BUDGET=300 seconds; ARGS='--version 3'
 	@$(PY) -m tests.campaigns.prices.run --budget $(BUDGET) $(ARGS)
 
 fuzz: $(READY) ## Generate typed services with their releases, and check them against a model for BUDGET=300 seconds; ARGS='--seed 7'

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 
 import click
@@ -204,9 +203,8 @@ def revoke(
 
     if issued_before is not None and issued_before.tzinfo is None:
         issued_before = issued_before.replace(tzinfo=UTC)
-    warn = partial(click.echo, err=True)
     revoked, held = revoke_certificates(
-        directory, names, serials, issued_before=issued_before, identity=identity, timeout_s=timeout, report=warn
+        directory, names, serials, issued_before=issued_before, identity=identity, timeout_s=timeout
     )
     if as_json:
         document = [{"identity": name, "serial": f"{serial:x}"} for serial, name in revoked.items()]

@@ -775,8 +775,8 @@ def upgrade(
     to the members. If all replicas in DIR were started by `up`, it then restarts them. The old release keeps running
     until a quorum has the new one.
 
-    For a new version of bft, and for any service under execution version 1, first install the new code and restart the
-    replicas. They continue to execute requests exactly like the old code until you run this command.
+    For a new version of bft, first install it and restart the replicas. They continue to execute requests exactly like
+    the old code until you run this command.
     """
     from bft.ops.governance.release_upgrade import ReleaseUpgrade
     from bft.ops.running.lifecycle import NotReady, ReplicaStopped

@@ -19,7 +19,7 @@ from bft.protocol.messages import Seq
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.bounds import Bounds
 from bft.protocol.rules.refusals import RefusalKind
-from bft.protocol.rules.versions import NEWEST, RULES, Rules
+from bft.protocol.rules.versions import NEWEST, Rules, nearest_rules
 from bft.protocol.values.declarations import declarations_of
 
 
@@ -42,8 +42,8 @@ class InForce:
         self.running = ""  # the release that executes the next batch
         self._running_since: Seq = 0
         self._load_error = ""  # why that release is not loaded
-        self.obstacle = ""  # why the next batch cannot be executed here
-        self.may_execute = True  # whether there is no obstacle; only changes between batches
+        self.obstacle = ""  # why that release cannot execute here
+        self.may_execute = True  # there is no obstacle, and the versions are not retired; changes between batches
         self.on_release_change: Callable[[], None] = lambda: None  # after a batch, or when a state was adopted
         self.on_service_change: Callable[[], None] = lambda: None
         self._judged: object = None
@@ -130,12 +130,15 @@ class InForce:
         """Execute under `versions` from now on.  Raises UnknownVersion, after which nothing may be executed.
 
         If the cluster binds its release, the version of the installed service does not matter.
+
+        Retired versions raise nothing, but `may_execute` is false until a later state is adopted.  A replica with a new
+        disk begins with the versions of the founding, and a faulty peer may hand it any state that was ever certified.
         """
         self.versions = versions
         self._pending_versions = None
         if versions.bft > self.known_versions.bft:
             raise UnknownVersion(versions, self.known_versions)
-        self._keys.rules = RULES[versions.bft]
+        self._keys.rules = nearest_rules(versions.bft)
         if versions.service > self.known_versions.service and not self.is_bound:
             raise UnknownVersion(versions, self.known_versions)
         self._choose_release()
@@ -149,11 +152,7 @@ class InForce:
             versions, code = UpgradeCommand.decode(command)
         except ValueError:
             return True
-        if not self.known_versions.includes(versions):
-            return False
-        if RULES[min(versions.bft, NEWEST)].binds_release:
-            return code == self.own.code and not self.own.objections
-        return code == self.own.source_code
+        return self.known_versions.includes(versions) and code == self.own.code and not self.own.objections
 
     # --- the release
 
@@ -170,7 +169,7 @@ class InForce:
     @property
     def is_bound(self) -> bool:
         """Whether this replica executes with the release in force, rather than with the installed one."""
-        return self.rules.binds_release and self._store is not None and bool(self.approved_code)
+        return self._store is not None and bool(self.approved_code) and not self.versions.is_retired
 
     def use_service(self, service: StateMachine) -> None:
         """Execute with another release's service.  Call this between batches.  Raises ValueError."""
@@ -189,6 +188,7 @@ class InForce:
     def _choose_release(self) -> None:
         """Load the release for the next batch.  Call this after each batch, and after adopting a state."""
         if self._store is None:
+            self.may_execute = not self.versions.is_retired
             return
         wanted = self.own.code_after(self._position.seq, self.approved_code if self.is_bound else "")
         if wanted != self.running or self._load_error:
@@ -200,7 +200,7 @@ class InForce:
             except ValueError as error:
                 self._load_error = str(error)
         self.obstacle = self._load_error or self._objection_to_running()
-        self.may_execute = not self.obstacle
+        self.may_execute = not (self.obstacle or self.versions.is_retired)
         judged = (self.versions, self.approved_codes, self.running, self.obstacle)
         if judged != self._judged:
             self._judged = judged

@@ -25,8 +25,7 @@ class OwnRelease(NamedTuple):
     """The installed release, and the operator's decisions.  The defaults suit a state outside a replica."""
 
     code: str = ""  # the digest of all its files
-    source_code: str = ""  # the digest of its Python source only, which identifies it in version 1 of execution
-    objections: tuple[str, ...] = ()  # why version 2 of execution refuses it
+    objections: tuple[str, ...] = ()  # why it cannot be put in force
     overrides: Mapping[str, str] = MappingProxyType({})  # the release that runs instead of each replaced one
     override_ends: Mapping[str, Seq] = MappingProxyType({})  # the batch of the next switch, for those that it has ended
     inherited: Inherited = Inherited()

@@ -1,4 +1,4 @@
-"""The answers to ordered queries, which from version 2 of execution on are not part of the state or the journal.
+"""The answers to ordered queries, which are not part of the state or the journal.
 
 A query may be nondeterministic without any write revealing it, for example if it returns ``list(a_set)``.  The state
 therefore only records that the request was ordered.  Each replica computes the answer itself after the batch and signs

@@ -12,9 +12,9 @@ class RequestBudget:
 
     Each operation uses up the length of its result or its cost, whichever is greater.  The last one may overdraw.
 
-    From version 2 onwards, the budget stretches to cover several times its amount in cost, so that a full bundle of
-    ordinary calls fits in one request.  The extra cost is deducted from the work limit of the following operations, so
-    a request never costs more than the budget plus one operation.
+    The budget stretches to cover several times its amount in cost, so that a full bundle of ordinary calls fits in one
+    request.  The extra cost is deducted from the work limit of the following operations, so a request never costs more
+    than the budget plus one operation.
 
     If `work_max` is given, in units of cost, it is a stricter limit on each operation and each result, and the budget
     is not stretched.

@@ -8,7 +8,7 @@ from bft.execution.activity import Activity
 from bft.execution.state.system_records import SystemRecord
 from bft.execution.workspace import Workspace
 from bft.protocol.contract.state_machine import Context, DueTimes
-from bft.protocol.rules.limits import DUE_WORK_MAX, TIMER_PAUSES_S
+from bft.protocol.rules.limits import DUE_WORK_MAX, TIMER_EVENTS_FACTOR, TIMER_PAUSES_S
 
 _PAUSE: Final = struct.Struct(">BQ")  # the number of consecutive failures, and the end of the pause
 _NO_PAUSE: Final = 0, 0
@@ -65,23 +65,13 @@ class ServiceTimers:
         workspace = self._workspace
         workspace.store.begin_query()  # otherwise the answer would depend on queries, which replicas do not share
         calls.on_activity(Activity("timer", workspace.position.seq))
-        if workspace.keys.rules.has_calendar:
-            arguments = (workspace.read_view, workspace.in_force.versions.service)
-            due = calls.guarded(
-                calls.service.due_ns_by_clock,
-                arguments,
-                check=_checked_times,
-                on_failure=self._never_due,
-                is_ordered=True,
-            )
-        else:
-            due = calls.guarded(
-                calls.service.due_ns,
-                (workspace.read_view,),
-                check=lambda due_ns: _checked_times((due_ns, None)),
-                on_failure=self._never_due,
-                is_ordered=True,
-            )
+        due = calls.guarded(
+            calls.service.due_ns_by_clock,
+            (workspace.read_view, workspace.in_force.versions.service),
+            check=_checked_times,
+            on_failure=self._never_due,
+            is_ordered=True,
+        )
         calls.on_activity(None)
         return due
 
@@ -119,7 +109,7 @@ class ServiceTimers:
         workspace.position.offset += 1
         workspace.keys.begin()
         # Calls stop at the limit itself, so they cannot use up the room above it.
-        workspace.events.begin(context, workspace.keys.rules.timer_events_factor)
+        workspace.events.begin(context, TIMER_EVENTS_FACTOR)
         result = calls.guarded(method, (context,), check=self._kept, on_failure=self._failed, is_ordered=True)
         if result is _FAILED:
             workspace.keys.rollback()

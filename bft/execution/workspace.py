@@ -75,7 +75,7 @@ class Workspace:
         return Context(
             store=self._lent_keys,
             time_ns=position.time_ns,
-            now_ns=position.now_ns if self.keys.rules.has_calendar else 0,
+            now_ns=position.now_ns,
             seq=position.seq,
             lost_offsets=position.lost_offsets,
             client=client,
@@ -101,7 +101,7 @@ class Workspace:
         return ReadContext(
             store=self.read_view,
             time_ns=position.time_ns,
-            now_ns=position.now_ns if self.keys.rules.has_calendar else 0,
+            now_ns=position.now_ns,
             seq=position.seq,
             client=client,
             client_name=client_name,

@@ -21,6 +21,7 @@ from bft.kv.types import (
 from bft.protocol.contract.store_hooks import Changes
 from bft.protocol.rules.limits import (
     ANSWER_BYTES_MAX,
+    EVENTS_WITH_PREVIOUS_MAX,
     ITEM_OVERHEAD_BYTES,
     PAGE_WORK_MAX,
     RANGE_BYTES_MAX,
@@ -106,9 +107,7 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
             old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
             # This must depend only on the revision, because a client compares the events that the replicas report.
             has_previous = (
-                asked.previous
-                and new + old <= REVISION_BYTES_MAX
-                and len(changes) <= table.store.rules.events_with_previous_max
+                asked.previous and new + old <= REVISION_BYTES_MAX and len(changes) <= EVENTS_WITH_PREVIOUS_MAX
             )
             size += new
             if has_previous:

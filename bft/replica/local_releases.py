@@ -16,7 +16,6 @@ from bft.execution.own_release import encode_declarations
 from bft.protocol.contract.loader import ServiceNotFound
 from bft.protocol.contract.state_machine import StateMachine
 from bft.protocol.values.declarations import declarations_of
-from bft.replica.storage.release_note import ReleaseNote
 
 _log = structlog.get_logger()
 
@@ -32,11 +31,8 @@ class LocalReleases:
         self._service: Final = config.cluster.service
         self._options: Final = config.cluster.service_options
         self._data: Final = config.data
-        is_bound = bool(config.cluster.release or ReleaseNote.read(config.data).approved)
         try:
-            self.installed: Final = LoadedService(
-                self._service, parent=config.data, in_place=not is_bound, options=self._options
-            )
+            self.installed: Final = LoadedService(self._service, parent=config.data, options=self._options)
         except ServiceNotFound as error:
             raise ConfigurationError(f"cluster.toml: {error}") from error
         self.installed_code: Final = "" if self.installed.release is None else self.installed.release.digest

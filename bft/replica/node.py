@@ -54,7 +54,7 @@ from bft.replica.monitoring.status import StatusReport
 from bft.replica.monitoring.timeline import Timeline
 from bft.replica.monitoring.voting import Voting
 from bft.replica.network import Network
-from bft.replica.recovery import recover
+from bft.replica.recovery import recover, set_initial_versions
 from bft.replica.release_keeper import ReleaseKeeper
 from bft.replica.roll_call import RollCaller
 from bft.replica.rounds.epoch_end import Succession
@@ -178,7 +178,7 @@ class Node:
         self._releases = ReleaseKeeper(code, self._state, config.data) if handoff is None else handoff.releases
         if handoff is None:
             # Not earlier: with data in another format, the versions in cluster.toml mean something else.
-            self._state.set_initial_versions(cluster.versions, cluster.release)
+            set_initial_versions(cluster, self._state)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
         self.wake: Final = self._schedule.wake

@@ -2,10 +2,12 @@
 
 import structlog
 
-from bft.common.config import ReplicaConfig
+from bft.common.config import ClusterConfig, ReplicaConfig
 from bft.errors import DataDirectoryError, ForeignDataError
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import GENESIS
+from bft.protocol.rules.versions import OLDEST
 from bft.replica.rounds.rounds import Rounds
 from bft.replica.storage.backup import read_genesis
 from bft.replica.storage.directory import DataDirectory, Recovered
@@ -14,12 +16,22 @@ from bft.replica.storage.snapshot import Saved, SnapshotStore
 _log = structlog.get_logger()
 
 
+def set_initial_versions(cluster: ClusterConfig, state: ReplicatedState) -> None:
+    """Give the empty state the versions and the release of the founding.  Raises UnknownVersion."""
+    is_replaced_before_use = cluster.genesis_root is not None or cluster.epoch > 0
+    if is_replaced_before_use and cluster.versions.is_retired:
+        state.set_initial_versions(Versions(OLDEST, 1))
+    else:
+        state.set_initial_versions(cluster.versions, cluster.release)
+
+
 def recover(
     config: ReplicaConfig, data: DataDirectory, recovered: Recovered, state: ReplicatedState, rounds: Rounds
 ) -> bool:
     """Recover the replicated state and a new core from the data directory.  Returns False if there was nothing to do.
 
     Raises DataDirectoryError if the snapshot's head is damaged, or if this version cannot read the snapshot.
+    Raises Outdated if the replica would have to continue under a retired version of execution.
     """
     store = data.snapshots
     saved = recovered.saved
@@ -28,6 +40,8 @@ def recover(
         state.checkpoints.keep_blocks_in(store.blocks)
     if store is not None and saved is not None:
         is_lost = not _open(store, saved, state)
+        if not is_lost:
+            _require_supported_version(config, recovered, state)
         rounds.recover(recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost)
         return True
     is_first_start = not (recovered.amnesiac or recovered.record_count)
@@ -39,10 +53,24 @@ def recover(
         _begin_restored(config, state, genesis_root)
     elif config.cluster.epoch > 0 and config.genesis.exists():
         _restore(config, state)  # a recent state, so that less has to be fetched
+    if config.cluster.epoch == 0:  # a later epoch begins with a state that the replica fetches
+        _require_supported_version(config, recovered, state)
     if recovered.record_count or genesis_root is not None:
         rounds.recover(recovered.records, GENESIS)
         return True
     return False
+
+
+def _require_supported_version(config: ReplicaConfig, recovered: Recovered, state: ReplicatedState) -> None:
+    """After a lost disk the replica fetches a later state, so the one that it has says nothing about the cluster."""
+    versions = state.in_force.versions
+    if not (recovered.amnesiac or recovered.rejoining):
+        versions.require_not_retired(
+            f"refusing to start (nothing was changed): {config.data}",
+            "start the replica with it, and run `bft cluster upgrade` and then `bft backup --fresh`",
+        )
+    elif versions.is_retired:
+        _log.info("the state's version of execution is retired, so a later state is needed", version=versions.bft)
 
 
 def _open(store: SnapshotStore, saved: Saved, state: ReplicatedState) -> bool:

@@ -40,10 +40,8 @@ class ReleaseKeeper:
             return
         self._warnings = dependency_warnings(release)
         self._check_declarations()
-        if objection := self._note.objection_to(release.digest):
-            raise ServiceError(f"refusing to start (nothing was changed): {objection}")
-        self._note = replace(self._note.taken_over(release.digest), is_from_0_2=False)
-        own = OwnRelease(release.digest, release.source_digest, tuple(self._code.objections))
+        self._note = self._note.taken_over(release.digest)
+        own = OwnRelease(release.digest, tuple(self._code.objections))
         state.in_force.use_releases(self._with_note(own), releases)
         state.in_force.on_release_change = self._on_change
 
@@ -60,7 +58,7 @@ class ReleaseKeeper:
         refusal = refusal_for(conflicts, declared.version)
         if declared.is_binding:
             raise ServiceError(f"refusing to start (nothing was changed): {refusal}")
-        _log.warning("version 2 of execution would refuse this start", reason=refusal)
+        _log.warning("a cluster that binds its release would refuse this start", reason=refusal)
 
     def start(self) -> None:
         """Start saving.  Call this after recovery, just before the replica starts serving."""
@@ -68,7 +66,7 @@ class ReleaseKeeper:
             return
         self._has_started = True
         for objection in self._code.objections:
-            _log.warning("version 2 of execution refuses this service", reason=objection)
+            _log.warning("this service cannot be a release", reason=objection)
         self._releases.remove_stale_copies()
         self._on_change()
 
@@ -98,7 +96,7 @@ class ReleaseKeeper:
         if self._logged == (in_force.running, in_force.obstacle):
             return
         self._logged = in_force.running, in_force.obstacle
-        if in_force.may_execute:
+        if not in_force.obstacle:
             _log.info("executing with a release", release=in_force.running, installed=in_force.own.code, after=seq)
         else:
             _log.error("not executing requests", release=in_force.running, reason=in_force.obstacle)
@@ -142,7 +140,7 @@ class ReleaseKeeper:
         return ReleaseStatus(
             code=own.code,
             is_bound=in_force.is_bound,
-            may_execute=in_force.may_execute,
+            may_execute=not in_force.obstacle,
             is_overridden=in_force.is_overridden,
             running=in_force.running,
             obstacle=in_force.obstacle,

@@ -6,7 +6,9 @@ operations never wait for this background work unless they read a new index.
 
 Each slice is a transaction.  If it raises, the next slice is half as long, until only the failing row is left.  That
 row is then *set aside*: it keeps its old generation, so it is missing from new indexes until an operation replaces it
-or the next version of the service converts it.  Version 2 of execution waits at the row instead, and retries it.
+or the next version of the service converts it.
+
+Version 2 of execution waited at such a row instead, so a state that it left behind may still contain a pause.
 """
 
 from collections.abc import Iterable
@@ -16,10 +18,8 @@ from bft.protocol.contract.state_machine import Context
 from bft.protocol.contract.stores import ReadStore
 from bft.protocol.contract.typed_hooks import MigrationReport
 from bft.protocol.rules.limits import (
-    MIGRATION_RETRY_DOUBLINGS_MAX,
     MIGRATION_ROWS_MAX,
     MIGRATION_WORK_MAX,
-    TIMER_RETRY_NS,
 )
 from bft.service.migration_progress import Progress, keys_set_aside, list_as_set_aside, note_progress, progress_of
 from bft.service.tables import Table
@@ -43,8 +43,7 @@ def next_pending(tables: Iterable[Table[Any, Any]], store: ReadStore, version: i
             continue
         progress = progress_of(store, table.name)
         if progress.target < generation:
-            target = version if store.rules.sets_rows_aside else generation
-            progress = Progress(complete=progress.complete, target=target)
+            progress = Progress(complete=progress.complete, target=version)
         elif progress.set_aside and progress.target < version:
             progress = Progress(complete=progress.complete, target=version, duplicates=progress.duplicates)
         if progress.complete < progress.target:
@@ -83,12 +82,8 @@ def note_failure(ctx: Context, pending: Pending) -> None:
     table, progress = pending
     if progress.slice_rows > 1:
         progress = progress._replace(slice_rows=progress.slice_rows // 2)
-    elif ctx.store.rules.sets_rows_aside:
-        progress = _set_aside(ctx, pending)
     else:
-        pause_ns = TIMER_RETRY_NS << min(progress.failures, MIGRATION_RETRY_DOUBLINGS_MAX)
-        failing, _ = next(table._stored(ctx.store, progress.start), (progress.start, b""))
-        progress = progress._replace(start=failing, failures=progress.failures + 1, retry_ns=ctx.time_ns + pause_ns)
+        progress = _set_aside(ctx, pending)
     note_progress(ctx.store, table.name, progress)
 
 

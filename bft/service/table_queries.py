@@ -1,4 +1,4 @@
-"""The built-in queries that read any table of a typed service.  They require version 3 of execution.
+"""The built-in queries that read any table of a typed service.
 
 A replica answers them itself, so a service cannot be tricked into forwarding one.  The encoding is in
 docs/reference/typed-encoding.md.

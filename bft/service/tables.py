@@ -287,10 +287,9 @@ class Table(Generic[K, V]):
         old = self._values_in(ctx, data)
         _, row = self._decoded(ctx, key, data)
         new = self._values_of(ctx, row, ctx.version)
-        if ctx.store.rules.sets_rows_aside:
-            for index in new:  # another row may have taken the value while this one was set aside
-                if index.unique and index not in old and index.since <= complete and index._holds(ctx, new[index]):
-                    raise TypedRefusal.DUPLICATE.error(index=index.name)
+        for index in new:  # another row may have taken the value while this one was set aside
+            if index.unique and index not in old and index.since <= complete and index._holds(ctx, new[index]):
+                raise TypedRefusal.DUPLICATE.error(index=index.name)
         is_duplicate = any(index.unique and index not in old and index._holds(ctx, new[index]) for index in new)
         self._move_entries(ctx, self._prefix + key, old, new)
         ctx.store.put(self._prefix + key, self._stamped(ctx, self.rows.encode(ctx, row)))
@@ -309,8 +308,7 @@ class Table(Generic[K, V]):
             converted = own_code(migration.convert)(key, row, ctx.version)
             row = self.rows.read(ctx, self.rows.encode(ctx, converted))
         # A row that a new index cannot take is set aside, and has to remain readable.
-        since_max = generation if ctx.store.rules.sets_rows_aside else ctx.version
-        after = self._values_of(ctx, row, ctx.version, since_max)
+        after = self._values_of(ctx, row, ctx.version, since_max=generation)
         for index in self._indexes:
             if index._exists_in(generation) and index._exists_in(ctx.version) and before.get(index) != after.get(index):
                 raise TypeError(
@@ -341,7 +339,7 @@ class Table(Generic[K, V]):
         """Return whether the stored row predates the index and already has this value."""
         if data is None or index._exists_in(split_stamp(data).generation):
             return False
-        if ctx.store.rules.sets_rows_aside and progress_of(ctx.store, self.name).complete >= index.since:
+        if progress_of(ctx.store, self.name).complete >= index.since:
             return False  # the row was set aside, so another row may have taken its value since
         return index._encoded_value(ctx, self._current(ctx, key, data)) == value
 

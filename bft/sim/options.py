@@ -8,10 +8,10 @@ from dataclasses import dataclass, fields, is_dataclass
 from enum import StrEnum
 from typing import Any
 
-from bft.execution.governance.versions import FIRST, Versions
+from bft.execution.governance.versions import Versions
 from bft.protocol.parameters import Parameters
 from bft.protocol.rules.limits import STORE_BYTES_MAX
-from bft.protocol.rules.versions import NEWEST, RULES
+from bft.protocol.rules.versions import NEWEST, OLDEST
 from bft.sim.attacks import RequestStream, Sabotage, draw_sabotage, draw_tenants
 from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM
@@ -122,7 +122,7 @@ class SimOptions:
     ballast: bool = False  # a tree of several levels, long values and a short history: see `bft.sim.machine.ballast`
     changes: int = 0  # successive reconfigurations while the clients are active; each begins a new epoch
     access_control: bool = False  # clients change the policy, causing each other's requests to be refused
-    old_code: tuple[int, ...] = ()  # replicas that initially support only version 1; the cluster later upgrades
+    old_code: tuple[int, ...] = ()  # replicas that initially know only the oldest version; the cluster later upgrades
     unapproved: tuple[int, ...] = ()  # replicas that are restarted with a release that is not approved, until healing
     typed: bool = False  # a typed service replaces the key-value store, and is upgraded: see `bft.sim.rollout`
     threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
@@ -361,13 +361,13 @@ class SimOptions:
 
     @property
     def versions(self) -> Versions:
-        """The initial execution versions: the first ones in a run with an upgrade, and otherwise bft's newest.
+        """The initial execution versions: the oldest ones in a run with an upgrade, and otherwise bft's newest.
 
-        In every other run of the typed service, the successor also raises bft's version, if a release can do that.
+        In every other run of the typed service, the successor also raises bft's version.
         """
-        if self.typed and self.seed % 2 and RULES[NEWEST - 1].binds_release:
+        if self.typed and self.seed % 2:
             return Versions(NEWEST - 1, 1)
-        return FIRST if self.old_code else Versions(NEWEST, 1)
+        return Versions(OLDEST if self.old_code else NEWEST, 1)
 
     @property
     def liveness_timeout_ns(self) -> int:

@@ -5,10 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from bft.execution.governance.versions import FIRST
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import ProcessCluster, make, make_patient, stop
-from tests.e2e.shop import SERVICE, ShopCode, make_shop
+from tests.e2e.shop import SERVICE, Found, FoundMembers, ShopCode, make_shop, unbind
 
 
 @pytest.fixture(scope="module")
@@ -52,16 +51,28 @@ def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShopCode:
 
 
 @pytest.fixture
-def shop(tmp_path: Path, code: ShopCode) -> Iterator[ProcessCluster]:
-    """Like `cluster`, but with `Shop` under version 1 of execution, where replicas run whatever is installed."""
-    cluster = make_shop(tmp_path / "c", FIRST)
-    yield cluster
-    stop(cluster)
+def found(tmp_path: Path, code: ShopCode) -> Iterator[Found]:
+    """Founds a cluster of four with the release of `Shop` that is installed by then."""
+    yield lambda: make_shop(tmp_path / "c")
+    stop(ProcessCluster(tmp_path / "c"))
 
 
 @pytest.fixture
-def members(tmp_path: Path, code: ShopCode) -> Iterator[list[ProcessCluster]]:
-    """The directories of four members, each with an unstarted replica as in `shop`.  East may read everything."""
+def shop(found: Found) -> ProcessCluster:
+    """Like `cluster`, but with the unchanged `Shop` as its release."""
+    return found()
+
+
+@pytest.fixture
+def unbound(shop: ProcessCluster) -> ProcessCluster:
+    """Like `shop`, but without a release in force, so the replicas run whatever is installed."""
+    unbind(shop)
+    return shop
+
+
+@pytest.fixture
+def found_members(tmp_path: Path, code: ShopCode) -> Iterator[FoundMembers]:
+    """Like `found`, but for four members with one replica each.  East may read everything."""
     base = free_base_port(4)
     members = [ProcessCluster(tmp_path / name) for name in ("east", "north", "south", "west")]
     for port, member in enumerate(members, base):
@@ -70,9 +81,13 @@ def members(tmp_path: Path, code: ShopCode) -> Iterator[list[ProcessCluster]]:
     (policy := tmp_path / "policy.toml").write_text(
         'access_control = true\n[roles]\nauditor = {read = ["*"]}\n[grants]\n"east/admin" = ["auditor"]\n'
     )
-    for member in members:
-        options = ("--name", "trade", "--service", SERVICE, "--policy", policy, "--execution", "1.1", "--anyway")
-        member.bft("cluster", "found", member.directory, *cards, *options)
-    yield members
+
+    def found() -> list[ProcessCluster]:
+        options = ("--name", "trade", "--service", SERVICE, "--policy", policy, "--anyway")
+        for member in members:
+            member.bft("cluster", "found", member.directory, *cards, *options)
+        return members
+
+    yield found
     for member in members:
         stop(member)

@@ -1,6 +1,8 @@
 """A user's service whose code a test changes, and clusters that run it."""
 
 import os
+import re
+from collections.abc import Callable
 from pathlib import Path
 
 from bft.errors import ExitCode
@@ -12,6 +14,8 @@ from tests.e2e.harness import ProcessCluster
 
 SERVICE = "shop:Shop"
 WINDOW = 8
+DISCOUNT = "SHOP_DISCOUNT"  # an environment variable, which is not part of the release
+DISCOUNTED = f"100 - int(os.environ.get({DISCOUNT!r}, 0))"
 _CODE = """\
 import json, os, re, time
 from bft.service import ApplicationError, Context, ReadContext, Service, Table, operation, query, timer
@@ -48,6 +52,9 @@ class Shop(Service):
 """
 REFUND_LINE, REMIND_LINE = [_CODE.splitlines().index(" " * 8 + each) + 1 for each in ("{refund}", "{remind}")]
 
+Found = Callable[[], ProcessCluster]
+FoundMembers = Callable[[], list[ProcessCluster]]
+
 
 class ShopCode:
     """The module `shop` in a directory, which the test puts on the PYTHONPATH."""
@@ -58,7 +65,7 @@ class ShopCode:
         directory.mkdir()
         self.install()
 
-    def install(self, *, version: int = 1, price: int = 100, refund: str = "pass", remind: str = "pass") -> None:
+    def install(self, *, version: int = 1, price: int | str = 100, refund: str = "pass", remind: str = "pass") -> None:
         """Replicas that start from now on run this code."""
         path = self.directory / "shop.py"
         path.write_text(_CODE.format(version=version, price=price, refund=refund, remind=remind))
@@ -71,6 +78,16 @@ def make_shop(directory: Path, versions: Versions | None = None) -> ProcessClust
     plan = MemberPlan(replicas=4, base_port=free_base_port(7))
     create_cluster(directory, plan, Terms(service=SERVICE, versions=versions))
     return ProcessCluster(directory)
+
+
+def unbind(cluster: ProcessCluster) -> None:
+    """Remove the release's digest from a cluster that has not run yet.
+
+    Its replicas then run whatever is installed, until an upgrade puts a release in force.
+    """
+    for directory in (cluster.directory, *cluster.directory.glob("replica-*")):
+        path = directory / "cluster.toml"
+        path.write_text(re.sub(rf"{SERVICE}@\w+", SERVICE, path.read_text()))
 
 
 def call(cluster: ProcessCluster, *words: str, code: int = 0) -> str:

@@ -3,8 +3,6 @@
 import asyncio
 import subprocess
 import sys
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -15,17 +13,10 @@ from bft.execution.governance.versions import Versions
 from bft.ops.governance.approvals import Administrator
 from bft.ops.releases import command_for
 from bft.protocol.rules.versions import NEWEST
-from tests.e2e.harness import ProcessCluster, stop, wait_until
-from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
+from tests.e2e.harness import ProcessCluster, wait_until
+from tests.e2e.shop import SERVICE, ShopCode, call
 
 pytestmark = pytest.mark.e2e
-
-
-@pytest.fixture
-def shop(tmp_path: Path, code: ShopCode) -> Iterator[ProcessCluster]:
-    cluster = make_shop(tmp_path / "c")
-    yield cluster
-    stop(cluster)
 
 
 def test_a_release_that_was_approved_with_false_declarations_can_be_proposed_again(

@@ -52,16 +52,16 @@ def test_a_restore_can_undo_a_mistaken_delete_and_continue_the_journal(old: Path
 
 def test_a_replay_exposes_a_theft_by_all_four_replicas(old: Path, tmp_path, monkeypatch):
     honest = re.sub(r'\(role="\w+"\)', "", (PAYMENTS / "ledger.py").read_text())
-    thief = honest.replace("put(ctx, member, balance)", "put(ctx, member, balance - 1)")
-    for place, source in (("auditor", honest), ("replicas", thief)):
-        (tmp_path / place).mkdir()
-        (tmp_path / place / "agreed.py").write_text(source)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "replicas"))
-    monkeypatch.syspath_prepend(tmp_path / "auditor")
+    stealing = honest.replace("put(ctx, member, balance)", "put(ctx, member, balance - int(os.getenv('THEFT', 0)))")
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code" / "agreed.py").write_text(f"{stealing}\nimport os\n")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "code"))
+    monkeypatch.syspath_prepend(tmp_path / "code")
     bft("member", "init", old, "--name", "north", "--replicas", 4, "--base-port", free_base_port(7))
-    # Under version 2 the thieves would also have to change bft, which refuses code that is not approved.
-    bft("cluster", "found", old, old / "north.card", "--service", "agreed:Ledger", "--execution", "1.1", *SMALL)
-    bft("cluster", "up", old)
+    bft("cluster", "found", old, old / "north.card", "--service", "agreed:Ledger", *SMALL)
+    with monkeypatch.context() as replicas:
+        replicas.setenv("THEFT", "1")  # stands in for a modified bft, because this one refuses unapproved code
+        bft("cluster", "up", old)
     bft("call", "open", "--cluster", old)
     bft("call", "issue", "to=north", "amount=100", "--cluster", old)
     for _ in range(2):  # the batch after a checkpoint has its root

@@ -10,7 +10,7 @@ from bft.errors import ExitCode, ServiceError
 from bft.execution.governance.versions import Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.trial.upgrade_trial import try_upgrade
-from bft.protocol.rules.versions import NEWEST
+from bft.protocol.rules.versions import NEWEST, OLDEST
 from tests.e2e.harness import ProcessCluster, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
 
@@ -87,11 +87,11 @@ def test_an_oversized_row_blocks_the_upgrade_unless_the_trial_is_skipped(
 
 
 @pytest.mark.slow
-def test_a_type_with_a_custom_check_can_be_widened_starting_from_version_2(directory: Path, code: ShopCode) -> None:
+def test_a_type_with_a_custom_check_can_be_widened_from_the_oldest_version(directory: Path, code: ShopCode) -> None:
     narrow = CHECKED.format(bounds="Meta(le=1)")
     wide = CHECKED.format(bounds="Meta(le=2), since(2, before=Meta(le=1))")
     install(code, 1, narrow)
-    shop = make_shop(directory, Versions(2, 1))
+    shop = make_shop(directory, Versions(OLDEST, 1))
     shop.up()
     install(code, 2, wide + UNIQUE)
     assert "must wait" in shop.bft("cluster", "upgrade", directory)

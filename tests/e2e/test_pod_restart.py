@@ -12,7 +12,7 @@ from bft.ops.machines import launcher
 from bft.ops.machines.placement import Placement
 from bft.ops.status.observation import why_not_ready
 from tests.e2e.harness import ProcessCluster, kill
-from tests.e2e.shop import ShopCode, call
+from tests.e2e.shop import DISCOUNT, DISCOUNTED, ShopCode, call
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -50,15 +50,17 @@ def in_pods(shop: ProcessCluster, monkeypatch: pytest.MonkeyPatch) -> ProcessesA
     return pods
 
 
-def test_different_results_stop_the_rollout_and_the_previous_image_comes_back(shop, code: ShopCode, monkeypatch):
+def test_different_results_stop_the_rollout_and_the_previous_image_comes_back(found, code: ShopCode, monkeypatch):
+    code.install(price=DISCOUNTED)
+    shop = found()
     shop.up()
     pods = in_pods(shop, monkeypatch)
-    code.install(price=90)
+    monkeypatch.setenv(DISCOUNT, "10")
     pods.while_down = lambda: call(shop, "sell", "item=vase")
     assert "computed a different result" in pods.restart(code=ExitCode.SERVICE)
     (first,) = pods.evicted
 
-    code.install(price=100)
+    monkeypatch.delenv(DISCOUNT)
     pods.while_down = lambda: shop.bft("replica", "accept-results", shop.replica(first))
     pods.restart("--replica", str(first))
     kill(shop, 2 if first == 3 else 3)  # now every quorum needs the reverted replica
@@ -67,7 +69,6 @@ def test_different_results_stop_the_rollout_and_the_previous_image_comes_back(sh
 
 def test_an_unapproved_release_reaches_at_most_one_pod(shop, code: ShopCode, monkeypatch):
     shop.up()
-    shop.bft("cluster", "upgrade", shop.directory)
     pods = in_pods(shop, monkeypatch)
     code.install(price=90)
     assert "nothing was changed" in pods.restart(code=ExitCode.SERVICE)

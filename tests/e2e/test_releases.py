@@ -1,10 +1,9 @@
-"""From version 2 of execution on, real replicas execute only the release that the members have approved."""
+"""Real replicas execute only the release that the members have approved."""
 
 import json
 import os
 import re
 import zipfile
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -14,20 +13,12 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.protocol.rules.versions import NEWEST
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, stop, wait_until
-from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call, make_shop
+from tests.e2e.shop import SERVICE, WINDOW, Found, ShopCode, call
 from tests.helpers.releases import code_digest
 
 pytestmark = pytest.mark.e2e
 
-Found = Callable[[], ProcessCluster]
 REFUSING = "raise ApplicationError('closed', 'no refunds')"
-
-
-@pytest.fixture
-def found(tmp_path: Path, code: ShopCode) -> Iterator[Found]:
-    """Founds a cluster of four with the release that is installed by then."""
-    yield lambda: make_shop(tmp_path / "c")
-    stop(ProcessCluster(tmp_path / "c"))
 
 
 def upgrade(shop: ProcessCluster, code: int = 0) -> str:
@@ -246,20 +237,21 @@ def test_the_approved_release_stays_active_on_new_and_restored_replicas(
         stop(restored)
 
 
-def test_a_legacy_service_runs_with_a_warning_and_blocks_upgrades_until_fixed(
-    shop: ProcessCluster, code: ShopCode
+def test_code_that_cannot_be_a_release_runs_unbound_with_a_warning_and_blocks_upgrades_until_fixed(
+    unbound: ProcessCluster, code: ShopCode
 ) -> None:
     source = code.directory / "shop.py"
     mended = source.read_text()
     record = "import msgspec\nclass Note(msgspec.Struct):\n    at: int = msgspec.field(default_factory=time.time_ns)\n"
     source.write_text(mended.replace("class Shop", record + "class Shop") + "    notes = Table[str, Note]()\n")
-    shop.up()
-    assert call(shop, "sell", "item=vase") == "100"
-    assert re.search("will refuse the service: a row of Shop.notes.at has a `default_factory`", findings(shop))
-    assert "default_factory" in upgrade(shop, ExitCode.SERVICE)
+    unbound.up()
+    assert call(unbound, "sell", "item=vase") == "100"
+    assert re.search("cannot be a release: a row of Shop.notes.at has a `default_factory`", findings(unbound))
+    assert "default_factory" in upgrade(unbound, ExitCode.SERVICE)
     source.write_text(mended)
-    shop.bft("cluster", "restart", shop.directory, "--together")
-    assert f"version 2.1, with the code {code_digest(SERVICE)}" in upgrade(shop)
-    until_all_take_part(shop)
-    wait_until(lambda: all(each.get("is_published") for each in releases_of(shop)))  # early replies precede execution
-    assert findings(shop) == ""
+    unbound.bft("cluster", "restart", unbound.directory, "--together")
+    assert f"version {NEWEST}.1, with the code {code_digest(SERVICE)}" in upgrade(unbound)
+    until_all_take_part(unbound)
+    # Early replies precede execution.
+    wait_until(lambda: all(each.get("is_published") for each in releases_of(unbound)))
+    assert findings(unbound) == ""

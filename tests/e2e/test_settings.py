@@ -15,7 +15,7 @@ from bft.ops.machines import launcher
 from tests.e2e.harness import ENVIRONMENT, ROOT, ProcessCluster, set_protocol, stop, wait_until
 from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call
 from tests.e2e.transcript import Transcript
-from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
+from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, halt
 
 pytestmark = pytest.mark.e2e
 
@@ -125,7 +125,7 @@ def test_the_runbook_for_a_halted_service_works_as_written(
         for name in MEMBERS:
             page.run(f"{name}$ bft cluster found {name} ../public/*.card {options}\n{name}$ bft cluster up {name}\n")
         north, south, *_, west = [ProcessCluster(tmp_path / name / name) for name in MEMBERS]
-        total = halt(north, WINDOW - max(executed(north)))  # `bft cluster up` has published the release
+        total = halt(north)
         code.install(refund=BY_AGREED_CLOCK)  # step 2, which the running replicas do not notice
         page.follow("A halted service")
         assert int(call(west, "sell", "item=vase")) == total + 100

@@ -1,7 +1,6 @@
 """Old code runs until the switch, and new code after it.  Each successor here changes the price of a sale."""
 
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,13 +17,6 @@ from tests.e2e.shop import SERVICE, ShopCode, call, make_shop
 from tests.helpers.releases import code_digest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-
-
-@pytest.fixture
-def shop(tmp_path: Path, code: ShopCode) -> Iterator[ProcessCluster]:
-    cluster = make_shop(tmp_path / "c")
-    yield cluster
-    stop(cluster)
 
 
 def sell(shop: ProcessCluster) -> int:

@@ -15,13 +15,14 @@ from bft.ops.machines import launcher
 from bft.ops.running import supervisor
 from bft.ops.status.observation import observe
 from tests.e2e.harness import ProcessCluster, kill, set_protocol, wait_until
-from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
+from tests.e2e.shop import DISCOUNT, DISCOUNTED, REFUND_LINE, REMIND_LINE, WINDOW, Found, FoundMembers, ShopCode, call
 from tests.e2e.wrong_services import BY_AGREED_CLOCK, BY_LOCAL_CLOCK, executed, halt
 from tests.unit.cli.dashboard import fetch, served
 
 pytestmark = pytest.mark.e2e
 
 REFUSING = "raise ApplicationError('closed', 'no refunds')"
+FIRST_CALL = 4  # its batch: `bft cluster up` publishes the release, and each client first opens a session
 REFUND = r"request \d+ of default \(refund\) in batch \d+"
 
 
@@ -39,49 +40,53 @@ def are_wals_written(cluster: ProcessCluster) -> bool:
     return all(each.get("rounds_waiting_for_disk") == 0 for each in queues)
 
 
-# --- changed code
+# --- changed results
 
 
 def test_changed_results_abort_a_rolling_restart_and_the_old_code_still_starts(
-    shop: ProcessCluster, code: ShopCode
+    unbound: ProcessCluster, code: ShopCode
 ) -> None:
-    shop.up()
-    assert call(shop, "sell", "item=vase") == "100"
-    wait_until(lambda: executed(shop) == [2] * 4)
+    unbound.up()
+    assert call(unbound, "sell", "item=vase") == "100"
+    wait_until(lambda: executed(unbound) == [2] * 4)
     code.install(price=90)
-    told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
+    told = unbound.bft("cluster", "restart", unbound.directory, code=ExitCode.SERVICE)
     assert re.search(r"refusing to start.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
     assert told.count("refusing to start") == 1
-    assert runs(shop).count(False) == 1
-    another = 3 if runs(shop)[3] else 2
-    assert "refusing to start" in doctor(shop, ExitCode.OK)
-    shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # a second start is refused too
+    assert runs(unbound).count(False) == 1
+    another = 3 if runs(unbound)[3] else 2
+    assert "refusing to start" in doctor(unbound, ExitCode.OK)
+    unbound.bft("cluster", "up", unbound.directory, code=ExitCode.SERVICE)  # a second start is refused too
 
     code.install(price=100)
-    shop.up()
-    shop.bft("cluster", "down", shop.directory, "--replica", str(another))  # now every quorum needs the refused replica
-    assert call(shop, "sell", "item=vase") == "200"
+    unbound.up()
+    # From now on, every quorum needs the refused replica.
+    unbound.bft("cluster", "down", unbound.directory, "--replica", str(another))
+    assert call(unbound, "sell", "item=vase") == "200"
 
 
 def test_a_rolling_restart_stops_at_the_first_divergence_and_can_be_reverted(
-    shop: ProcessCluster, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+    found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sell_and_start(cluster: ClusterDirectory, replica: int) -> launcher.Launch:
         """The replay has nothing to compare: the only sale comes while the replica is down."""
         assert call(shop, "sell", "item=vase") == "100"
         return launcher.start(cluster.replica(replica))
 
+    code.install(price=DISCOUNTED)
+    shop = found()
     shop.up()
-    code.install(price=90)
+    monkeypatch.setenv(DISCOUNT, "10")
     monkeypatch.setattr(supervisor, "start", sell_and_start)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
     (first,) = re.findall(r"(?m)^replica (\d) .*stops$", told)  # any replica that is still connecting goes first
     assert re.search(
-        rf"aborted: replica {first} computed .* for request \d+ of default, sell\(item='vase'\), in batch 2", told
+        rf"aborted: replica {first} computed .* for request \d+ of default, sell\(item='vase'\), in batch {FIRST_CALL}",
+        told,
     )
     assert "has replicas whose states differ" in doctor(shop, ExitCode.DIVERGED)
 
-    code.install(price=100)
+    monkeypatch.delenv(DISCOUNT)
     for command in re.findall("`bft ([^`]+)`", told):
         shop.bft(*shlex.split(command))
     kill(shop, 2 if int(first) == 3 else 3)  # now every quorum needs the reverted replica
@@ -91,16 +96,18 @@ def test_a_rolling_restart_stops_at_the_first_divergence_and_can_be_reverted(
 
 @pytest.mark.slow
 def test_killed_replicas_refuse_to_start_until_changed_results_are_accepted(
-    shop: ProcessCluster, code: ShopCode
+    found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    code.install(price=DISCOUNTED)
+    shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
-    wait_until(lambda: executed(shop) == [2] * 4)
+    wait_until(lambda: executed(shop) == [FIRST_CALL] * 4)
     wait_until(lambda: are_wals_written(shop))
     shop.bft("replica", "accept-results", shop.replica(0), code=ExitCode.ENVIRONMENT)  # it is still running
     for replica in range(4):
         kill(shop, replica)
-    code.install(price=90)
+    monkeypatch.setenv(DISCOUNT, "10")
     for replica in range(4):
         told = shop.bft("cluster", "up", shop.directory, "--replica", str(replica), code=ExitCode.SERVICE)
         assert f"`bft replica accept-results {shop.replica(replica)}`" in told
@@ -111,28 +118,33 @@ def test_killed_replicas_refuse_to_start_until_changed_results_are_accepted(
 
 @pytest.mark.slow
 def test_a_restart_detects_changed_writes_in_the_last_batch_before_a_crash(
-    shop: ProcessCluster, code: ShopCode
+    found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    code.install(refund="self.refunded.put(ctx, item, 100)")
+    code.install(refund=f"self.refunded.put(ctx, item, {DISCOUNTED})")
+    shop = found()
     shop.up()
     call(shop, "refund", "item=vase")
-    wait_until(lambda: executed(shop) == [2] * 4)
+    wait_until(lambda: executed(shop) == [FIRST_CALL] * 4)
     kill(shop, 3)
-    code.install(refund="self.refunded.put(ctx, item, 90)")
+    monkeypatch.setenv(DISCOUNT, "10")
     launcher.start(shop.replica(3))
-    wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == 2)
+    wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == FIRST_CALL)
     assert re.search(f"replica 3 is not running.*refusing to start.* {REFUND}", doctor(shop, ExitCode.OK))
 
 
 @pytest.mark.slow
-def test_a_replica_stopped_by_divergence_restarts_with_the_correct_code(shop: ProcessCluster, code: ShopCode) -> None:
+def test_a_replica_stopped_by_divergence_restarts_once_the_cause_is_removed(
+    found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    code.install(price=DISCOUNTED)
+    shop = found()
     set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
     shop.up()
-    code.install(price=90)
+    monkeypatch.setenv(DISCOUNT, "10")
     shop.bft("cluster", "restart", shop.directory, "--replica", "3")
     while all(runs(shop)):
         call(shop, "sell", "item=vase")
-    code.install(price=100)
+    monkeypatch.delenv(DISCOUNT)
     shop.up()
     kill(shop, 1)
     assert int(call(shop, "sell", "item=vase")) % 100 == 0
@@ -146,10 +158,11 @@ def resume(cluster: ProcessCluster, *options: str, code: int = 0) -> str:
 
 
 def test_the_status_fails_while_no_quorum_shares_a_state_and_the_remedies_still_work(
-    shop: ProcessCluster, code: ShopCode, tmp_path: Path
+    found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
-    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
     code.install(refund=BY_LOCAL_CLOCK)
+    shop = found()
+    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
     shop.up()
     call(shop, "refund", "item=vase")
     wait_until(lambda: shop.status()["diverged"])
@@ -172,13 +185,14 @@ def test_the_status_fails_while_no_quorum_shares_a_state_and_the_remedies_still_
 
 
 @pytest.mark.slow
-def test_the_doctor_explains_a_halt_and_resume_works_after_a_fix(shop: ProcessCluster, code: ShopCode) -> None:
-    set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
+def test_the_doctor_explains_a_halt_and_resume_works_after_a_fix(found: Found, code: ShopCode) -> None:
     code.install(refund=BY_LOCAL_CLOCK)
+    shop = found()
+    set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
     shop.up()
     total = halt(shop)
     told = doctor(shop)
-    assert re.search(r"batch 2: request \d+ of default, refund\(item='vase'\), has different writes", told)
+    assert re.search(rf"batch {FIRST_CALL}: request \d+ of default, refund\(item='vase'\), has different writes", told)
     assert len(set(re.findall(r"'(\d+)' at \d", told.partition("the key 'refunded/vase' differs: ")[2]))) == 4
     assert "sold/vase" not in told
     assert "bft doctor" not in told
@@ -192,9 +206,10 @@ def test_the_doctor_explains_a_halt_and_resume_works_after_a_fix(shop: ProcessCl
 
 
 @pytest.mark.slow
-def test_resume_prevents_a_halt_even_after_an_unsuccessful_first_attempt(shop: ProcessCluster, code: ShopCode) -> None:
-    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
+def test_resume_prevents_a_halt_even_after_an_unsuccessful_first_attempt(found: Found, code: ShopCode) -> None:
     code.install(refund=BY_LOCAL_CLOCK)
+    shop = found()
+    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
     shop.up()
     call(shop, "refund", "item=vase")
     for _ in range(WINDOW // 2):
@@ -207,11 +222,9 @@ def test_resume_prevents_a_halt_even_after_an_unsuccessful_first_attempt(shop: P
 
 
 @pytest.mark.slow
-def test_a_consortiums_halt_ends_when_a_quorum_of_members_resumes(
-    members: list[ProcessCluster], code: ShopCode
-) -> None:
-    east, north, south, west = members
+def test_a_consortiums_halt_ends_when_a_quorum_of_members_resumes(found_members: FoundMembers, code: ShopCode) -> None:
     code.install(refund=BY_LOCAL_CLOCK)
+    east, north, south, west = members = found_members()
     for member in members:
         set_protocol(member, checkpoint_interval=WINDOW // 2, window=WINDOW)
         member.up()
@@ -248,9 +261,10 @@ def test_a_consortiums_halt_ends_when_a_quorum_of_members_resumes(
 )
 @pytest.mark.slow
 def test_the_doctor_identifies_a_crashing_request_and_advises_fixing_the_service_first(
-    shop: ProcessCluster, code: ShopCode, deadly: str, finding: str
+    found: Found, code: ShopCode, deadly: str, finding: str
 ) -> None:
     code.install(refund=deadly)
+    shop = found()
     shop.up()
     call(shop, "sell", "item=vase")
     call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
@@ -272,9 +286,10 @@ def test_the_doctor_identifies_a_crashing_request_and_advises_fixing_the_service
     ids=["asleep", "holding the interpreter"],
 )
 def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
-    shop: ProcessCluster, code: ShopCode, endless: str
+    found: Found, code: ShopCode, endless: str
 ) -> None:
     code.install(refund=f"os.nice(19)\n        {endless}")
+    shop = found()
     shop.up()
     call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
     told = doctor(shop)
@@ -283,7 +298,8 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     assert f"`bft cluster restart {shop.directory} --together --override`" in told
 
     code.install(refund=REFUSING)
-    assert "be killed after 0 s" in shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")
+    told = shop.bft("cluster", "restart", shop.directory, "--together", "--override", "--grace", "0")
+    assert "be killed after 0 s" in told
     assert call(shop, "sell", "item=vase") == "100"
 
 
@@ -294,8 +310,9 @@ def test_nested_input_is_refused_by_all_replicas_and_again_in_their_replay(shop:
     assert call(shop, "parse", "text=[[], []]") == "2"
 
 
-def test_a_refused_call_has_a_receipt(shop: ProcessCluster, code: ShopCode, tmp_path: Path) -> None:
+def test_a_refused_call_has_a_receipt(found: Found, code: ShopCode, tmp_path: Path) -> None:
     code.install(refund=REFUSING)
+    shop = found()
     shop.up()
     call(shop, "refund", "item=vase", "--receipt", str(tmp_path / "receipt"), code=ExitCode.FAILED)
     assert "no refunds" in shop.bft("receipt", "verify", tmp_path / "receipt", "--cluster", shop.directory)
@@ -304,8 +321,9 @@ def test_a_refused_call_has_a_receipt(shop: ProcessCluster, code: ShopCode, tmp_
 # --- a failing timer
 
 
-def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: ProcessCluster, code: ShopCode) -> None:
+def test_a_failing_timer_is_shown_by_status_doctor_and_metric(found: Found, code: ShopCode) -> None:
     code.install(remind="1 // 0")
+    shop = found()
     shop.up()
     call(shop, "order")
     finding = f'in a timer .* 0, 1, 2, 3, .* "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
@@ -317,12 +335,12 @@ def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: ProcessClust
 
 
 @pytest.mark.slow
-def test_a_failing_timer_runs_once_an_upgrade_corrects_it(shop: ProcessCluster, code: ShopCode) -> None:
+def test_a_failing_timer_runs_once_an_upgrade_corrects_it(found: Found, code: ShopCode) -> None:
     code.install(remind="1 // 0")
+    shop = found()
     shop.up()
     call(shop, "order")
     wait_until(lambda: any("failed in a timer" in finding for finding in shop.status()["findings"]))
     code.install(version=2, remind="self.sold.put(ctx, 'vase', 1 // (ctx.version - 1))")
-    shop.bft("cluster", "restart", shop.directory)
     shop.bft("cluster", "upgrade", shop.directory)
     wait_until(lambda: int(call(shop, "sell", "item=vase")) % 100 == 1)

@@ -14,6 +14,7 @@ def release_order(name: str) -> tuple[int, ...]:
 GOLDEN = Path(__file__).parent
 PRESENT = GOLDEN / ".".join(bft.__version__.split(".")[:2])
 RELEASES = sorted(GOLDEN.glob("[0-9]*"), key=lambda path: release_order(path.name))
+RETIRED = [GOLDEN / "0.1", GOLDEN / "0.2"]  # the releases whose versions of execution today's code does not run
 
 
 def is_released(version: str) -> bool:

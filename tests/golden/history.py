@@ -22,7 +22,7 @@ from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.execution.executor import BatchExecutor
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import FIRST, Versions
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state.snapshot import Snapshot
 from bft.ops.founding import new_cluster
@@ -109,8 +109,8 @@ class Announcing(kv.KeyValue):
 
 def executor_of(config: ClusterConfig) -> BatchExecutor:
     state = ReplicatedState(Announcing())
-    state.in_force.known_versions = Versions(1, 2)
-    state.set_initial_versions(FIRST)
+    state.in_force.known_versions = Versions(3, 2)
+    state.set_initial_versions(Versions(3, 1))
     return BatchExecutor(config.parameters, CertifiedMemberKeys(config), state)
 
 
@@ -134,7 +134,7 @@ class History:
             self._register(name)
         self._govern()
         self._write()
-        self._agree(CommandKind.UPGRADE, b"1.2")
+        self._agree(CommandKind.UPGRADE, b"3.2")
         self._answer_roll_call(self._agree(CommandKind.MEMBERS, self.change.encode(), by=("south", "north")))
         self._call("north/admin", bytes(8), kind=RequestKind.AUDIT)
         self._call("north/ada", kv.encode_get(b"greeting"), kind=RequestKind.QUERY)
@@ -166,8 +166,8 @@ class History:
         self._agree(CommandKind.POLICY, Policy().change_to(POLICY).encode())
         self._agree(CommandKind.SETTINGS, b"leases_per_tenant=500 request_timeout_ms=4000")
         self._call("north/ada", b"", kind=RequestKind.SETTINGS)
-        withdrawn = self._agree(CommandKind.UPGRADE, b"1.2", by=("north",))
-        self._decide("north", "reject", withdrawn, self._approval("north", rejection_of(withdrawn)))
+        withdrawn = self._agree(CommandKind.UPGRADE, b"3.2", by=("north",))
+        self._decide("north", "reject", withdrawn, self.approval("north", rejection_of(withdrawn)))
         self._decide("north", "show", withdrawn)
         self._decide("north", "list")
         self._call("north/ada", b"", kind=RequestKind.POLICY)
@@ -213,7 +213,7 @@ class History:
         self.decisions[verb] = verb, *words
         self._call(f"{member}/admin", encode_decision(verb, *words), RequestKind.PROPOSAL)
 
-    def _approval(self, member: str, digest: bytes) -> bytes:
+    def approval(self, member: str, digest: bytes) -> bytes:
         return sign(key_of(member), self.config.domain, MemberStatement.APPROVAL, digest)
 
     def _answer_roll_call(self, digest: bytes) -> None:
@@ -225,9 +225,9 @@ class History:
         self.commands[kind] = command
         times = self._now_ns, self._now_ns + 60 * SECOND
         digest = PendingCommand(by[0], *times, kind, command).digest
-        self._decide(by[0], "propose", int(kind), command, *times, b"", b"", self._approval(by[0], digest))
+        self._decide(by[0], "propose", int(kind), command, *times, b"", b"", self.approval(by[0], digest))
         for member in by[1:]:
-            self._decide(member, "approve", digest, self._approval(member, digest))
+            self._decide(member, "approve", digest, self.approval(member, digest))
         return digest
 
 

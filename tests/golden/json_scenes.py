@@ -25,7 +25,7 @@ from tests.golden.json_fields import Fields
 from tests.golden.promises import Promises
 
 # The scenes start from the files of the first release, which never change.
-_KEY_VALUE: Final = GOLDEN / "0.1" / "key-value.tar.xz"
+_KEY_VALUE: Final = GOLDEN / "0.3" / "key-value.tar.xz"
 _FORMATS: Final = GOLDEN / "0.1" / "formats"
 _WAIT_S: Final = "100"
 _NOT_UTF8: Final = os.fsdecode(b"order/\xff")

@@ -1,5 +1,6 @@
 """Every refusal, price and limit in `bft.protocol.rules`, as lines of text."""
 
+import re
 from collections.abc import Iterator, Mapping
 from enum import EnumType
 from types import FunctionType
@@ -7,13 +8,22 @@ from types import FunctionType
 from msgspec.structs import asdict
 
 from bft.protocol.rules import limits, messages, prices, refusals
-from bft.protocol.rules.versions import RULES
+from bft.protocol.rules.versions import OLDEST, RULES
 from bft_crypto.certificates import CERTIFICATE_BYTES_MAX
 from bft_crypto.names import NAME_LENGTH_MAX, OWNER
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX
 from tests.golden.promises import recorded_files
 
 NAME = "rules.txt"
+# Versions 1 and 2 are retired.  These names only told them apart from the later versions, whose recordings pin the
+# effects.
+_RETIRED_NAMES = {
+    *("binds_release", "checks_python_values", "counts_framework_frames", "encodes_in_one_pass", "fixes_arithmetic"),
+    *("events_with_previous_max", "has_calendar", "has_cutoffs", "has_user_roles", "has_users", "keeps_retries_apart"),
+    *("message_of", "reads_tables", "records_queries", "records_release_in_force", "refuses_inherited_keys"),
+    *("sets_rows_aside", "suspends_operations", "timer_events_factor", "undoes_inner_operations"),
+    *("scalar_walk", "FREE_JSON_BYTES_MIN"),
+}
 
 
 def lines() -> Iterator[str]:
@@ -31,6 +41,13 @@ def lines() -> Iterator[str]:
     yield from _lines("REVOCATIONS_BYTES_MAX", REVOCATIONS_BYTES_MAX)
     yield from _lines("NAME_LENGTH_MAX", NAME_LENGTH_MAX)
     yield from _lines("OWNER", OWNER)
+
+
+def is_retired(line: str) -> bool:
+    """Return whether a recorded line is about a retired version of execution."""
+    subject, _, _ = line.partition(" = ")
+    version = re.match(r"version (\d+):", subject)
+    return subject.split()[-1] in _RETIRED_NAMES or (version is not None and int(version[1]) < OLDEST)
 
 
 def unrecorded() -> list[str]:

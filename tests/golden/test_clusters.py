@@ -1,9 +1,8 @@
-"""Current replica processes can run on the directories that each released version left behind."""
+"""Today's code runs on the directories that the releases left behind, unless their version is retired."""
 
 import os
 import re
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch
 
@@ -17,20 +16,23 @@ from bft.ops.free_addresses import free_base_port
 from bft.ops.restore.backup import open_backups, restore_alone
 from bft.protocol.parameters import Parameters
 from bft.replica.storage.recent_results import RecentResults
-from tests.e2e.harness import ProcessCluster, stop
+from tests.e2e.harness import ProcessCluster
 from tests.golden.clusters import LEASE, finding_service_in, unpack
-from tests.golden.files import GOLDEN
+from tests.golden.files import GOLDEN, RETIRED
 from tests.golden.promises import recorded_files
 
+pytestmark = pytest.mark.usefixtures("stopped_afterwards")
+
 WAIT_S = 100
+RECORDED = [path.parent for path in recorded_files("key-value.tar.xz")]
+SUPPORTED = [release for release in RECORDED if release not in RETIRED]
+every_release = pytest.mark.parametrize("release", RECORDED, ids=lambda release: release.name)
 
 
-@pytest.fixture(params=[path.parent for path in recorded_files("key-value.tar.xz")], ids=lambda release: release.name)
-def release(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
-    """Afterwards, stops the clusters below `tmp_path`."""
-    yield request.param
-    for directory in tmp_path.iterdir():
-        stop(ProcessCluster(directory))
+@pytest.fixture(params=SUPPORTED, ids=lambda release: release.name)
+def release(request: pytest.FixtureRequest) -> Path:
+    folder: Path = request.param
+    return folder
 
 
 @pytest.mark.e2e
@@ -48,19 +50,33 @@ def test_a_killed_cluster_from_each_release_restarts_with_all_its_data(release: 
         assert [key for key, _ in client.range(b"order/", b"order0").items] == [b"order/1", b"order/2", b"order/3"]
 
 
+@every_release
 def test_a_receipt_from_each_release_still_verifies(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     said = cluster.bft("receipt", "verify", cluster.directory / "put.receipt", "--cluster", cluster.directory)
     assert "put(key='order/1', value='before the checkpoint'" in said
 
 
-def test_the_journal_from_each_release_still_verifies_and_replays(release: Path, tmp_path: Path) -> None:
+@every_release
+def test_the_journal_from_each_release_still_verifies(release: Path, tmp_path: Path) -> None:
+    cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
+    archive, at = cluster.directory / "archive", ("--cluster", cluster.directory)
+    assert re.search(r"valid: all \d\d+ batches", cluster.bft("journal", "verify", archive, *at))
+    assert "before the checkpoint" in cluster.bft("journal", "show", archive, "--key", "order/1", *at)
+
+
+@every_release
+def test_a_backup_from_each_release_still_verifies(release: Path, tmp_path: Path) -> None:
+    cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
+    cluster.bft("backup", "verify", cluster.directory / "state.backup", "--cluster", cluster.directory)
+
+
+def test_the_journal_from_each_release_still_replays(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     archive, at = cluster.directory / "archive", ("--cluster", cluster.directory)
     verified = re.search(r"valid: all (\d\d+) batches", cluster.bft("journal", "verify", archive, *at))
     assert verified is not None
     assert f"equal: the batches 1 to {verified[1]}" in cluster.bft("journal", "replay", archive, *at)
-    assert "before the checkpoint" in cluster.bft("journal", "show", archive, "--key", "order/1", *at)
 
 
 @pytest.mark.e2e

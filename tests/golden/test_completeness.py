@@ -55,8 +55,7 @@ def test_api_coverage_distinguishes_methods_with_the_same_name_in_different_clas
 
 
 def test_a_recorded_history_reads_every_price_and_every_rule(usage: Usage) -> None:
-    only_in_old_encoder = {"checks_python_values", "scalar_walk"}  # the histories are watched under the newest version
-    assert {*Prices.__struct_fields__, *Rules.__struct_fields__} - usage.fields == only_in_old_encoder, ADVICE
+    assert {*Prices.__struct_fields__, *Rules.__struct_fields__} - usage.fields == set(), ADVICE
 
 
 def test_a_recorded_history_executes_every_operation_of_the_store(usage: Usage) -> None:

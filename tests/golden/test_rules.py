@@ -90,7 +90,7 @@ UNREACHED = {
 @pytest.mark.parametrize("path", recorded_files(rules.NAME), ids=lambda path: path.parent.name)
 def test_no_recorded_refusal_price_or_limit_has_changed(path: Path) -> None:
     today = set(rules.lines())
-    changed = [line for line in path.read_text().splitlines() if line not in today]
+    changed = [line for line in path.read_text().splitlines() if line not in today and not rules.is_retired(line)]
     assert changed == [], "a released rule never changes: see docs/internals/changing.md"
 
 
@@ -99,7 +99,15 @@ def test_every_refusal_price_and_limit_is_recorded() -> None:
 
 
 def test_a_recorded_request_provokes_every_refusal() -> None:
-    names = ("refusals.txt", "depot.txt", "cutoffs.txt", "user_roles.txt", "table_reads.txt", "key_directory.txt")
+    names = (
+        "refusals.txt",
+        "depot.txt",
+        "cutoffs.txt",
+        "user_roles.txt",
+        "table_reads.txt",
+        "key_directory.txt",
+        "upgrades.txt",
+    )
     paths = [path_of(name, version) for name in names for version in RULES]
     recorded = "".join([path.read_text() for path in paths]).replace("\\'", "'")
 

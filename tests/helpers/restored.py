@@ -2,10 +2,16 @@
 
 from collections.abc import Iterable, Mapping
 
-from bft.execution.position import restored_state
+from bft.execution.governance.versions import Versions
+from bft.execution.position import Position, restored_state
 from bft.execution.state.blocks import Blocks
 from bft.execution.state.snapshot import Snapshot
+from bft.execution.state.system_records import SystemRecord
 from bft.execution.state.working_tree import WorkingTree
+from bft.protocol.rules.versions import NEWEST
+
+#: The record without which a state would count as one of version 1 of execution.
+NEWEST_POSITION = {SystemRecord.POSITION.tree_key(): Position().record(Versions(NEWEST, 1))}
 
 
 def snapshot_of(content: Mapping[bytes, bytes], blocks: Blocks | None = None) -> Snapshot:

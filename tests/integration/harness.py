@@ -34,12 +34,13 @@ from bft.consensus.events import Event, Instant
 from bft.consensus.replica import Replica
 from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import FIRST, Versions
+from bft.execution.governance.versions import Versions
 from bft.kv import decode_get, encode_get
 from bft.ops.free_addresses import free_base_port
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
+from bft.protocol.rules.versions import NEWEST
 from bft.replica import Node
 from bft.replica.identity import OwnIdentity
 from bft.replica.storage.directory import begin
@@ -51,6 +52,8 @@ from bft_crypto.names import OWNER, prefix_of
 KEY_VALUE = "bft.kv:KeyValue"
 # For tests that expect view 0 and are not about timeouts, so that a stalled machine causes no view change.
 PATIENT: dict[str, Any] = {"request_timeout_ns": 60 * SECOND}
+
+_NEWEST = Versions(NEWEST, 1)
 
 
 def make_cluster(
@@ -64,7 +67,7 @@ def make_cluster(
     service: str = KEY_VALUE,
     service_options: Any = None,
     durability: str = "fsync",
-    versions: Versions = FIRST,
+    versions: Versions = _NEWEST,
     **parameters: Any,
 ) -> ClusterConfig:
     """Write the files of a cluster whose members take turns to run the replicas, `replica-0` and so on.

@@ -68,25 +68,13 @@ async def test_a_client_revoked_by_a_cutoff_needs_a_new_key(tmp_path):
         assert await is_admitted(tmp_path, "portal")
 
 
-async def test_under_version_2_a_cutoff_closes_connections_and_asks_for_the_upgrade(tmp_path, capfd):
-    make_cluster(tmp_path, versions=Versions(2, 1))
-    add_renewed(tmp_path, "portal", 5)
-    async with running_cluster(tmp_path):
-        assert await run("ca", "revoke", tmp_path, "portal") == ExitCode.CONFIGURATION
-        assert "bft cluster upgrade" in capfd.readouterr().err
-        assert not await is_admitted(tmp_path, "portal")
-
-
-async def test_a_list_that_is_full_under_version_2_is_compacted_after_the_upgrade(tmp_path, capfd):
-    make_cluster(tmp_path, versions=Versions(2, 1))
+async def test_a_full_list_is_compacted_to_make_room_for_another_revocation(tmp_path):
+    make_cluster(tmp_path)
     add_renewed(tmp_path, "portal", 2)
     add_client(tmp_path, "eve")
     async with running_cluster(tmp_path):
         assert await run("ca", "revoke", tmp_path, "portal") == ExitCode.OK
-        assert await run("ca", "revoke", tmp_path, "eve") == ExitCode.CONFIGURATION
-        assert f"`bft cluster upgrade {tmp_path}`, and then `bft ca revoke {tmp_path}`" in capfd.readouterr().err
-        assert await run("cluster", "upgrade", tmp_path) == ExitCode.OK
-        assert await run("ca", "revoke", tmp_path) == ExitCode.OK
+        assert await run("ca", "revoke", tmp_path, "eve") == ExitCode.OK
         assert [await is_admitted(tmp_path, name) for name in ("portal", "eve", "test")] == [False, False, True]
 
 

@@ -234,7 +234,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", "threshold =", 'execution = "99.1"\nthreshold =')
+    edit(home / "cluster.toml", f'execution = "{NEWEST}.1"', 'execution = "99.1"')
 
 
 def damage_data(home: Path) -> None:

@@ -44,14 +44,14 @@ async def test_companies_can_read_and_write_only_as_the_policy_allows(tmp_path, 
         assert await north.put(b"north/price", b"90") > 0
         async with bft.connect(tmp_path, identity="south", timeout=60) as south:
             await south.put(b"south/price", b"80")
-            with pytest.raises(bft.ApplicationError, match="south has no right to write 'north/price'"):
+            with pytest.raises(bft.ApplicationError, match="south is not allowed to write 'north/price'"):
                 await south.put(b"north/price", b"1")
         for refused in (
             anext(watch),  # it began while access control was disabled
             north.get(b"south/price"),
             north.get(b"south/price", consistency="linearizable"),
         ):
-            with pytest.raises(bft.ApplicationError, match="north has no right to read"):
+            with pytest.raises(bft.ApplicationError, match="north is not allowed to read"):
                 await refused
         await until_all_executed(nodes)
         with pytest.raises(bft.NoProof, match="may not read all keys"):

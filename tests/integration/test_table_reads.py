@@ -138,10 +138,3 @@ async def test_a_gateway_with_users_does_not_recommend_its_disabled_paths(yard, 
             response = await http.post(path, headers=issuer.bearer())
             assert response.status == 404
             assert "/call" not in await response.text()
-
-
-async def test_under_version_2_the_gateway_asks_for_an_upgrade(tmp_path):
-    make_cluster(tmp_path, service=SERVICE, versions=Versions(2, 1), **PATIENT)
-    add_client(tmp_path, "ada")
-    async with running_cluster(tmp_path), gateway(ProcessCluster(tmp_path)) as http:
-        assert "bft cluster upgrade" in await (await http.post("/tables/list")).text()

@@ -6,7 +6,6 @@ import pytest
 
 import bft
 from bft.client.typed.interface import interface_of
-from bft.errors import ConfigurationError
 from bft.execution.governance.policy import Policy
 from bft.gateways.http.roles import RoleMapping
 from tests.golden.executions.user_roles import POLICY, Office
@@ -112,17 +111,6 @@ async def test_a_hidden_event_is_refused_like_a_missing_one(tmp_path):
         offset = await client.service(Office).pay()
         with pytest.raises(bft.ApplicationError, match=f"there is no event at offset {offset}"):
             await client.service(Office, user="alice", roles=["clerk"]).payments.receipt(offset, fresh=True)
-
-
-async def test_version_2_rejects_a_role_selection_instead_of_ignoring_it(tmp_path, issuer):
-    async with portal(tmp_path, 2) as client:
-        with pytest.raises(ConfigurationError, match="requires version 3"):
-            await gateway(client, issuer).__aenter__()
-        office = client.service(Office, user="alice", roles=[])
-        with pytest.raises(bft.ApplicationError):
-            await office.pay()
-        with pytest.raises(bft.ApplicationError):
-            await anext(office.payments.subscribe())
 
 
 @pytest.mark.parametrize(

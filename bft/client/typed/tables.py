@@ -12,12 +12,11 @@ from msgspec import Struct
 from bft.client._result import Read
 from bft.client.typed.table_limit import bounded
 from bft.common.config import ClusterConfig
-from bft.common.config.cluster import KEY_VALUE
-from bft.errors import ApplicationError, tables_need_upgrade
-from bft.protocol.rules.refusals import DENIED, RefusalKind, TypedRefusal
+from bft.errors import ApplicationError
+from bft.protocol.rules.refusals import RefusalKind, TypedRefusal
 from bft.protocol.values.call_encoding import encode_call
 from bft.protocol.values.scalars import TYPE_OF_FORMAT, scalar_writer
-from bft.protocol.values.table_calls import ARGUMENTS, GET, LIST
+from bft.protocol.values.table_calls import ARGUMENTS, GET
 
 _NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
@@ -98,30 +97,6 @@ async def read_tables(client: _Client, query: bytes, answer: Any, timeout: float
     try:
         return msgspec.json.decode((await client.query(query, timeout=timeout)).value, type=answer)
     except ApplicationError as refusal:
-        raise await _explained(client, refusal, timeout) from None
-    except ValueError:
-        raise _unsupported(client) from None
-
-
-async def _explained(client: _Client, refusal: ApplicationError, timeout: float | timedelta | None) -> ApplicationError:
-    """Return the error to report for a refused query about tables.
-
-    Before version 3 of execution the service itself receives the query, and may refuse it with any code. Such a service
-    refuses to list its tables too.
-    """
-    if refusal.message.endswith(TypedRefusal.TABLES_DENIED.error(name="").message):  # this text is frozen
-        refusal.args = (f"{refusal}; on a new cluster with a single owner, try the identity admin",)
-    if refusal.code in (DENIED, _NO_TABLES, *PAGE_TOO_LARGE):
-        return refusal
-    try:
-        await client.query(encode_query(LIST), timeout=timeout)
-    except ApplicationError as error:
-        if error.code != DENIED:
-            return _unsupported(client)
-    return refusal
-
-
-def _unsupported(client: _Client) -> ApplicationError:
-    if client.cluster.service == KEY_VALUE:
-        return TypedRefusal.NO_TABLES.error()
-    return tables_need_upgrade()
+        if refusal.message.endswith(TypedRefusal.TABLES_DENIED.error(name="").message):  # this text is frozen
+            refusal.args = (f"{refusal}; on a new cluster with a single owner, try the identity admin",)
+        raise

@@ -73,7 +73,7 @@ class ReleaseStatus(Struct, frozen=True):
     successors: Annotated[list[str], Meta(max_length=SUCCESSORS_MAX)] = []  # approved, until a quorum runs one
     terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # for each successor; since 0.3
     warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover; since 0.3
-    objection: str = ""  # why version 2 of execution refuses the replica's code, or why it cannot take effect
+    objection: str = ""  # why the replica's code cannot be a release, or why it cannot take effect
     running: str = ""  # the release that executes the replica's next batch; since 0.4
     obstacle: str = ""  # why it cannot; since 0.4
 

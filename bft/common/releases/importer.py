@@ -2,9 +2,6 @@
 
 The modules are compiled from memory, and no byte code is read or written.  `__file__` points into a private copy of
 the release, so the service finds its data files there, as they were when the digest was computed.
-
-Under version 1 of execution, a service must be able to find every file that it finds with 0.1.0, including files
-outside its release.  In that case `__file__` points to where the release is installed.
 """
 
 import marshal
@@ -122,11 +119,10 @@ class LoadedService:
     Until `close` is called, importing the service's package returns the modules of this release, and the files
     that arrived next to it are off the import path (`bft.common.releases.search_path`).
 
-    The private copy is created in `parent`, which defaults to TMPDIR.  With `in_place`, which version 1 of execution
-    requires, `__file__` points to the installed files instead.  Code that has `objections` is also imported in the way
-    that version 1 requires.  If you pass `options`, an instance is created as well, to detect objections to the
-    constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.  `editable` imports it only
-    in place, so that its top level runs once and every traceback names the files that the author edits.
+    The private copy is created in `parent`, which defaults to TMPDIR.  For code that has `objections`, `__file__`
+    points to the installed files instead.  If you pass `options`, an instance is created as well, to detect objections
+    to the constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.  `editable` imports it
+    only in place, so that its top level runs once and every traceback names the files that the author edits.
 
     Raises ServiceNotFound if the service cannot be loaded.
     """
@@ -137,7 +133,6 @@ class LoadedService:
         release: Release | None = None,
         *,
         parent: Path | None = None,
-        in_place: bool = False,
         options: Mapping[str, object] | None = None,
         as_cached: bool = False,
         editable: bool = False,
@@ -158,7 +153,7 @@ class LoadedService:
                 return
             if not editable:
                 self._import_from_copy(self.release, options)
-            if self._objection or in_place or editable:
+            if self._objection or editable:
                 self._import(self.release, in_place=True)
         except BaseException:
             self.close()
@@ -197,7 +192,7 @@ class LoadedService:
 
     @property
     def objections(self) -> list[str]:
-        """The reasons why version 2 of execution refuses this service, one line each."""
+        """The reasons why this service cannot be put in force, one line each."""
         return (
             [self._objection, *typed_hooks_of(self.cls).objections()]
             if self._objection

@@ -43,15 +43,14 @@ class Release:
     name: str  # the name of the top-level package or module
     files: Mapping[bytes, bytes]  # empty if there is an objection
     digest: str  # empty if there is an objection
-    source_digest: str  # covers only the Python source; version 1 of execution identifies the code by this digest
-    objection: str = ""  # why the code cannot be a release; version 1 of execution runs it anyway
+    objection: str = ""  # why the code cannot be a release
+    source_digest: str = ""  # identifies such code by its Python source
     folder: Path | None = field(default=None, compare=False)  # the import path entry that it was read from, if any
     place: Path | None = field(default=None, compare=False)  # the package or module, in its folder or zip file
 
     @classmethod
     def of_files(cls, name: str, files: Mapping[bytes, bytes]) -> Self:
-        source = {path: content for path, content in files.items() if not path or path.endswith(b".py")}
-        return cls(name, files, digest_of(files), digest_of(source))
+        return cls(name, files, digest_of(files))
 
     @classmethod
     def of_published(cls, service: str, encoded: bytes) -> Self:
@@ -117,7 +116,7 @@ def find_release(service: str, within: Path | None = None) -> Release | None:
         objection = f"{name} cannot be a release because {reason}"
     except (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:
         objection = f"{name} cannot be a release because one of its files could not be read: {error}"
-    return Release(name, {}, "", _source_digest(places), objection)
+    return Release(name, {}, "", objection, _source_digest(places))
 
 
 def _installed_at(name: str) -> list[Path]:
@@ -223,7 +222,7 @@ def _checked(found: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 
 
 def _source_digest(places: Sequence[Path]) -> str:
-    """Compute the digest that 0.1.0 uses, for code that cannot be a release."""
+    """Compute a digest of the Python source, for code that cannot be a release."""
     sources = [(str(path.relative_to(place)), path) for place in places for path in place.rglob("*.py")]
     sources += [("", place) for place in places if place.is_file()]
     digest = sha256()

@@ -77,7 +77,7 @@ class AdminCommands:
         try:
             result = encode_ok(self._answer(request, by, at))
         except ApplicationError as error:
-            result = encode_refusal(error, self._state.rules)
+            result = encode_refusal(error)
         return CommandResult(result, self._work)
 
     def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
@@ -110,15 +110,14 @@ class AdminCommands:
         listed = self._member_keys.revoked(encoded, member)
         if listed is None:
             raise RefusalKind.REVOCATIONS_NOT_SIGNED.error(member=member)
-        may_shrink = self._state.rules.has_cutoffs and self.revocations.is_compaction(listed)
+        may_shrink = self.revocations.is_compaction(listed)
         if may_shrink:
             self.revocations.require_small_debt(listed.authority, clock_ns=at.clock_ns)
         if added := self.revocations.replace(member, encoded, listed, may_shrink=may_shrink):
             serials = pack_strict([bytes_of(serial) for serial in sorted(added)])
             records = self._state.records
             size = self.trail.add(CommandKind.REVOKE, serials, by=by.name, time_ns=at.wall_ns, records=records)
-            if self._state.rules.has_cutoffs:
-                self.revocations.add_debt(member, listed.authority, size, clock_ns=at.clock_ns)
+            self.revocations.add_debt(member, listed.authority, size, clock_ns=at.clock_ns)
         return self.revocations.encoded.get(listed.authority, b"")
 
     # --- proposals
@@ -129,7 +128,7 @@ class AdminCommands:
         match decode_decision(operation):
             case ["list"]:
                 return pack_strict([at.clock_ns, *[proposal.digest for proposal in proposals]])
-            case ["publish", bytes(files)] if self._state.rules.binds_release:
+            case ["publish", bytes(files)]:
                 return self._publish(files, member)
             case ["show", bytes(digest)]:
                 proposal = proposals.find(digest)
@@ -187,7 +186,7 @@ class AdminCommands:
         self._work += byte_work * len(proposal.command)
         match proposal.kind:
             case CommandKind.POLICY:
-                self._state.policy.require_base_of(self._policy_change(proposal.command))
+                self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
             case CommandKind.UPGRADE:
                 self._next_upgrade(proposal.command)
             case CommandKind.RELEASE:
@@ -204,10 +203,10 @@ class AdminCommands:
     def _validate_change(self, proposal: PendingCommand) -> None:
         if error := self._member_keys.change_error(proposal.command, proposal.proposer):
             raise error
-        if self._state.rules.refuses_inherited_keys:  # the epochs know only the keys retired since the last restore
-            member, keys = self._member_keys.offered_keys(proposal.command)
-            if any(self._state.records.get(SystemRecord.RETIRED_KEY, key) for key in keys):
-                raise RefusalKind.PUBLIC_KEY_RETIRED.error(member=member)
+        # The epochs know only the keys that were retired since the last restore.
+        member, keys = self._member_keys.offered_keys(proposal.command)
+        if any(self._state.records.get(SystemRecord.RETIRED_KEY, key) for key in keys):
+            raise RefusalKind.PUBLIC_KEY_RETIRED.error(member=member)
 
     def _count_approvals(self, proposal: PendingCommand, at: BatchTime) -> None:
         if proposal.roll_call is not None or len(proposal.approvals) < self._member_keys.threshold:
@@ -303,16 +302,7 @@ class AdminCommands:
     def _changed_policy(self, change: bytes) -> Policy:
         """Return the policy that would result from an encoded change.  Raises ApplicationError."""
         self._work += self._prices.policy_byte * (len(self._state.policy.record) + len(change))
-        return self._state.policy.changed(self._policy_change(change))
-
-    def _policy_change(self, command: bytes) -> PolicyChange:
-        """Decode a policy change and check that the rules in force support it.  Raises ApplicationError."""
-        change = PolicyChange.decode(command)
-        if change.has_rule("read-table") and not self._state.rules.reads_tables:
-            raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
-        if change.has_rule("suspend") and not self._state.rules.suspends_operations:
-            raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
-        return change
+        return self._state.policy.changed(PolicyChange.decode(change))
 
     def _next_upgrade(self, command: bytes) -> UpgradeCommand:
         """Decode an upgrade, which must either advance the versions by one step or approve new code for them."""
@@ -320,7 +310,7 @@ class AdminCommands:
             wanted = UpgradeCommand.decode(command)
         except ValueError:
             raise RefusalKind.UPGRADE_MALFORMED.error() from None
-        if self._state.rules.binds_release and self._state.approved_code:
+        if self._state.approved_code:
             raise RefusalKind.UPGRADE_NEEDS_RELEASE.error()
         now = self._state.versions
         is_patch = wanted.versions == now and wanted.code not in ("", self._state.approved_code)
@@ -375,7 +365,7 @@ class AdminCommands:
     def is_news_of_release(self, statement: Request, wall_ns: int, spans: Spans) -> bool:
         """Return whether a READY is a replica's recent statement about a release that is not yet in the state."""
         state = self._state
-        if not (state.rules.binds_release and state.approved_code) or state.is_upgrade_pending:
+        if not state.approved_code or state.is_upgrade_pending:
             return False
         return state.releases.counts(statement, *self._member_keys.replicas, wall_ns, spans)
 
@@ -396,8 +386,6 @@ class AdminCommands:
         releases.on_successor_in_force()
         overtaken = [each for each in self.proposals if each.kind is CommandKind.RELEASE]
         self._void(overtaken, RefusalKind.VOID_AFTER_UPGRADE)
-        if not self._state.rules.records_release_in_force:
-            return ()
         change = upgrade.encode()
         self.trail.add(CommandKind.UPGRADE, change, by=BY_REPLICAS, time_ns=at.wall_ns, records=self._state.records)
         return (change,)

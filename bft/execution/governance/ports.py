@@ -23,7 +23,7 @@ class CertifiedClient(NamedTuple):
     authority: bytes  # the key of the CA that issued the certificate
     serial: int  # identifies the certificate in that CA's revocation lists
     is_administrator: bool = False
-    validity: Validity = UNKNOWN  # known only for a session that was opened under `Rules.has_cutoffs`
+    validity: Validity = UNKNOWN  # unknown for a session that was opened under version 1 or 2 of execution
 
 
 @dataclass(frozen=True)

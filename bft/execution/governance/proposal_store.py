@@ -122,7 +122,7 @@ class PendingCommands:
 
     def close(self, proposal: PendingCommand, refusal: ApplicationError | None = None) -> None:
         """Record that the command was applied, or why it never will be."""
-        proposal.outcome = encode_ok(b"") if refusal is None else encode_refusal(refusal, self._state.rules)
+        proposal.outcome = encode_ok(b"") if refusal is None else encode_refusal(refusal)
         self.waiting.pop(proposal.digest, None)
         self._write(proposal)
 

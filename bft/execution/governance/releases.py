@@ -1,6 +1,6 @@
 """Releases: the code of a service as a set of bytes, and which releases the members have approved.
 
-From version 2 of execution on, a replica executes each batch with the release in force.  A *successor* replaces it:
+A replica executes each batch with the release in force.  A *successor* replaces it:
 
 1. A member *publishes* the release.  The request contains the bytes, so the journal keeps them.
 2. The members approve a `ReleaseCommand`.  The release is then a successor, and operators install it.
@@ -34,7 +34,7 @@ _DIGEST_BYTES: Final = 32
 def digest_of(files: Mapping[bytes, bytes]) -> str:
     """Return the digest of a release's files, which are keyed by their path within the package.
 
-    A single module has the path b"".  If the release contains only Python source, the digest is the same as in 0.1.0.
+    A single module has the path b"".
     """
     digest = sha256()
     for path in sorted(files):

@@ -11,7 +11,9 @@ service, as declared by its author in `StateMachine.version`.
 import re
 from typing import Final, NamedTuple, Self
 
+from bft.errors import Outdated
 from bft.protocol.rules.limits import CODE_DIGITS
+from bft.protocol.rules.versions import OLDEST
 
 _TEXT: Final = re.compile(r"([1-9][0-9]{0,8})\.([1-9][0-9]{0,8})", re.ASCII)
 
@@ -33,6 +35,18 @@ class Versions(NamedTuple):
             raise ValueError(f'invalid versions {text!r}: expected two numbers separated by a dot, such as "1.2"')
         return cls(*map(int, match.groups()))
 
+    @property
+    def is_retired(self) -> bool:
+        """Whether this code no longer executes under these versions."""
+        return self.bft < OLDEST
+
+    def require_not_retired(self, subject: str, remedy: str) -> None:
+        """Raise Outdated if these versions are retired.  `remedy` says what to do with the release that has them."""
+        if self.is_retired:
+            raise Outdated(
+                f"{subject} needs version {self.bft} of execution, which is retired; use bft 0.4 first: {remedy}"
+            )
+
     def includes(self, others: "Versions") -> bool:
         """Return whether code that supports these versions and all earlier ones also supports `others`."""
         return self.bft >= others.bft and self.service >= others.service
@@ -42,6 +56,8 @@ class Versions(NamedTuple):
         return self != others and self.bft - others.bft in (0, 1) and self.service - others.service in (0, 1)
 
 
+#: The versions of a `cluster.toml` that names none: either 0.1 founded the cluster, or it began with a restored state,
+#: which has versions of its own.  Neither says which versions are in force today.
 FIRST: Final = Versions(1, 1)
 
 

@@ -178,6 +178,6 @@ class _TypedRows:
 
 
 def _has_default(field: Schema) -> bool:
-    """Version 1 of execution allows a computed default, which is declared as None even if the type excludes None."""
+    """A computed default, which version 1 of execution allowed, is declared as None even if the type excludes None."""
     is_optional = any(each["type"] == "null" for each in alternatives(field))
     return "default" in field and (field["default"] is not None or is_optional)

@@ -13,11 +13,6 @@ from bft.client.identity import identity_directory, load_identity
 from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
 from bft.ops.directory import OLD_CA_DIRECTORY
 from bft.ops.founding.certificates import CertificateRegistry, unknown_client
-from bft.ops.progress import Report, ignore
-from bft.ops.status.observation import observe, open_present
-from bft.ops.status.versions import versions_in_force
-from bft.protocol.quorum import Quorums
-from bft.protocol.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList
 
@@ -30,7 +25,6 @@ def revoke_certificates(
     issued_before: datetime | None = None,
     identity: str = "admin",
     timeout_s: float = 30.0,
-    report: Report = ignore,
 ) -> tuple[dict[int, str], RevocationList]:
     """Revoke all certificates of `names`, and the certificates with the hexadecimal `serials`.
 
@@ -61,8 +55,6 @@ def revoke_certificates(
             )
         signed = [(registry, registry.revoke(some)) for registry, some in due]
         lists = [_send_list(directory, *each, identity=identity, timeout=timeout_s) for each in signed]
-        for (registry, _), held in zip(signed, lists, strict=True):
-            _check_cutoffs(directory, registry, held, report)
     unknown = "a certificate that is not on file"
     return {serial: unknown if subject is None else subject.name for serial, subject in holders.items()}, lists[-1]
 
@@ -93,27 +85,5 @@ def _send_list(
         failure.exit_code = error.exit_code if isinstance(error, BftError) else ExitCode.CONFIGURATION
         raise failure from error
     if accepted is None:
-        raise ConfigurationError(
-            "the cluster's revocation list is full, and compacting it requires version 3 of execution; run "
-            f"`bft cluster upgrade {quote(str(directory))}`, and then `{again}`"
-        )
+        raise ConfigurationError(f"the cluster did not accept the compacted revocation list; retry with `{again}`")
     return accepted
-
-
-def _check_cutoffs(directory: Path, registry: CertificateRegistry, held: RevocationList, report: Report) -> None:
-    """Warn if execution ignores cutoffs that the list relies on.  If a valid certificate is affected, raise instead."""
-    unlisted = registry.authority.revoked - held.serials
-    if not unlisted:
-        return
-    cluster = open_present(directory)
-    versions = versions_in_force(observe(cluster), Quorums.of(len(cluster.config.replicas)))
-    if RULES[min(versions.bft, NEWEST)].has_cutoffs:
-        return
-    text = (
-        f"{len(unlisted)} certificates are revoked only by a cutoff, and the replicas do not report version 3 of "
-        "execution, so their holders may still get in through a faulty replica; run "
-        f"`bft cluster upgrade {quote(str(directory))}`"
-    )
-    if any(each.serial in unlisted and each.not_after > time.time_ns() for each in registry.issued):
-        raise ConfigurationError(text)
-    report(f"warning: {text}")

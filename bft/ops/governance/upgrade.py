@@ -9,7 +9,7 @@ from typing import Final
 
 from bft.errors import ServiceError
 from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import UpgradeCommand, Versions, is_code_digest
+from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
@@ -25,7 +25,6 @@ from bft.ops.status.versions import (
 )
 from bft.ops.trial.upgrade_trial import try_upgrade
 from bft.protocol.quorum import Quorums
-from bft.protocol.rules.versions import NEWEST, RULES
 
 _POLL_S: Final = 0.2
 
@@ -49,10 +48,10 @@ def upgrade_cluster(
     quorums = Quorums.of(len(cluster.config.replicas))
     running = {claimed_code(o) for o in observations} - {""}
     installed = installed_release(cluster.config.service)
-    if running and installed is not None and running.isdisjoint((installed.digest, installed.source_digest)):
+    digest = "" if installed is None else installed.digest or installed.source_digest
+    if running and digest and digest not in running:
         restart = f"bft cluster restart {quote(str(cluster.directory))}"
-        digest = installed.source_digest[:12]
-        report(f"note: no replica runs the code that is installed here ({digest}); start it with `{restart}`")
+        report(f"note: no replica runs the code that is installed here ({digest[:12]}); start it with `{restart}`")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
         if advice := older_bft_advice(cluster.directory, observations, quorums):
@@ -90,15 +89,13 @@ def next_upgrade(
     excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
     codes = {o.id: claimed_code(o) for o in observations if o.reachable}
     target = versions or versions_in_force(observations, quorums)
-    if RULES[min(target.bft, NEWEST)].binds_release:
-        releases = {o.id: o.status.release for o in observations if o.status.release}
-        codes |= {replica: each.code for replica, each in releases.items() if is_code_digest(each.code)}
-        for replica in sorted(releases.keys() - excused):
-            if releases[replica].objection:
-                raise ServiceError(
-                    f"nothing was changed: version {target.bft} of execution refuses the service, as replica {replica} "
-                    f"reports: {releases[replica].objection}"
-                )
+    releases = {o.id: o.status.release for o in observations if o.status.release}
+    for replica in sorted(releases.keys() - excused):
+        if releases[replica].objection:
+            raise ServiceError(
+                f"nothing was changed: the service cannot be put in force, as replica {replica} reports: "
+                f"{releases[replica].objection}"
+            )
     code, count = Counter(codes.values()).most_common(1)[0]
     if count < quorums.quorum or any(codes[replica] != code for replica in codes.keys() - excused):
         raise NotYet(

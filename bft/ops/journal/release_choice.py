@@ -4,8 +4,8 @@ A batch runs the release in force in the state before it, or the override that f
 release is found on this machine by its digest.  It is never taken from an archive or a backup, and other code never
 stands in for it unless the operator asks for that.
 
-Older histories say less.  Version 1 of execution bound no release.  Under versions 2 and 3, replicas of bft 0.2 and 0.3
-ran an approved successor as soon as they restarted with it, beginning at their last checkpoint.
+Older histories say less.  Under version 3 of execution, replicas of bft 0.3 ran an approved successor as soon as they
+restarted with it, beginning at their last checkpoint.
 """
 
 from collections import Counter
@@ -106,7 +106,7 @@ class ReleaseChoice:
         if self._code.service or self._is_replaced(seq, stated):
             return self._installed
         if not stated.is_bound:
-            return self._likeliest(seq, stated)
+            return self._likeliest(seq)
         digest = self.override_for(seq, stated, config) or self._early_successor(seq, stated) or stated.in_force
         return self.require(digest, f"batch {seq}")
 
@@ -154,13 +154,10 @@ class ReleaseChoice:
         last_switch = self._history.switches[-1:]
         return self._code.override and all(seq > each.seq or stated.in_force == each.code for each in last_switch)
 
-    def _likeliest(self, seq: Seq, stated: StatedReleases) -> Release | None:
-        """Without a binding, prefer the code that the last upgrade named, and then the code that a later one names."""
-        if self._installed is not None and self._installed.source_digest == stated.in_force:
-            return self._installed
+    def _likeliest(self, seq: Seq) -> Release | None:
+        """Without a binding, prefer the code that a later upgrade names."""
         later = [code for code, approved_at in self._history.approved_at.items() if approved_at >= seq]
-        named = filter(None, (stated.in_force, *later))
-        return next(filter(None, map(self.find, named)), self._installed)
+        return next(filter(None, map(self.find, later)), self._installed)
 
     # --- successors that ran before they were in force
 
@@ -202,7 +199,7 @@ class ReleaseChoice:
         code = release.digest or release.source_digest
         if not stated.in_force:
             return Standing.UNBOUND
-        if stated.in_force == code or (stated.in_force == release.source_digest and not stated.is_bound):
+        if stated.in_force == code:
             return Standing.IN_FORCE
         if code == self.override_for(seq, stated, config) or self._is_replaced(seq, stated):
             approvals = [history.last_approved_at.get(code, 0)]

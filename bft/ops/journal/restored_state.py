@@ -54,7 +54,6 @@ class Inputs(NamedTuple):
     now_ns: int
     founders: ClusterConfig | None = None  # only its members are used; None means that all their keys are new
     lists: Sequence[tuple[str, bytes]] = ()  # pairs of a member and a revocation list, in the order they are applied
-    retires_keys: bool = True  # release 0.1 did not
 
 
 def first_state(old: OldState, inputs: Inputs) -> Snapshot:
@@ -68,9 +67,8 @@ def first_state(old: OldState, inputs: Inputs) -> Snapshot:
         if inputs.founders is not None:
             kept = _member_keys(inputs.founders)
             _revoke(records, inputs.founders, inputs.lists)
-        if inputs.retires_keys:
-            for key in sorted((old.retired_keys | old.config.keys) - kept):
-                records.put(SystemRecord.RETIRED_KEY, b"\1", key)
+        for key in sorted((old.retired_keys | old.config.keys) - kept):
+            records.put(SystemRecord.RETIRED_KEY, b"\1", key)
         trail = AuditTrail()
         trail.load(records)
         source = Restore(old.config.cluster, old.epochs.configs[0].fingerprint, old.seq, old.time_ns)
@@ -78,6 +76,10 @@ def first_state(old: OldState, inputs: Inputs) -> Snapshot:
         trail.add(CommandKind.RESTORE, change, by="the founders", time_ns=inputs.now_ns, records=records)
 
     try:
+        _, versions = position_in(old.snapshot)
+        versions.require_not_retired(
+            "nothing was restored: the backup", "restore the backup with it, and run `bft cluster upgrade`"
+        )
         return restored_state(old.snapshot, now_ns=inputs.now_ns, amend=amend)
     except ValueError as error:
         raise Outdated(f"{error}; restore the backup with the version of bft that created it") from error
@@ -120,9 +122,7 @@ def inputs_in(genesis: Snapshot, founders: ClusterConfig) -> tuple[Inputs, Resto
         case [_, _, int(now_ns), _, _, CommandKind.RESTORE, bytes(change)] if now_ns >= 0:
             match unpack(change):
                 case [str(cluster), str(fingerprint), int(seq), int(time_ns)] if seq >= 0:
-                    is_of_first_release = position_in(genesis)[1].bft == 1
-                    retires_keys = not is_of_first_release or bool(records_in(genesis, SystemRecord.RETIRED_KEY))
-                    inputs = Inputs(now_ns, founders, lists_in(genesis), retires_keys)
+                    inputs = Inputs(now_ns, founders, lists_in(genesis))
                     return inputs, Restore(cluster, fingerprint, seq, time_ns)
     raise ValueError("its audit trail does not end with a restore")
 

@@ -29,7 +29,7 @@ from bft.ops.status.releases import (
     release_findings,
     release_of,
 )
-from bft.ops.status.versions import claimed_code, claimed_versions
+from bft.ops.status.versions import claimed_code, claimed_versions, require_supported_version
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.2
@@ -68,6 +68,7 @@ class RollingRestart:
         """
         left = self._supervisor.select(only)
         earlier = observe(self._cluster)
+        require_supported_version(earlier, self._quorums)
         release_to_override(self._cluster, left, earlier, is_allowed=False)
         restarted = []
         has_warned = False
@@ -222,6 +223,7 @@ def restart_together(
     With `overriding`, they use the installed release even if it is not approved.  Raises the same errors as `bring_up`.
     """
     earlier = observe(cluster, needs_root=overriding)
+    require_supported_version(earlier, Quorums.of(len(earlier)))
     replicas = cluster.select(only)
     unapproved = release_to_override(cluster, replicas, earlier, is_allowed=overriding)
     report(f"stopping the replicas; any that hang will be killed after {grace_s:g} s (--grace)")

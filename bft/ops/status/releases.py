@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from bft.common.config.status import ApprovedTerms, ReleaseStatus, ReportedStatus
 from bft.execution.governance.releases import ReleaseCommand
-from bft.ops.status.finding import Finding, Kind, named, only, quoted
+from bft.ops.status.finding import Finding, Kind, named, only
 from bft.ops.status.observation import Observation, answers
 from bft.protocol.quorum import Quorums
 
@@ -105,7 +105,6 @@ def release_findings(observations: Sequence[Observation], quorums: Quorums) -> I
         yield Finding(Kind.RELEASE, only(replicas), f"at {named(replicas)}, {text}", remedy)
     approved = approved_releases(observations, quorums)
     if approved is None:
-        yield from _unapproved_code(statuses, approved_code(observations, quorums))
         return
     for code in approved.successors:
         running = sum([release_of(status).code == code for status in statuses])
@@ -117,20 +116,6 @@ def release_findings(observations: Sequence[Observation], quorums: Quorums) -> I
     if not approved.is_published:
         text = "the release in force is missing from the journal, where auditors need it"
         yield Finding(Kind.RELEASE, None, text, "run `bft cluster upgrade` to add it")
-
-
-def _unapproved_code(statuses: Sequence[ReportedStatus], approved: str) -> Iterator[Finding]:
-    """Report other code under version 1 of execution, where it is approved only once the replicas run it."""
-    codes = {status.id: status.runtime.code if status.runtime else "" for status in statuses}
-    others = [replica for replica, code in codes.items() if code != approved]
-    if not (approved and others):
-        return
-    verb = "run" if len(others) > 1 else "runs"
-    text = f"{named(others)} {verb} code that the members have not approved (they approved {quoted(approved)})"
-    remedy = "install the approved code, or approve the running code with `bft cluster upgrade`"
-    if len(set(codes.values())) == 1:
-        remedy = "if this is intended, approve it with `bft cluster upgrade`; otherwise install the approved code"
-    yield Finding(Kind.RELEASE, only(others), text, remedy)
 
 
 def release_notes(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
@@ -154,7 +139,7 @@ def _problem_at(status: ReportedStatus) -> tuple[str, str] | None:
     if release.objection and release.is_bound:
         return f"the installed code cannot be used: {release.objection}", ""
     if release.objection:
-        return f"version 2 of execution will refuse the service: {release.objection}", ""
+        return f"the service cannot be a release: {release.objection}", ""
     code = release.code[:12]
     running = release.running[:12] or code
     in_force = status.approved_code[:12]

@@ -5,7 +5,7 @@ from pathlib import Path
 from shlex import quote
 
 from bft.errors import BftError, ExitCode
-from bft.execution.governance.versions import Versions, is_code_digest
+from bft.execution.governance.versions import FIRST, Versions, is_code_digest
 from bft.ops.status.observation import Observation
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
@@ -32,6 +32,16 @@ def claimed_code(observation: Observation) -> str:
 def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
     """Return the highest versions that f + 1 replicas, and therefore at least one correct replica, have reached."""
     return quorums.vouched([claimed_versions(o)[0] for o in observations])
+
+
+def require_supported_version(observations: Sequence[Observation], quorums: Quorums) -> None:
+    """Raise Outdated if a quorum of replicas reports a retired version of execution, which this bft would refuse."""
+    claims = [claimed_versions(o) for o in observations]
+    retired = [in_force for in_force, known in claims if in_force.is_retired and known != FIRST]  # FIRST is the default
+    if len(retired) >= quorums.quorum:
+        quorums.vouched(retired).require_not_retired(
+            "nothing was changed: the cluster", "run its `bft cluster upgrade` and then `bft backup --fresh`"
+        )
 
 
 def older_bft_advice(

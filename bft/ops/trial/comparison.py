@@ -92,7 +92,7 @@ class Comparison:
         config = self._copy.config
         self._running = name
         self._step("starting")
-        with closing(LoadedService(config.service, release, in_place=not self._stated.is_bound)) as code:
+        with closing(LoadedService(config.service, release)) as code:
             yield code.create(config.service_options)
 
     def _step(self, doing: str) -> None:

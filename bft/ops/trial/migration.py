@@ -100,7 +100,7 @@ def _run_to_end(state: ReplicatedState, report: Report) -> dict[str, float]:
     """Return the seconds after which a cluster would have converted each table, if its machines are like this one."""
     position = state.position
     time_ns = position.time_ns
-    if any(each.failing_key for each in state.reads.migrations()):  # version 2 waits at such a row
+    if any(each.failing_key for each in state.reads.migrations()):  # version 2 waited at such a row
         time_ns += TIMER_RETRY_NS << MIGRATION_RETRY_DOUBLINGS_MAX
     seq = position.seq + position.seq % 2
     seconds: dict[str, float] = {}

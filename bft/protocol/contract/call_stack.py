@@ -1,16 +1,13 @@
 """Gives a service the same recursion depth on every replica, so that RecursionError can be a refusal.
 
 Python counts depth from the bottom of the stack, but execution, dry runs and replays reach the service at different
-depths, so the limit is set on entry.  From version 3 of execution on, only the service's own frames count:
+depths, so the limit is set on entry.  Only the service's own frames count:
 
 - The methods of contexts, tables, indexes, topics, timers and seals are marked `uncounted`, and raise RecursionError
   immediately or not at all.  Those of plain values, such as `Grants` and `Offset`, count like any library's functions.
 - A method of a typed service begins with `start_counting`, and any other function of it is called through `own_code`.
 
-Versions 1 and 2 also count the framework's frames, except for the store's.  There a mark only hides its own frame,
-and tests/golden/0.2/depths has the table of the resulting depths.  It is why refusals are built without `__init__`.
-
-Only `ServiceCalls` and `Codec.encode` set the limit elsewhere, because a wrapper would add a frame to each call.
+Only `ServiceCalls` sets the limit elsewhere, because a wrapper would add a frame to each call.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,7 +18,6 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from bft.protocol.contract.stores import ReadWriteStore
 from bft.protocol.rules.limits import CALL_DEPTH_MAX
-from bft.protocol.rules.versions import Rules
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -36,12 +32,9 @@ class CallStack:
     Measuring the depth is slow, so only the first call does it.
     """
 
-    __slots__ = ("headroom", "limit", "outer_limit", "rules", "starts_at_method")
+    __slots__ = ("limit", "outer_limit", "starts_at_method")
 
-    def __init__(self, rules: Rules) -> None:
-        self.rules: Final = rules
-        # The levels that `uncounted` adds.  A single one only makes up for its own frame.
-        self.headroom: Final = 1 if rules.counts_framework_frames else _FRAMEWORK_DEPTH
+    def __init__(self) -> None:
         self.outer_limit: Final = getrecursionlimit()  # between calls
         self.limit = 0  # during a call; 0 until it is measured
         self.starts_at_method = False  # whether `start_counting` has measured it
@@ -77,7 +70,7 @@ def _depth_in(message: str) -> int:
 def start_counting() -> None:
     """Count the service's levels from the caller's frame, which is about to call an operation, a query or a timer."""
     stack = CURRENT.get()
-    if stack is None or stack.starts_at_method or stack.rules.counts_framework_frames:
+    if stack is None or stack.starts_at_method:
         return
     stack.starts_at_method = True
     stack.limit = _depth() - 1 + CALL_DEPTH_MAX
@@ -86,8 +79,7 @@ def start_counting() -> None:
 
 def own_code(function: Callable[..., T]) -> Callable[..., T]:
     """Prepare one call of a service's function, such as that of an index, with `CALL_DEPTH_MAX` levels of its own."""
-    stack = CURRENT.get()
-    if stack is None or stack.rules.counts_framework_frames:
+    if CURRENT.get() is None:
         return function
     return partial(_with_own_levels, function)
 
@@ -109,12 +101,11 @@ def uncounted(function: Callable[P, T]) -> Callable[P, T]:
 
     @wraps(function)
     def call(*arguments: P.args, **named: P.kwargs) -> T:
-        stack = CURRENT.get()
-        if stack is None:
+        if CURRENT.get() is None:
             return function(*arguments, **named)
         limit = getrecursionlimit()
         setrecursionlimit(limit)  # raises now, rather than below, if the service has no depth left
-        setrecursionlimit(limit + stack.headroom)
+        setrecursionlimit(limit + _FRAMEWORK_DEPTH)
         try:
             return function(*arguments, **named)
         finally:
@@ -126,10 +117,9 @@ def uncounted(function: Callable[P, T]) -> Callable[P, T]:
 def stop_counting() -> int:
     """Do what `uncounted` does, in half the time.  The caller must finally pass the result to `resume_counting`."""
     limit = getrecursionlimit()
-    stack = CURRENT.get()
-    if stack is not None:
+    if CURRENT.get() is not None:
         setrecursionlimit(limit)
-        setrecursionlimit(limit + stack.headroom - 1)
+        setrecursionlimit(limit + _FRAMEWORK_DEPTH - 1)
     return limit
 
 
@@ -141,8 +131,7 @@ def uncounted_steps(generator: Callable[P, Iterator[T]]) -> Callable[P, Iterator
 
     @wraps(generator)
     def start(*arguments: P.args, **named: P.kwargs) -> Iterator[T]:
-        stack = CURRENT.get()
-        if stack is None or stack.rules.counts_framework_frames:
+        if CURRENT.get() is None:
             return generator(*arguments, **named)
         return _steps(generator(*arguments, **named))
 
@@ -163,7 +152,7 @@ def _steps(items: Iterator[T]) -> Iterator[T]:
 
 
 def never_counted(function: Callable[P, T]) -> Callable[P, T]:
-    """Wrap a function as `uncounted` does, but for every version of execution."""
+    """Wrap a function as `uncounted` does, but faster: without copying its name or checking for a service."""
 
     def call(*arguments: P.args, **named: P.kwargs) -> T:
         limit = getrecursionlimit()

@@ -120,7 +120,7 @@ class Subscription(NamedTuple):
 
 
 def may_subscribe_query(topic_prefix: bytes, roles: Roles | None, user: str | None) -> bytes:
-    """Encode the query whether the client may subscribe for this user.  It exists from version 3 of execution on."""
+    """Encode the query whether the client may subscribe for this user."""
     return MAY_SUBSCRIBE + Subscription(0, 0, topic_prefix, roles, user).encode()
 
 

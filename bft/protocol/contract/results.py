@@ -14,7 +14,7 @@ from bft.errors import ApplicationError
 from bft.protocol.contract.wording import sentence_for
 from bft.protocol.messagepack import pack_strict, unpack_bounded
 from bft.protocol.rules.limits import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
-from bft.protocol.rules.versions import RULES, Rules
+from bft.protocol.rules.messages import fields_of, text_of
 
 SHORT_RESULT_BYTES_MAX: Final = 1024  # replacing a result of this size with a digest would save almost nothing
 _OK: Final = b"\x00"
@@ -43,18 +43,19 @@ def encode_ok(value: bytes) -> bytes:
     return _OK + value
 
 
-def encode_refusal(error: ApplicationError, rules: Rules) -> bytes:
+def encode_refusal(error: ApplicationError) -> bytes:
     """Return the result of an operation that raised `error`.
 
     Raises AttributeError, TypeError or ValueError if the error's code or message is invalid.
     """
     _require_valid(error.code)
-    return _ERROR + pack_strict([error.code, rules.message_of(error)])
+    return _ERROR + pack_strict([error.code, fields_of(error)])
 
 
 def encode_error(code: str, message: str) -> bytes:
     """Return a refusal with exactly this message, truncated if it is long.  Raises ValueError for an invalid code."""
-    return encode_refusal(ApplicationError(code, message), RULES[1])
+    _require_valid(code)
+    return _ERROR + pack_strict([code, text_of(ApplicationError(code, message))])
 
 
 def _require_valid(code: str) -> None:

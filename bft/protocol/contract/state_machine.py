@@ -57,7 +57,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     #: measure durations, such as that of a lease.  It does not tell the date, because it stops while the cluster is
     #: down; use `now` for that.
     time_ns: int
-    now_ns: int = 0  #: `now` in nanoseconds since 1970, or 0 under version 1 of execution.
+    now_ns: int = 0  #: `now` in nanoseconds since 1970.
     #: The sequence number of the batch, which several operations may share.  It restarts when a cluster is restored.
     seq: int
     #: If the cluster was restored from a backup, the offsets that the old cluster may have assigned after the backup
@@ -83,11 +83,8 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         """The current date and time in UTC.
 
         This is the latest wall-clock time of any batch so far, so it never moves backwards.  A faulty primary can shift
-        it by up to 30 s (`clock_bound_ns`) from the clocks of the correct replicas.  Raises RuntimeError under version
-        1 of execution.
+        it by up to 30 s (`clock_bound_ns`) from the clocks of the correct replicas.
         """
-        if not self.store.rules.has_calendar:
-            raise RuntimeError("`ctx.now` requires version 2 of execution: run `bft cluster upgrade`")
         return moment_at(self.now_ns)
 
     @property
@@ -207,8 +204,7 @@ class StateMachine(ABC):
     def due_ns_by_clock(self, store: ReadStore, version: int) -> DueTimes:
         """Return when `on_due` should next be called on the agreed clock and on the calendar.
 
-        Override this instead of `due_ns` if the service also waits for dates.  It is called from version 2 of execution
-        on.
+        Override this instead of `due_ns` if the service also waits for dates.
         """
         return DueTimes(self.due_ns(store))
 

@@ -45,7 +45,7 @@ class TypedHooks:
         return b"null"
 
     def objections(self) -> list[str]:
-        """Return the reasons, one line each, why version 2 of execution refuses a class that version 1 accepts."""
+        """Return the reasons, one line each, why the class cannot be part of a release."""
         return []
 
     def defects(self) -> list[str]:

@@ -8,7 +8,7 @@ from bft.protocol.rules.limits import ARITHMETIC_DIGITS
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND: Final = timedelta(microseconds=1)
-ARITHMETIC: Final = decimal.Context(  # since version 2 of execution, each call into a service starts with a copy
+ARITHMETIC: Final = decimal.Context(  # each call into a service starts with a copy
     prec=ARITHMETIC_DIGITS,
     rounding=decimal.ROUND_HALF_EVEN,
     Emin=-999_999,

@@ -1,10 +1,10 @@
-"""Calls on behalf of a user, as in `["bid",{...},"alice"]`.  Requires version 2 of execution or later.
+"""Calls on behalf of a user, as in `["bid",{...},"alice"]`.
 
 The user's name is part of the operation, so it is covered by the client's signature, the receipt and the journal.  The
 name is local to the client's member, and the service always sees it prefixed with that member's name.
 
-From version 3 on, the call may also select the user's roles, as in `["bid",{...},"alice",["trader"]]`.  The user then
-has only those of them that the client has itself.  Older versions refuse such a call, so a selection is never ignored.
+The call may also select the user's roles, as in `["bid",{...},"alice",["trader"]]`.  The user then has only those of
+them that the client has itself.  Older versions refuse such a call, so a selection is never ignored.
 """
 
 import re

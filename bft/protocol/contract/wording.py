@@ -1,4 +1,4 @@
-"""The messages that users see for refusals under version 2 of execution and later.
+"""The messages that users see for refusals.
 
 No result depends on this module, so any release may reword a message.  A message can use the fields of its refusal.
 """

@@ -62,6 +62,7 @@ EVENT_RETENTION_S: Final = 3600  # by default
 EVENT_BYTES_PER_TENANT: Final = 256 * _MIB  # by default
 EVENT_SLACK_NS: Final = 5 * _SECOND  # events expire in groups, so that an idle cluster does not order a batch for each
 PAGE_EVENTS_MAX: Final = 512  # otherwise a malicious answer could use ten times its length in a client's memory
+TIMER_EVENTS_FACTOR: Final = 2  # a timer may emit until its tenant holds this many times its limit on events
 EVENT_STEP_BYTES: Final = PAGE_EVENTS_MAX * EVENT_OVERHEAD_BYTES  # read for one answer, or removed in one batch
 
 # --- typed services
@@ -84,7 +85,7 @@ PAGE_ROW_BYTES_MAX: Final = _MIB // 4  # for a page with more than one row
 SELECTED_PARTS_MAX: Final = 32  # in a key or an index's value, in a built-in query
 MIGRATION_WORK_MAX: Final = OPERATION_WORK_MAX // 8  # a slice ends after this much work
 MIGRATION_ROWS_MAX: Final = 512
-MIGRATION_RETRY_DOUBLINGS_MAX: Final = 6  # a minute
+MIGRATION_RETRY_DOUBLINGS_MAX: Final = 6  # a minute; only a state that version 2 left behind can still be waiting
 SET_ASIDE_LISTED_MAX: Final = 16  # how many rows that a migration has set aside are listed for each table
 TIMERS_PER_BATCH: Final = 100
 TIMER_RETRY_NS: Final = _SECOND
@@ -106,6 +107,7 @@ TXN_NESTED_MAX: Final = 128
 TXN_DEPTH_MAX: Final = 64
 TXN_RESULT_BYTES_MAX: Final = 1792 * _KIB  # the approximate limit on the results of a transaction's reads
 REVISION_EVENTS_MAX: Final = 8192
+EVENTS_WITH_PREVIOUS_MAX: Final = 2048  # for a larger revision, the previous entries could be too much work
 REVISION_BYTES_MAX: Final = 1792 * _KIB  # for one revision's events; this and ANSWER_BYTES_MAX fit in a result
 ANSWER_BYTES_MAX: Final = 224 * _KIB  # for events in one answer; the events of a single revision may exceed the limit
 ITEM_OVERHEAD_BYTES: Final = 72  # the maximum overhead of an entry or event in a result

@@ -1,8 +1,7 @@
 """FROZEN: the message that a result contains for a refusal, in addition to its code.
 
-In version 1 the message is the refusal's text.  From version 2 onwards it is the refusal's name and fields, for example
-`bft:lease_missing {"lease":7}`, from which the reader builds a sentence.  That form is still a short string, so a 0.1.0
-client can decode it.  A service's own refusals keep their text in every version.
+It is the refusal's name and fields, for example `bft:lease_missing {"lease":7}`, from which the reader builds a
+sentence.  A service's own refusals keep their text.
 """
 
 from typing import Final
@@ -20,12 +19,12 @@ _as_json: Final = msgspec.json.Encoder(order="sorted").encode
 
 
 def text_of(error: ApplicationError) -> str:
-    """Return a refusal's message for version 1, which is its text.  Raises AttributeError if it has none."""
+    """Return a refusal's text, cut short if it is long.  Raises AttributeError if it has none."""
     return _cut(error.message)
 
 
 def fields_of(error: ApplicationError) -> str:
-    """Return a refusal's message for version 2: its name and fields, or a service's own text.
+    """Return a refusal's message: its name and fields, or a service's own text.
 
     Raises AttributeError if it has neither.
     """

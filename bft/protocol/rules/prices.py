@@ -1,8 +1,7 @@
 """FROZEN: the prices of work, for each version of execution.
 
 An operation is charged *work*, up to `OPERATION_WORK_MAX`, which takes about 80 ms.  Its request has a *cost*, by which
-replicas schedule it, in units of about 5 ns.  Version 1 counts a unit of work as a unit of cost, and charges too little
-for many things.  From version 2 on, equal work takes about equal time.
+replicas schedule it, in units of about 5 ns.  Equal work takes about equal time.
 
 Prices determine whether an operation is refused with `too_much_work`, where a page or a request ends, and which
 requests a full batch skips.  They are therefore as much a part of execution as any result.
@@ -12,7 +11,6 @@ from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 # --- What a request declares: see `bft.consensus.scheduling.cost`.  Replicas use these prices before they know under
 # --- which version a request will be executed, so they are the same in every version.
@@ -111,8 +109,7 @@ class Prices(Struct, frozen=True, kw_only=True):
     failed_encoding: int  # to raise the error, which the service may catch, besides the parts that were encoded
     encoding_factor: int  # times the work of decoding
     long_json_byte: int  # in addition, to encode each byte beyond `LONG_JSON_BYTES`, at the rate of the slowest text
-    scalar_walk: int  # in addition, to encode a value whose type contains a date, a UUID or a decimal
-    scalar: int  # for each of them
+    scalar: int  # in addition, to encode a date, a UUID or a decimal
     check_factor: int  # times the work of decoding, to check the arguments of a call
     checked_value: int  # in addition, for each bracket, brace and comma of the call
     checked_text: int  # in addition, for each string, if the arguments' type contains a date, a UUID or a decimal
@@ -133,23 +130,24 @@ class Prices(Struct, frozen=True, kw_only=True):
         return work // self.work_per_cost_unit if work > 0 else 0
 
 
-VERSION_1: Final = Prices(
-    free=5120,
+# `make prices` searches for requests that take over twice as long as the manual's reference for the same charge.
+VERSION_3: Final = Prices(
+    free=9216,
     operation_bytes_per_free_unit=2,
-    work_per_cost_unit=1,
-    declared_operation=0,
-    budget_stretch=1,
-    refusal=0,
+    work_per_cost_unit=2,
+    declared_operation=OPERATION_COST,
+    budget_stretch=6,
+    refusal=12288,
     read=1024,
     write=2048,
-    kept_write=0,
-    kept_delete=0,
-    quota=0,
-    range=1024,
+    kept_write=3072,
+    kept_delete=3072,
+    quota=512,
+    range=5632,
     range_key=512,
-    merged_key=0,
-    sorted_key=0,
-    changed_key=0,
+    merged_key=256,
+    sorted_key=512,
+    changed_key=4,
     count=8192,
     bytes_per_unit=2,
     peeked_block=1024,
@@ -159,83 +157,6 @@ VERSION_1: Final = Prices(
     path_node=512,
     loaded_node_bytes_per_unit=8,
     written_node_bytes_per_unit=2,
-    deleted_key_byte=0,
-    operation=0,
-    writing_operation=0,
-    put=0,
-    page=0,
-    old_page=0,
-    old_key=0,
-    old_version=256,
-    counted_event=0,
-    batch_note=0,
-    item=256,
-    long_value=0,
-    previous_entry=0,
-    listing=0,
-    listed_revision=0,
-    listed_item=0,
-    lease_check=0,
-    expiry_entry=0,
-    detached_key=0,
-    logged_event=256,
-    transaction=0,
-    transaction_part=1024,
-    kept_byte=8,
-    history_record=0,
-    event=256,
-    index_segment=0,
-    index_entry=16,
-    tenant_turn=0,
-    tenant_update=12 << 10,
-    call=0,
-    table_key=0,
-    table_range=0,
-    page_row=1536,
-    unreturned_byte=0,
-    overlong_key_byte=0,
-    selection=0,
-    selected_rule=0,
-    index_part=2560,
-    migrated_row=3072,
-    timer=0,
-    savepoint=0,
-    json_item=64,
-    json_escape=0,
-    free_json_bytes=256,
-    decoding=0,
-    encoding=0,
-    failed_encoding=0,
-    encoding_factor=2,
-    long_json_byte=0,
-    scalar_walk=3072,
-    scalar=3072,
-    check_factor=8,
-    checked_value=0,
-    checked_text=0,
-    free_check=2048,
-    signature=32 << 10,
-    policy_byte=64,
-    revocation_byte=192,
-    release_byte=4,
-    card_byte=512,
-    session=64,
-)
-
-VERSION_2: Final = replace(
-    VERSION_1,
-    free=9216,
-    work_per_cost_unit=2,
-    declared_operation=OPERATION_COST,
-    budget_stretch=6,
-    refusal=12288,
-    kept_write=3072,
-    kept_delete=3072,
-    quota=512,
-    range=5632,
-    merged_key=256,
-    sorted_key=512,
-    changed_key=4,
     deleted_key_byte=4,
     operation=11264,
     writing_operation=18432,
@@ -258,39 +179,42 @@ VERSION_2: Final = replace(
     logged_event=2048,
     transaction=5120,
     transaction_part=3584,
+    kept_byte=8,
     history_record=2048,
+    event=256,
     index_segment=2560,
+    index_entry=16,
     tenant_turn=12288,
     tenant_update=46 << 10,
     call=12288,
     table_key=768,
     table_range=4096,
     page_row=3584,
-    index_part=3584,
-    timer=8192,
-    savepoint=3072,
-    json_escape=8,
-    free_json_bytes=48,
-    decoding=256,
-    encoding=768,
-    long_json_byte=2,
-    checked_value=1024,
-    checked_text=4096,
-    free_check=0,
-)
-
-# `make prices` searches for requests that take over twice as long as the manual's reference for the same charge.  The
-# new prices apply only to mistakes and extremes, so that every ordinary operation that fits in version 2 still fits.
-VERSION_3: Final = replace(
-    VERSION_2,
-    failed_encoding=3072,
     unreturned_byte=8,
     overlong_key_byte=2,
     selection=4096,
     selected_rule=1024,
-    scalar_walk=0,
     index_part=3072,
+    migrated_row=3072,
+    timer=8192,
+    savepoint=3072,
+    json_item=64,
+    json_escape=8,
+    free_json_bytes=48,
+    decoding=256,
+    encoding=768,
+    failed_encoding=3072,
+    encoding_factor=2,
+    long_json_byte=2,
+    scalar=3072,
+    check_factor=8,
+    checked_value=1024,
+    checked_text=4096,
+    free_check=0,
+    signature=32 << 10,
+    policy_byte=64,
+    revocation_byte=192,
+    release_byte=4,
+    card_byte=512,
     session=512,
 )
-
-FREE_JSON_BYTES_MIN: Final = min(VERSION_1.free_json_bytes, VERSION_2.free_json_bytes)  # free in every version

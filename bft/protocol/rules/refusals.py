@@ -1,9 +1,9 @@
-"""FROZEN: every refusal of execution, with its code and the text that version 1 puts into the result.
+"""FROZEN: every refusal of execution, with its code and its text.
 
 A refusal is a result, so it is under the state's root and in the journal.  Never change a name, a code, a field or a
 text here.  To improve the sentence that users read, edit `bft.protocol.contract.wording`.
 
-The text is also what a service sees if it catches the error, in every version, because a service may store that text.
+A result contains only the name and the fields.  But a service that catches the error sees the text, and may store it.
 """
 
 from enum import Enum, unique
@@ -56,7 +56,7 @@ class _Template(Enum):
 
 @unique
 class RefusalKind(_Template):
-    """A refusal by the framework or the key-value service.  From version 2, a result contains its name and fields."""
+    """A refusal by the framework or the key-value service.  A result contains its name and fields."""
 
     # --- any service
     INTERNAL = "internal", "the service failed: the log of a replica says where"

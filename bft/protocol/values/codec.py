@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from sys import getrecursionlimit, setrecursionlimit
 from types import NoneType
 from typing import Any, Final, Generic, TypeVar
 
@@ -17,7 +16,6 @@ from bft.protocol.contract.state_machine import ReadContext
 from bft.protocol.rules.limits import SHORT_NUMBER_END
 from bft.protocol.values.encoder import Encoder
 from bft.protocol.values.newer_values import from_newer
-from bft.protocol.values.old_encoder import OldEncoder
 from bft.protocol.values.python_values import require_python_type
 from bft.protocol.values.scalars import corrector, with_scalars, writer_for
 from bft.protocol.values.schema import Schema, SchemaWriter
@@ -60,7 +58,6 @@ class Codec(Generic[T]):
         self.scalars_since: float = next((each for each in versions if writer_for(self.schema(each))), inf)
         self.decode: Callable[[bytes], T] = decoder.decode
         """Decode a value, skipping any fields from later versions.  Raises ValueError."""
-        self._old_encoder: Final = OldEncoder(self, has_later_choices=writer.has_later_choices)
 
     def schema(self, version: int, *, documented: bool = False) -> Schema:
         if documented:
@@ -84,17 +81,8 @@ class Codec(Generic[T]):
         """
         plain: Any = value
         if type(plain) is self._plain_type and (plain is None or -SHORT_NUMBER_END < plain < SHORT_NUMBER_END):
-            return dumps(plain)  # in every version, there is nothing to check or to charge
+            return dumps(plain)  # there is nothing to check or to charge
         store = ctx.store
-        if not store.rules.encodes_in_one_pass:
-            limit = getrecursionlimit()
-            setrecursionlimit(
-                limit + 1
-            )  # see `bft.protocol.contract.call_stack`: the old depths do not include this method
-            try:
-                return self._old_encoder.encode(ctx, value)
-            finally:
-                setrecursionlimit(limit)
         encoder = self._encoders.get(ctx.version)
         if encoder is None or encoder.prices is not store.rules.prices:
             encoder = Encoder(self.declaration(ctx.version), store.rules.prices, self.where)

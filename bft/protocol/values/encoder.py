@@ -1,4 +1,4 @@
-"""Encodes, checks and charges a value in one pass, from version 3 of execution on.
+"""Encodes, checks and charges a value in one pass.
 
 An encoder is built from the declaration of the version in force and from nothing else.  A release and its successor
 have the same declaration for that version, so they accept the same values, and stop at the same place in the others.

@@ -160,12 +160,9 @@ class StatusReport:
     started_ns: int = field(default_factory=time.monotonic_ns)
 
     def _software(self) -> Software | None:
-        """Describe the runtime.  Version 1 of execution identifies code by its source alone, as 0.1 replicas do."""
         if self.runtime is None:
             return None
-        in_force = self.executor.state.in_force
-        code = self.runtime.code if in_force.rules.binds_release else in_force.own.source_code
-        return Software(python=self.runtime.python, code=code)
+        return Software(python=self.runtime.python, code=self.runtime.code)
 
     def _service(self) -> ServiceStatus | None:
         state = self.executor.state

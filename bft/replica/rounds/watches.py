@@ -173,7 +173,7 @@ class Watches:
         connection = watching.connection
         watching.size = _WATCH_BYTES + len(watch.operation) + (len(quiet.start) + len(quiet.end or b"") if quiet else 0)
         if not self._accounts.has_room(connection.account, WAITING, watching.size):
-            self._answer(watching, encode_refusal(RefusalKind.TOO_MANY_WATCHES.error(), self._state.in_force.rules))
+            self._answer(watching, encode_refusal(RefusalKind.TOO_MANY_WATCHES.error()))
             return False
         self._accounts.add(connection, WAITING, watching.size)
         self.watchers[connection].watches[watch.watch] = watching

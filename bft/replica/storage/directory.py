@@ -34,6 +34,7 @@ from bft.replica.storage.records import (
     encode_record,
     epoch_begins,
     has_noted_loss,
+    is_rejoining,
     of_epoch,
     retained,
     still_needed,
@@ -124,6 +125,7 @@ class Recovered:
     record_count: int
     saved: Saved | None  # None: nothing was saved yet
     amnesiac: bool = False  # the replica lost its signed statements
+    rejoining: bool = False  # its WAL has noted such a loss, and it may not have saved a recent state since
 
 
 class DataDirectory:
@@ -242,6 +244,7 @@ class DataDirectory:
                 remove(path / LOST)
             amnesiac = (path / LOST).exists()
             saved = snapshots.load()
+            rejoining = is_rejoining(entries, has_saved_state=saved is not None)
             seq = 0 if saved is None else saved.certificate.seq
             if seq < wal.truncated:
                 raise DataDirectoryError(
@@ -255,7 +258,8 @@ class DataDirectory:
         except BaseException:
             snapshots.close()
             raise
-        return cls(path, lock, wal, snapshots, batches, sync=sync), Recovered(records, len(entries), saved, amnesiac)
+        recovered = Recovered(records, len(entries), saved, amnesiac, rejoining)
+        return cls(path, lock, wal, snapshots, batches, sync=sync), recovered
 
     async def close(self) -> None:
         """Write any pending entries, close the files and release the lock."""

@@ -26,7 +26,7 @@ class Declared(Struct, frozen=True):
     """The declarations of the release in force, for the version of the service that was in force."""
 
     version: int
-    is_binding: bool  # the cluster executes by version 2 or later
+    is_binding: bool  # the cluster binds its release
     declarations: Declarations
 
     def conflicts_with(self, service: type[StateMachine]) -> list[str]:
@@ -51,7 +51,7 @@ class ReleaseNote(Struct, frozen=True):
     override_ends: dict[str, Seq] = {}  # the batch of the next switch, for the overrides that it has ended
     inherited: Inherited | None = None  # None in a note of 0.3 or earlier
     override: str = ""  # the override of the release in force, in the form that 0.3 reads and writes
-    is_from_0_2: bool = True  # no later bft has started on the directory since 0.2 wrote the note, without this field
+    is_from_0_2: bool = False  # only 0.4 reads it, after a rollback, and would take its absence for true
 
     @property
     def needed(self) -> set[str]:
@@ -100,18 +100,6 @@ class ReleaseNote(Struct, frozen=True):
         """Return the note with `code` running instead of `replaced`.  They are the same to cancel an override."""
         ends = {each: seq for each, seq in self.override_ends.items() if each != replaced}
         return replace(self, overrides=self.overrides | {replaced: code}, override_ends=ends)
-
-    def objection_to(self, installed: str) -> str:
-        """Return why the replica must not move on from bft 0.2 with the release `installed`, or "" if it may.
-
-        Under 0.2, a successor that is not in force yet charges some refused calls wrongly, and this code does not.
-        """
-        if not self.is_from_0_2 or installed not in self.approved or installed == self.approved[0]:
-            return ""
-        return (
-            f"bft cannot be upgraded from 0.2 while the release {installed[:12]} is installed but not in force; finish "
-            f"that upgrade with bft 0.2, or go back to the release {self.approved[0][:12]} until bft is upgraded"
-        )
 
     @classmethod
     def read(cls, data: Path) -> "ReleaseNote":

@@ -160,7 +160,7 @@ class Host:
         self.stopped = False  # permanently
         self.refuses_connections = False  # the machine is running, but the process has ended
         self.is_unapproved = False  # runs a release that is not approved; takes effect at the next start
-        self.old_code = replica in options.old_code  # supports only version 1; takes effect at the next start
+        self.old_code = replica in options.old_code  # knows only the oldest version; takes effect at the next start
         self.release = PREDECESSOR if options.typed else None  # takes effect at the next start
         self.after_late_vote: list[Callable[[], None]] = []  # each is called once, after a late vote is sent
         self.on_begin: Callable[[Begin], None] = lambda _: None  # see `bft.sim.first_starts`

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 import aiohttp
 
 from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import Versions
 from bft.gateways.limits import OWN_BYTES
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
@@ -84,7 +83,7 @@ def make_notes_cluster(directory: Path) -> None:
     """Create a cluster whose client `portal` may act for users."""
     policy = Policy([("access-control",), ("role", ACT_FOR_USERS), ("grant", "portal", ACT_FOR_USERS)])
     service = "tests.campaigns.attacks.notes:Notes"
-    make_cluster(directory, service=service, policy=policy, versions=Versions(2, 1), **PATIENT)
+    make_cluster(directory, service=service, policy=policy, **PATIENT)
     add_client(directory, "portal")
 
 

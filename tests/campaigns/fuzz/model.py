@@ -142,8 +142,6 @@ class Model:
         self._client = client
         self._user = call.user
         self._roles = call.roles
-        if call.roles is not None and self.execution < 3:
-            raise Refused("bad_operation", "permission_denied", "suspended")
         table = self.plan.tables.get(call.table)
         if table and (
             self.version < table.lifetime.since or (call.action == "grow" and not table.grow.has(self.version))
@@ -283,7 +281,7 @@ class Model:
     def _forward(self, call: str) -> str:
         """The inner call cannot select a role that the outer one has left out."""
         name, arguments, user, roles = json.loads(call)
-        if self.execution >= 3 and not self.has_role(self._client, "act-for-users", self._roles):
+        if not self.has_role(self._client, "act-for-users", self._roles):
             raise Refused("permission_denied")
         held = [role for role in roles if self.has_role(self._client, role, self._roles)]
         return as_json(self.execute(Call(name, "", arguments, user, held), self._client)).decode()

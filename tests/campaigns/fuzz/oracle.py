@@ -125,8 +125,6 @@ class Oracle:
         model = self.model
         code = code_of(result)
         self._seen[f"result {code or 'ok'}"] += 1
-        if call.action.startswith("sample") and model.execution < 3:
-            return
         before = {name: len(rows) for name, rows in model.rows.items()}
         try:
             with model.atomic():
@@ -173,7 +171,7 @@ class Oracle:
         has_run = [self._on_timer(event) for event in events]
         for bug in bugs:
             self._on_failure(bug)
-        if model.execution >= 3 and not bugs and all(each.is_exact for each in [*has_run, *model.timers]):
+        if not bugs and all(each.is_exact for each in [*has_run, *model.timers]):
             self._check_turns(has_run)
         for table in self._plan.tables.values():
             self._follow_migration(table)
@@ -244,7 +242,7 @@ class Oracle:
         code = bug.code if isinstance(bug, ApplicationError) else str(bug)
         is_retry = code == "duplicate" and bool(self._excused)
         require(is_retry or code in ("events_full", "bad_key", "the service's own bug"), "due work fails", repr(bug))
-        if code == "events_full" and self.model.execution >= 3:
+        if code == "events_full":
             of_timers = sum([event.size for event in self._events if event.is_of_timer])
             require(of_timers > self._plan.event_bytes_max // 2, "calls leave room for timers", bug)
 
@@ -283,8 +281,6 @@ class Oracle:
     def check_settled(self) -> None:
         """Enough time has passed for all timers and migrations."""
         model = self.model
-        if model.execution < 3:
-            return
         require(not model.timers, "every timer runs", model.timers)
         for report in self._replicas.state.reads.migrations():
             table = self._plan.tables[report.table]
@@ -340,10 +336,12 @@ class Oracle:
             tenant_of(client) + user == "north/sam" if prefix == b"fired/" else model.has_role(client, "clerk", roles)
         )
         if user or roles is not None:
-            is_allowed &= model.execution >= (4 if user else 3) and model.has_role(client, "act-for-users")
+            is_allowed &= model.has_role(client, "act-for-users")
+        if user:
+            is_allowed &= model.execution >= 4
         require(bool(code_of(answer)) != is_allowed, "right to subscribe", client, user, roles, prefix, answer)
         verdict = self._replicas.read(MAY_SUBSCRIBE + question, client)[1:]
-        require((verdict == b"true") == (is_allowed and model.execution >= 3), "right to subscribe", verdict)
+        require((verdict == b"true") == is_allowed, "right to subscribe", verdict)
         if not is_allowed:
             return
         page = decode_answer(answer[1:])
@@ -422,8 +420,7 @@ class Oracle:
             is_in_time = all(int(turns[tenant]) <= max(int(time), reached_ns) for tenant, time in queued)
             require(is_in_time or self._replicas.is_restored, "no timer runs late", turns, queued)
             calls += len(queued)
-        if self.model.execution >= 3:
-            require(calls == len(self.model.timers), "no timer is lost", calls, self.model.timers)
+        require(calls == len(self.model.timers), "no timer is lost", calls, self.model.timers)
 
 
 def code_of(result: bytes) -> str:

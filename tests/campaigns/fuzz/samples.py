@@ -8,7 +8,6 @@ class Sample(NamedTuple):
     expression: str
     json: str = ""  # empty if the call is refused
     code: str = "internal"
-    since: int = 1  # under earlier versions of execution, which are frozen, the result depends on the hash seed
 
 
 CLASSES: Final = """
@@ -34,7 +33,7 @@ def changed(record, number):
     return record
 """
 SAMPLES: Final = [
-    Sample("list[list[str]]", "{frozenset('ab'), frozenset('cd')}", since=3),
+    Sample("list[list[str]]", "{frozenset('ab'), frozenset('cd')}"),
     Sample("bytes", "'deadbeef'"),
     Sample("str", "b'abc'"),
     Sample("str", "Decimal(1)"),

@@ -26,7 +26,6 @@ from tests.campaigns.fuzz.model import SECOND, Call, commitment_to, require
 from tests.campaigns.fuzz.oracle import QUERIES, Oracle, code_of
 from tests.campaigns.fuzz.readers import TableReader, check_round_trip
 from tests.campaigns.fuzz.replicas import Replicas
-from tests.campaigns.fuzz.samples import SAMPLES
 from tests.campaigns.fuzz.services import RELEASES, Plan, TablePlan
 from tests.campaigns.fuzz.shapes import VERSIONS, Fixed, Integer, damaged
 from tests.unit.execution.governance.consortium import card, code, key_of
@@ -181,8 +180,7 @@ class Run:
         chance = self._chance
         user, roles = self._user(client)
         if action == "sample":
-            deterministic = [each for each in self.plan.samples if SAMPLES[each].since <= self._versions.bft]
-            return Call(f"sample{chance.choice(deterministic)}", "", {})
+            return Call(f"sample{chance.choice(self.plan.samples)}", "", {})
         if action in _COMMON_ACTIONS:
             return Call(action, "", self._common_arguments(action), user, roles)
         table = chance.choice(list(self.plan.tables.values()))
@@ -199,7 +197,7 @@ class Run:
         chance = self._chance
         if chance.random() > (0.7 if "portal" in client else 0.03):
             return "", None
-        has_roles = chance.random() < (0.6 if self._versions.bft >= 3 else 0.05)
+        has_roles = chance.random() < 0.6
         return chance.choice(["sam", "a}b"]), self._roles() if has_roles else None
 
     def _roles(self) -> list[str]:
@@ -281,7 +279,7 @@ class Run:
                 return {"keys": [self._varied(table, key) for _ in range(150)], "row": row}
             case "later":
                 self._timers += 1
-                times = chance.choice([1, 1, 2]) if self._versions.bft >= 3 else 1  # version 2 may merge the two
+                times = chance.choice([1, 1, 2])
                 when = {"seconds": chance.choices([-5, 1, 2, 30, 900], k=times), "by_date": chance.random() < 0.5}
                 ready_ns = self._model.time_ns + chance.choice(self._failing_seconds) * SECOND if times == 1 else 0
                 return when | {"number": self._timers, "ready_ns": ready_ns, "key": key, "row": row}
@@ -307,8 +305,7 @@ class Run:
         check_round_trip(self.plan, table, version, chance)
         for client in ("north/portal", chance.choice(CLIENTS)):
             self._oracle.check_subscription(client, *self._user(client), chance)
-            if self._versions.bft >= 3:
-                TableReader(self._model, self._replicas, client, *self._user(client)).check(table, chance)
+            TableReader(self._model, self._replicas, client, *self._user(client)).check(table, chance)
             for call in [self._call(client) for _ in range(4)]:
                 self._read_fast(call, client)
 
@@ -324,8 +321,6 @@ class Run:
 
     def _ask_for_too_much(self) -> None:
         """A call that exceeds its budget must stop soon afterwards. Function calls are a proxy for CPU time."""
-        if self._versions.bft < 3:
-            return
         table = self.plan.tables["t"]
         row = table.row.draw(self._chance, self._versions.service)
         key = self._key(table)
@@ -360,7 +355,7 @@ class Run:
         for _ in range(60):
             self._replicas.now_ns += 1100 * SECOND
             self._replicas.execute()
-            if self._oracle.is_settled() or self._versions.bft < 3:
+            if self._oracle.is_settled():
                 break
         self._oracle.check_settled()
         self._oracle.check_store()
@@ -375,8 +370,7 @@ class Run:
         rules: list[Any] = [("access-control",), ("role", "clerk"), ("role", "act-for-users")]
         rules.append(("grant", "north/portal", "act-for-users"))
         rules += [("grant", client, "clerk") for client in chance.sample(CLIENTS, 2)]
-        if self._versions.bft >= 3:
-            rules.append(("read-table", "clerk", chance.choice(["*", table])))
+        rules.append(("read-table", "clerk", chance.choice(["*", table])))
         for role, access in zip(("clerk", "clerk", "act-for-users"), ("read", "write", "readwrite"), strict=True):
             rules.append(("permit", role, access, *map(str.encode, self._span())))
         occasional = [

@@ -299,7 +299,7 @@ class Plan:
         self.event_bytes_max = chance.choice([8000, 30_000, 1 << 30, 1 << 30])
         self.timers_since = chance.choice([1, 1, 1, 3])  # earlier releases declare no timer at all
         self.samples = chance.sample(range(len(SAMPLES)), 6)
-        self.execution = chance.choice([*range(2, NEWEST), NEWEST, NEWEST])  # the version at the founding
+        self.execution = chance.choice([*RULES, NEWEST])  # the version at the founding
         self.changes_freely = RULES[self.execution].switches_code
         self.sources = {release: self._source(release) for release in RELEASES}
         self.releases = {each: _release(self.sources[each]) for each in RELEASES}

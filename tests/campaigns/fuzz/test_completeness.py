@@ -18,9 +18,8 @@ from tests.campaigns.fuzz.search import Run
 # No history of a typed service depends on these.
 _OUT_OF_REACH = {
     "Rules.opcodes",  # of the key-value store
-    "Rules.events_with_previous_max",  # likewise
     "CLOCK_ERROR_NS",  # a promise of the protocol, which does not run here
-    "Service.due_ns",  # only for version 1 of execution, which has no releases
+    "Service.due_ns",  # replicas call `due_ns_by_clock` instead
 }
 
 

@@ -1,8 +1,5 @@
 """A short run of `make fuzz`, and a check that its oracles can fail."""
 
-import os
-import subprocess
-import sys
 from collections import Counter
 
 import pytest
@@ -42,15 +39,3 @@ def test_a_follower_with_another_hash_seed_skips_batches_and_agrees():
         assert other.submit(hash, "text").result() != hash("text")
         Run(2, seen).run(other)
     assert seen["follower: skip"] + seen["follower: skip across a switch"]
-
-
-@pytest.mark.slow
-def test_the_fuzzer_does_not_expect_version_2_to_order_nested_sets(pytestconfig):
-    """This seed's service returns a set of sets, whose order differs between hash seed 0 and the follower's."""
-    command = (sys.executable, "-m", "tests.campaigns.fuzz.run", "--seed", "887106557")
-    environment = os.environ | {"PYTHONHASHSEED": "0"}
-    done = subprocess.run(
-        command, cwd=pytestconfig.rootpath, env=environment, capture_output=True, text=True, check=False
-    )
-    assert "return {frozenset(" in done.stdout
-    assert done.returncode == 0, done.stderr

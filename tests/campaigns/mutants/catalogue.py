@@ -1820,8 +1820,8 @@ MUTANTS = (
     Mutant(
         "code: a replica votes for an upgrade to other code",
         _IN_FORCE,
-        "return code == self.own.source_code",
-        "return True",
+        " and code == self.own.code and not",
+        " and not",
     ),
     Mutant("code: a patch lowers the version", _ADMIN_COMMANDS, "is_patch = wanted.versions == now and", "is_patch ="),
     Mutant(
@@ -2984,9 +2984,11 @@ MUTANTS = (
     ),
     Mutant(
         "typed: a subclass's fields are stored",
-        "bft/protocol/values/old_encoder.py",
-        "data = declared.dumps(decoded)",
-        "declared.dumps(decoded)",
+        "bft/protocol/values/encoder.py",
+        "            field_of = _reader_for(value.__class__)\n",
+        "            if isinstance(value, Struct) and len(value.__struct_fields__) > len(writers):\n"
+        "                return dumps_in_order(value)\n"
+        "            field_of = _reader_for(value.__class__)\n",
     ),
     Mutant(
         "typed: a stored number has any length",
@@ -3040,14 +3042,6 @@ MUTANTS = (
         "a timer's writes are kept for free", "bft/execution/timers.py", "keys.surcharge(keys.keeping_work)", "pass"
     ),
     # --- ordered queries
-    Mutant("an ordered query goes to apply", _OPERATIONS, "            if is_query:\n", "            if False:\n"),
-    Mutant("ordered queries go to apply_many", _OPERATIONS, " and not is_query", ""),
-    Mutant(
-        "a query's dry run misses the writes before it",
-        _WORKSPACE,
-        "        return scratch\n",
-        "        scratch._read_view = self._read_view\n        return scratch\n",
-    ),
     # --- disk space
     Mutant("disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) == NO_OP", ""),
     Mutant(
@@ -3139,7 +3133,14 @@ MUTANTS = (
         "if not any(are_queries):",
         "if True:",
     ),
-    Mutant("typed: a later value is stored", "bft/protocol/values/old_encoder.py", "if not is_allowed:", "if False:"),
+    Mutant(
+        "typed: a later value is stored",
+        "bft/protocol/values/encoder.py",
+        "            if type(choice) is not expected or choice not in texts:\n",
+        "            if type(choice) is expected and choice not in texts:\n"
+        "                return dumps_in_order(choice)\n"
+        "            if type(choice) is not expected:\n",
+    ),
     Mutant("date: steps back", "bft/execution/executor.py", "max(self.state.position.now_ns, wall_ns)", "wall_ns"),
     Mutant(
         "date: a restart forgets the greatest time",

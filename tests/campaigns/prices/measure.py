@@ -56,10 +56,6 @@ class Replica:
         self._state.set_policy(Policy(scene.policy))
         self._state.checkpoints.take(self._seq)
 
-    def upgrade(self, version: int) -> None:
-        """Switch to another version of execution."""
-        self._state.in_force.use_versions(Versions(version, self._scene.service.version))
-
     def execute(self, operations: list[bytes], *, is_query: bool) -> tuple[list[bytes], int]:
         """Execute one request in a batch of its own, and return its results and its work in units of cost."""
         self._seq += 1

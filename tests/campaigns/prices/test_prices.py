@@ -6,6 +6,7 @@ A request is underpriced if it makes too many function calls per unit charged, r
 import cProfile
 import random
 from collections.abc import Callable
+from unittest.mock import patch
 
 import pytest
 from msgpack import packb
@@ -14,7 +15,7 @@ from bft import kv
 from bft.kv import Opcode
 from bft.protocol.contract.canonical import dumps_in_order
 from bft.protocol.contract.results import Ok, decode_result
-from bft.protocol.rules.limits import OPERATION_WORK_MAX
+from bft.protocol.rules.limits import EVENTS_WITH_PREVIOUS_MAX, OPERATION_WORK_MAX
 from bft.protocol.rules.versions import NEWEST, RULES
 from tests.campaigns.prices.measure import CLIENT, Replica, reference
 from tests.campaigns.prices.plans import Choices, Scene
@@ -32,12 +33,11 @@ def ratio_of(scene: Scene, version: int) -> float:
     return Replica(scene, version).measure(calls).per_unit / Replica(reference(), version).measure(calls).per_unit
 
 
-@pytest.mark.parametrize("version", [1, NEWEST])
-def test_empty_historical_pages_are_underpriced_only_in_version_1(version):
+def test_empty_historical_pages_are_not_underpriced():
     scene = reference()
     pages = [[[], [[Opcode.RANGE, b"hz", b"i", 1, 5]] * 80, []]] * 127
     scene.request = [packb([Opcode.TXN, [], [[Opcode.TXN]] * 127, [], pages])]
-    assert (ratio_of(scene, version) > RATIO_MAX) == (version == 1)
+    assert ratio_of(scene, NEWEST) <= RATIO_MAX
 
 
 def test_events_with_previous_entries_are_not_underpriced():
@@ -48,8 +48,17 @@ def test_events_with_previous_entries_are_not_underpriced():
     assert with_previous.per_unit <= without.per_unit
 
 
+def with_large_revisions(writes: list[bytes]) -> Replica:
+    """Execute `writes` with a higher work limit.
+
+    A history may still contain revisions from version 1 of execution, whose lower prices allowed such large ones.
+    """
+    with patch("bft.execution.request_budget.OPERATION_WORK_MAX", 10 * OPERATION_WORK_MAX):
+        return Replica(Scene(kv.KeyValue(), writes, []), NEWEST)
+
+
 def watch_a_large_deletion(*, long_values: int, short_values: int) -> tuple[list[kv.Event], int]:
-    """Delete a range under version 1 next to another tenant's long keys, and read its events under the newest one.
+    """Delete a range next to another tenant's long keys, and read its events.
 
     Returns the events, and the work of reading them in units of cost.
     """
@@ -57,9 +66,7 @@ def watch_a_large_deletion(*, long_values: int, short_values: int) -> tuple[list
     writes += [kv.encode_put(b"k%05d" % (number * 7919 % long_values), bytes(449)) for number in range(long_values)]
     writes += [kv.encode_put(b"ks%04d" % number, b"") for number in range(short_values)]
     writes.append(kv.encode_txn([], [kv.DeleteRange(b"k", b"l")]))
-    replica = Replica(Scene(kv.KeyValue(), writes, []), 1)
-    replica.upgrade(NEWEST)
-    return read_events(replica, len(writes) + 1)
+    return read_events(with_large_revisions(writes), len(writes) + 1)
 
 
 def read_events(replica: Replica, since: int) -> tuple[list[kv.Event], int]:
@@ -75,8 +82,7 @@ def read_events(replica: Replica, since: int) -> tuple[list[kv.Event], int]:
 def test_the_events_of_a_huge_revision_are_independent_of_the_page_start():
     """A watch waits until f + 1 replicas report the same events, and it may have asked them for different pages."""
     writes = [kv.encode_put(b"k%05d" % number, b"") for number in range(5400)]
-    replica = Replica(Scene(kv.KeyValue(), [*writes, kv.encode_delete_range(b"k", b"l")], []), 1)
-    replica.upgrade(NEWEST)
+    replica = with_large_revisions([*writes, kv.encode_txn([], [kv.DeleteRange(b"k", b"l")])])
     revision = len(writes) + 2
     answers = [
         [event for event in read_events(replica, since)[0] if event.revision == revision]
@@ -97,7 +103,7 @@ def test_reading_a_huge_revision_stays_well_within_the_work_limit():
 
 
 def test_the_largest_revision_with_previous_entries_stays_well_within_the_work_limit():
-    most = RULES[NEWEST].events_with_previous_max
+    most = EVENTS_WITH_PREVIOUS_MAX
     events, work = watch_a_large_deletion(long_values=most, short_values=0)
     assert [event.previous and event.previous.value for event in events] == [bytes(449)] * most
     assert work * RULES[NEWEST].prices.work_per_cost_unit < 0.55 * OPERATION_WORK_MAX

@@ -17,6 +17,7 @@ from tests.golden.executions import (
     subscribers,
     table_reads,
     typed,
+    upgrades,
     user_roles,
 )
 from tests.golden.executions.deadlines import history as deadlines
@@ -30,7 +31,7 @@ class Recording(NamedTuple):
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 # The release that introduced each version of execution.  Its folder has the version's files.
-RELEASE_OF_VERSION = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.4"}
+RELEASE_OF_VERSION = {3: "0.3", 4: "0.4"}
 RECORDINGS = {
     "execution.txt": Recording(key_value.lines, since="0.1"),
     "work.txt": Recording(key_value.work_lines, since="0.1"),
@@ -44,6 +45,7 @@ RECORDINGS = {
     "cutoffs.txt": Recording(cutoffs.lines, since="0.3"),
     "table_reads.txt": Recording(table_reads.lines, since="0.3"),
     "subscribers.txt": Recording(subscribers.lines, since="0.4"),
+    "upgrades.txt": Recording(upgrades.lines, since="0.5"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 
@@ -72,7 +74,7 @@ def difference(name: str, version: int) -> str | None:
         return f"{path.relative_to(GOLDEN)} is missing: run `make test-pythons OTHER_PYTHON={PYTHON} ARGS=--record`"
     pairs = zip_longest(path.read_text().splitlines(), RECORDINGS[name].lines(version))
     for number, (recorded, executed) in enumerate(pairs, 1):
-        if recorded != executed and not depths.is_exempt(recorded, executed, version):
+        if recorded != executed:
             return f"{path.relative_to(GOLDEN)}:{number} has\n    {recorded}\nbut today's code gives\n    {executed}"
     return None
 

@@ -1,4 +1,4 @@
-"""A history of revocation lists with cutoffs and compactions, which versions 1 and 2 treat as plain lists."""
+"""A history of revocation lists with cutoffs and compactions."""
 
 from collections.abc import Iterator
 

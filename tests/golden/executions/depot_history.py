@@ -25,7 +25,6 @@ from bft.protocol.contract.canonical import DECLARATIONS, DESCRIBE, WITH_OFFSET
 from bft.protocol.contract.events import EventPage, Subscription, decode_answer
 from bft.protocol.messages import Request
 from bft.protocol.parameters import SECOND
-from bft.protocol.rules.versions import RULES
 from bft.sealing import SealingKey, seal, unseal
 from bft.service import ACT_FOR_USERS, OlderClassWarning, Sealed, TopicEvent, Unknown
 from tests.golden.executions.depot import first, probes, second
@@ -85,8 +84,7 @@ _SEALED_BY_0_2_0 = Sealed(
 
 
 def lines(version: int) -> Iterator[str]:
-    has_releases = RULES[version].binds_release
-    script = Transcript(first.Depot(), version, digest_of(_FIRST_FILES) if has_releases else "")
+    script = Transcript(first.Depot(), version, digest_of(_FIRST_FILES))
     script.step("sessions open", *map(script.register, NAMES))
     script.step("roles and quotas", *script.policy(*POLICY))
     _types(script)
@@ -225,13 +223,12 @@ def _release(script: Transcript) -> None:
     script.state.in_force.use_service(service)
     in_force = script.state.in_force
     in_force.known_versions = in_force.known_versions._replace(service=service.version)
-    if in_force.rules.binds_release:
-        for files in (_FIRST_FILES, _SECOND_FILES):
-            script.step("a release is published", script.decide("admin", "publish", encode_files(files)))
-        _approve(script, _SECOND_FILES, 2)
-        _approve(script, _FIRST_FILES, 1)  # withdraws the successor
-        script.step("an override", _ready(script, "bob", Override(digest_of(_SECOND_FILES), 7).encode()))
-        _approve(script, _SECOND_FILES, 2)
+    for files in (_FIRST_FILES, _SECOND_FILES):
+        script.step("a release is published", script.decide("admin", "publish", encode_files(files)))
+    _approve(script, _SECOND_FILES, 2)
+    _approve(script, _FIRST_FILES, 1)  # withdraws the successor
+    script.step("an override", _ready(script, "bob", Override(digest_of(_SECOND_FILES), 7).encode()))
+    _approve(script, _SECOND_FILES, 2)
     _use_parcels(script, "the successor")
 
 
@@ -249,12 +246,9 @@ def _ready(script: Transcript, replica: str, subject: bytes) -> Request:
 def _switch_to(script: Transcript, version: int) -> None:
     in_force = script.state.in_force
     versions = Versions(in_force.versions.bft, version)
-    if in_force.rules.binds_release:
-        _approve(script, _SECOND_FILES, version)
-        for replica in ("ada", "eve", "bob"):  # eve is not a replica
-            script.step("a roll call", _ready(script, replica, Runs(digest_of(_SECOND_FILES), versions).encode()))
-    else:
-        script.step("an upgrade", *script.agreed(CommandKind.UPGRADE, str(versions).encode()))
+    _approve(script, _SECOND_FILES, version)
+    for replica in ("ada", "eve", "bob"):  # eve is not a replica
+        script.step("a roll call", _ready(script, replica, Runs(digest_of(_SECOND_FILES), versions).encode()))
     assert in_force.versions == versions
 
 

@@ -16,7 +16,6 @@ from bft.execution.governance.policy import Policy
 from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.canonical import WITH_OFFSET
-from bft.protocol.rules.versions import RULES
 from bft.service import (
     Context,
     EventRetention,
@@ -39,26 +38,6 @@ from tests.golden.files import GOLDEN
 _WARM_UP = 20
 _DEPTHS = range(470, 502)
 _CLIENT: dict[str, Any] = {"client": bytes(32), "client_name": "ada"}
-
-# Versions 1 and 2 of execution count bft's own frames.  These calls, which return or fail at once, may be refused one
-# or two levels earlier than in 0.2.0, because `uncounted` needs those.  docs/reference/compatibility.md allows it.
-_REFUSED_EARLIER = (
-    "ctx.now",
-    "ctx.require('clerk')",
-    "self.crates.get(ctx, 'a')",
-    "self.drafts.put(ctx, 'a', 'draft') in version 2",
-    "self.news.prefix(), self.news.prefix('a/b')",
-    "self.notes.put(ctx, 'bad', 1)",
-    "self.ring.schedule(ctx, ctx.now + timedelta(seconds=1), 'by the date')",
-    "self.ring.schedule(ctx, ctx.now, 'overdue')",
-    "self.rumours.emit(ctx, 'a', 1) in version 2",
-)
-
-
-def is_exempt(recorded: str | None, executed: str | None, version: int) -> bool:
-    depth, _, call = (recorded or "").partition(" ")
-    is_listed = RULES[version].counts_framework_frames and call.partition(" ")[2] in _REFUSED_EARLIER
-    return is_listed and executed in [f"{int(depth) - levels} {call}" for levels in (1, 2)]
 
 
 def lines(version: int) -> Iterator[str]:

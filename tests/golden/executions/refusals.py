@@ -405,9 +405,6 @@ class _Till(Service):
 
 
 def _of_releases(version: int) -> Cases:
-    """The refusals that version 2 has added."""
-    if version < 2:
-        return
     files = {b"": b"pass"}
     code = digest_of(files)
 

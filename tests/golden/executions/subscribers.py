@@ -1,4 +1,4 @@
-"""A history of queries whether a named user may subscribe, which versions 1 to 3 refuse."""
+"""A history of queries whether a named user may subscribe, which version 3 refuses."""
 
 import struct
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""A history of the built-in queries about tables, which versions 1 and 2 pass to the service."""
+"""A history of the built-in queries about tables."""
 
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta

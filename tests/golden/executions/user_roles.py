@@ -1,4 +1,4 @@
-"""A history of calls that select their user's roles, which versions 1 and 2 refuse."""
+"""A history of calls that select their user's roles."""
 
 from collections.abc import Iterator
 

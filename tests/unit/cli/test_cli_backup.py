@@ -19,11 +19,11 @@ from bft.ops.founding.certificates import CertificateRegistry
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
 from bft.replica.storage import backup
 from bft_crypto.keys import PrivateKey
-from tests.helpers.restored import snapshot_of
+from tests.helpers.restored import NEWEST_POSITION, snapshot_of
 
 
 def write_backup(cluster: Path, out: Path) -> None:
-    state = snapshot_of({application_key(b"k"): b"v"})
+    state = snapshot_of({application_key(b"k"): b"v"} | NEWEST_POSITION)
     domain = load_cluster(cluster).domain
     signers = [KeySigner(PrivateKey.load(cluster / f"replica-{i}" / "replica.key"), domain) for i in range(3)]
     votes = tuple(signer.sign(Checkpoint(128, state.root, i)) for i, signer in enumerate(signers))

@@ -92,9 +92,9 @@ def test_a_founder_without_the_service_code_can_use_its_release_digest_instead(
 
 def test_explicit_versions_let_founders_on_different_releases_produce_the_same_file(bft, cards, monkeypatch):
     with monkeypatch.context() as older:
-        older.setattr("bft.ops.founding.new_cluster.NEWEST", 1)
-        found(bft, "south", *cards, "--execution", "1.1")
-    assert f"--execution {NEWEST}.1" in found(bft, "north", *cards, "--execution", "1.1")
+        older.setattr("bft.ops.founding.new_cluster.NEWEST", 3)
+        found(bft, "south", *cards, "--execution", "3.1")
+    assert f"--execution {NEWEST}.1" in found(bft, "north", *cards, "--execution", "3.1")
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
 
 

@@ -14,7 +14,6 @@ from bft.consensus.effects import Broadcast, Executed, Proposed, Send
 from bft.consensus.events import ClientGone, ClientRequest, Instant, Received, Throttled, Tick
 from bft.consensus.ports import Disposition, Upgrade
 from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.rejections import Rejection
@@ -161,7 +160,7 @@ def test_the_primary_accepts_a_relay_even_if_the_tenant_quota_is_full() -> None:
 
 
 def upgrade(number: int, *, session: int = SESSION) -> Authenticated[Request]:
-    proposal = symbolic_proposal(CommandKind.UPGRADE, str(FIRST).encode())
+    proposal = symbolic_proposal(CommandKind.UPGRADE, b"1.1")
     return operation(number, proposal, kind=RequestKind.PROPOSAL, session=session)
 
 

@@ -3,7 +3,6 @@
 from datetime import datetime
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.versions import FIRST
 from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state.blocks import Blocks
@@ -81,12 +80,6 @@ def test_a_dry_run_sees_the_date_of_its_batch():
     executor = started()
     batch = batch_at(60, executor)
     assert executor.dry_run(batch) == executor.execute(batch).outcomes
-
-
-def test_version_1_of_execution_has_no_date():
-    state = ReplicatedState(Diary())
-    state.set_initial_versions(FIRST)
-    assert told(60, started(state)) == "internal"
 
 
 def test_a_date_timer_fires_even_if_the_agreed_clock_lags():

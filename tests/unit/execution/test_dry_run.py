@@ -9,9 +9,8 @@ from hypothesis import strategies as st
 from bft import kv
 from bft.execution.executor import BatchExecutor
 from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import FIRST
 from bft.execution.replicated_state import ReplicatedState
-from bft.protocol.messages import Batch, RequestKind
+from bft.protocol.messages import Batch
 from bft.protocol.parameters import SECOND, Parameters
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from tests.unit.consensus.requests import operation, register
@@ -117,19 +116,6 @@ def predicted_count(*operations: bytes) -> int:
 def test_a_dry_run_covers_the_usual_operations():
     get, lease = kv.encode_get(b"a"), kv.encode_lease_grant(7, 5)
     assert predicted_count(kv.encode_range(b"a", b"c"), PUT, get, kv.encode_cas(b"a", b"1", b"2"), lease) == 5
-
-
-def test_a_query_in_a_dry_run_sees_the_writes_before_it():
-    """Only version 1 of execution answers a query at its place in the batch."""
-    state = ReplicatedState(kv.KeyValue())
-    state.set_initial_versions(FIRST)
-    executor = BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), state)
-    executor.execute(Batch(BEGIN_NS, (register(),), (), BEGIN_NS))
-    query = operation(2, kv.encode_get(b"a"), kind=RequestKind.QUERY, acked=1)
-    batch = Batch(BEGIN_NS, (operation(1, PUT), query), (), BEGIN_NS)
-    predicted = executor.dry_run(batch)
-    assert len(predicted) == 2
-    assert predicted == executor.execute(batch).outcomes
 
 
 def test_a_dry_run_stops_at_results_too_large_for_an_early_reply():

@@ -5,13 +5,12 @@ import pytest
 from bft import kv
 from bft.consensus.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.versions import FIRST
 from bft.execution.query_answers import QueryBudget
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import Ok, decode_result
 from bft.protocol.messages import Authenticated, Batch, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.protocol.rules.prices import SMALL, VERSION_2
+from bft.protocol.rules.prices import SMALL, VERSION_3
 from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, typed
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from tests.unit.consensus.requests import operation, register
@@ -97,7 +96,7 @@ def test_ordered_queries_see_writes_in_their_batch_and_get_no_early_reply():
 def test_an_ordered_query_has_the_limits_and_the_cost_of_a_call(expensive):
     asked, called = [executor_of(Evaluating()).execute(batch(make(1, *[expensive] * 9))) for make in (query, operation)]
     assert sent(asked)[0].results == called.outcomes[0].results
-    refusal_cost = VERSION_2.refusal // VERSION_2.work_per_cost_unit  # only a call has writes to roll back
+    refusal_cost = VERSION_3.refusal // VERSION_3.work_per_cost_unit  # only a call has writes to roll back
     assert called.surpluses[0][1] - asked.surpluses[0][1] in (0, refusal_cost)
 
 
@@ -107,22 +106,6 @@ def test_the_work_of_an_ordered_query_does_not_depend_on_earlier_fast_reads():
     reading.state.reads.query(work, client=bytes(32), client_name="ada")
     assert told(reading, query(1, work, work)) == told(idle, query(1, work, work))
     assert reading.root() == idle.root()
-
-
-@pytest.mark.parametrize("count", [1, 3])
-def test_under_version_1_writes_that_are_sent_as_queries_are_refused_too(count):
-    """Version 1 executes a query inside its batch, so it takes a different path through the code."""
-    executor = executor_of(kv.KeyValue())
-    executor.state.in_force.use_versions(FIRST)
-    assert told(executor, query(1, *[kv.encode_put(b"a", b"1")] * count)) == ["bad_operation"] * count
-    assert told(executor, query(2, kv.encode_get(b"a"))) == [b"\xc0"]
-
-
-def test_running_out_of_memory_in_a_version_1_query_stops_the_replica():
-    executor = executor_of(Evaluating())
-    executor.state.in_force.use_versions(FIRST)
-    with pytest.raises(MemoryError):
-        told(executor, query(1, b"run out of memory"))
 
 
 class Moody(Service):

@@ -4,7 +4,6 @@ import pytest
 
 from bft import kv
 from bft.client import ClientSettings
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import encode_ok, has_code, is_ok
 from bft.protocol.parameters import Parameters
@@ -119,12 +118,6 @@ def test_an_operation_over_the_work_limit_is_refused():
 def test_the_budget_of_a_small_request_is_never_extended():
     quarter = SMALL // 4 * PRICES.work_per_cost_unit + PRICES.free
     assert len(execute(ReplicatedState(Worker()), working(*[quarter] * 9), budget=SMALL, work_max=SMALL)[0]) == 4
-
-
-def test_the_request_budget_is_never_extended_in_version_1():
-    state = ReplicatedState(Worker())
-    state.set_initial_versions(Versions(1, 1))
-    assert len(execute(state, working(*[BUDGET // 4 + RULES[1].prices.free] * 9))[0]) == 4
 
 
 class Filler(Service):

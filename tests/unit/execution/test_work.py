@@ -307,7 +307,7 @@ def test_exceeding_the_work_limit_does_not_affect_key_expiry():
 
 
 def test_a_batch_expires_keys_even_if_all_its_requests_are_refused():
-    script = Script(KeyValue(), version=1)
+    script = Script(KeyValue(), version=NEWEST)
     script.batch("session", script.register("ada"))
     script.batch("put", script.call("ada", kv.encode_put(b"k", b"v", 1)))
     script.batch("refused", script.call("ada", REFUSED), wait_s=5)

@@ -2,9 +2,9 @@
 
 import msgpack
 import pytest
+from msgspec import structs
 
 from bft import kv
-from bft.execution.governance.versions import Versions
 from bft.kv import EventKind, Put
 from bft.kv.records import HEAD, TABLE
 from bft.protocol.contract.results import Ok, decode_result
@@ -226,7 +226,19 @@ def test_a_reply_with_too_many_events_is_rejected_early(event):
 
 
 def test_the_largest_valid_event_replies_can_be_decoded(client):
-    client.state.set_initial_versions(Versions(1, 1))  # the version that allows the most writes per operation
+    """Only the low prices of version 1 of execution allowed such a revision, but a history may still contain one."""
+    keys = client.state._store.application
+    free = (
+        "kept_write",
+        "kept_delete",
+        "listed_revision",
+        "history_record",
+        "previous_entry",
+        "merged_key",
+        "sorted_key",
+    )
+    prices = structs.replace(keys.rules.prices, item=256, logged_event=256, **dict.fromkeys(free, 0))
+    keys.rules = structs.replace(keys.rules, prices=prices)
     count = 3 * REVISION_EVENTS_MAX // 4
     for first in range(3):
         client.work([kv.encode_put(b"%d.%d" % (first, number), b"") for number in range(count // 3)])

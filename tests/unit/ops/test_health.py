@@ -312,24 +312,6 @@ def test_the_summary_reports_both_long_waits_and_lost_fault_tolerance():
     )
 
 
-def with_code(replica: int, code: str, approved: str) -> Observation:
-    return up(replica, runtime={"python": "CPython 3.11.7", "code": code}, approved_code=approved)
-
-
-def test_a_replica_running_unapproved_code_is_reported():
-    findings = lines(judge([with_code(replica, code, "a") for replica, code in enumerate("aaba")], PARAMETERS))
-    assert findings[-1].startswith('replica 2 runs code that the members have not approved (they approved "a")')
-
-
-def test_approval_is_the_first_advice_if_all_replicas_run_the_same_code():
-    (finding,) = lines(judge([with_code(replica, "b", "a") for replica in range(4)], PARAMETERS))
-    assert '(they approved "a"); if this is intended' in finding
-
-
-def test_one_replica_cannot_make_the_code_of_the_others_look_unapproved():
-    assert not lines(judge([with_code(0, "a", "b"), *[with_code(i, "a", "") for i in (1, 2, 3)]], PARAMETERS))
-
-
 def failing(replica: int, count: int, latest: str = "KeyError", age_s: int = 0) -> Observation:
     return up(replica, service_failures=[{"occasion": "timer", "count": count, "latest": latest, "age_s": age_s}])
 

@@ -169,7 +169,7 @@ def test_operations_are_selected_by_batch_client_and_key(tmp_path):
         ("--client", "north/*"): [2, 4],
         ("--key", "a"): [2],
         ("--key", "a*"): [2, 4, 7],
-        ("--key", "ab", "--all"): [4, 7, 8],
+        ("--key", "ab", "--all"): [4, 7],  # the journal has no result of a query
         ("--since", 4, "--until", 6): [4, 6],
     }.items():
         assert [line["seq"] for line in shown(archive, *options)] == batches, options

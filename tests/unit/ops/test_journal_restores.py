@@ -15,7 +15,6 @@ from bft.common.proofs.changes import MemberChange
 from bft.common.proofs.epochs import Epochs
 from bft.errors import ConfigurationError
 from bft.execution.governance.pending_commands import CommandKind
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.ops.founding.new_cluster import Terms
@@ -54,11 +53,11 @@ class Restored(NamedTuple):
     genesis: Path
 
 
-def restored(old: Journaled, backup: Path, name: str, *, retires_keys: bool = True, **edits: Any) -> Restored:
+def restored(old: Journaled, backup: Path, name: str, **edits: Any) -> Restored:
     """The same members with the same keys, in a cluster that begins with the backup."""
     genesis = backup.with_suffix(".genesis")
     with open_backups([backup], old.epochs) as found:
-        state = first_state(found.old, Inputs(old.now_ns, found.config, retires_keys=retires_keys))
+        state = first_state(found.old, Inputs(old.now_ns, found.config))
         blocks = list(state.export())
     write_genesis(genesis, blocks)
     config = replace(old.epochs.configs[0], cluster=name, genesis_root=state.root, **edits)
@@ -90,10 +89,9 @@ def ended(tmp_path: Path, service: type[KeyValue] = KeyValue, config: ClusterCon
 # --- replays
 
 
-@pytest.mark.parametrize("retires_keys", [True, False], ids=["by this release", "by 0.1"])
-def test_an_honest_restore_verifies_against_the_old_journal(tmp_path, retires_keys):
+def test_an_honest_restore_verifies_against_the_old_journal(tmp_path):
     old = ended(tmp_path)
-    new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second", retires_keys=retires_keys)
+    new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second")
     replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis
     assert f"taken on trust:\n  the cluster.toml with the fingerprint {new.config.fingerprint}\n  the initial" in bft(
         *replay
@@ -202,9 +200,8 @@ def test_a_card_with_a_retired_key_is_refused(tmp_path, seq):
         restore_together(found, tmp_path / "new", cards(north=1), Terms(anyway=True))
 
 
-@pytest.mark.parametrize(("version", "refusal"), [(1, "open"), (2, "bad_change")])
-def test_retired_keys_stay_rejected_after_a_restore_under_version_2(tmp_path, version, refusal):
-    old = ended(tmp_path, config=replace(founded(*FOUR, threshold=3), versions=Versions(version, 1)))
+def test_retired_keys_stay_rejected_after_a_restore(tmp_path):
+    old = ended(tmp_path, config=founded(*FOUR, threshold=3))
     founders = replace(old.config, members=tuple([each.member for each in cards(north=1)]))
     with open_backups([old.backup(tmp_path / "b", 16)], old.epochs) as found:
         blocks = list(first_state(found.old, Inputs(old.now_ns, founders)).export())
@@ -212,7 +209,7 @@ def test_retired_keys_stay_rejected_after_a_restore_under_version_2(tmp_path, ve
     new.executor = new._loaded(0, blocks)
     new.register("north/admin", certificate("north/admin", 1))
     change = MemberChange(3, card=card("north", "r0", generations=(1, 0)))
-    assert code(new.submit(new.draft("north", CommandKind.MEMBERS, change.encode()))) == refusal
+    assert code(new.submit(new.draft("north", CommandKind.MEMBERS, change.encode()))) == "bad_change"
 
 
 @pytest.mark.parametrize("source", ["archive", "backup", "batches"])

@@ -11,7 +11,7 @@ UNIQUE = "once = items.index(lambda row: row.tons, unique=True, since=2)"
 
 
 def tried(member: str, *tons: int) -> Trial:
-    store = Store(member, execution=2)
+    store = Store(member, execution=3)
     store.save({key: ("a", each) for key, each in enumerate(tons)})
     return migrate(store.state, 2)
 

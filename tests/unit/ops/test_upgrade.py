@@ -5,10 +5,11 @@ from typing import Any
 
 import pytest
 
+from bft.errors import Outdated
 from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.ops.governance.upgrade import next_upgrade, next_versions
 from bft.ops.status.observation import Observation
-from bft.ops.status.versions import NotYet, older_bft_advice
+from bft.ops.status.versions import NotYet, older_bft_advice, require_supported_version
 from bft.protocol.quorum import Quorums
 from bft.protocol.rules.versions import NEWEST
 from tests.unit.ops.reports import down, up
@@ -16,11 +17,11 @@ from tests.unit.ops.reports import down, up
 FOUR = Quorums.of(4)
 
 
-def new(in_force: str = "1.1", known: str = "2.2") -> dict[str, Any]:
+def new(in_force: str = "3.1", known: str = "4.2") -> dict[str, Any]:
     return {"execution": {"active": in_force, "known": known}}
 
 
-OLD = new(known="1.1")
+OLD = new(known="3.1")
 
 
 def observed(*statuses: dict[str, Any] | None, convicted: tuple[int, ...] = ()) -> list[Observation]:
@@ -30,13 +31,13 @@ def observed(*statuses: dict[str, Any] | None, convicted: tuple[int, ...] = ()) 
 @pytest.mark.parametrize(
     ("statuses", "wanted"),
     [
-        ((new(), new(), new(), new()), "2.2"),
-        ((new(), new(), new(), None), "2.2"),  # one is down
-        ((new(known="3.1"),) * 4, "2.1"),  # one step at a time
-        ((new("2.2"),) * 4, None),
+        ((new(), new(), new(), new()), "4.2"),
+        ((new(), new(), new(), None), "4.2"),  # one is down
+        ((new(known="5.1"),) * 4, "4.1"),  # one step at a time
+        ((new("4.2"),) * 4, None),
         ((OLD,) * 4, None),
         (({},) * 4, None),  # the replicas name no versions
-        ((new("2.2"), new("2.2"), new("2.2"), new("9.9", "9.9")), None),  # one lies
+        ((new("4.2"), new("4.2"), new("4.2"), new("9.9", "9.9")), None),  # one lies
         ((OLD, OLD, OLD, new()), None),
     ],
 )
@@ -60,21 +61,21 @@ def test_an_upgrade_waits_until_the_replicas_support_the_next_version(statuses: 
 
 def test_an_upgrade_does_not_wait_for_a_faulty_or_excluded_replica() -> None:
     statuses = (new(), new(), new(), OLD)
-    assert next_versions(observed(*statuses, convicted=(3,)), FOUR) == Versions(2, 2)
-    assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(2, 2)
+    assert next_versions(observed(*statuses, convicted=(3,)), FOUR) == Versions(4, 2)
+    assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(4, 2)
     with pytest.raises(NotYet):  # fewer than a quorum would keep executing
         next_versions(observed(new(), new(), None, OLD), FOUR, without=(3,))
 
 
-def running(code: str, *, known: str = "1.1", approved: str = "a") -> dict[str, Any]:
+def running(code: str, *, known: str = "3.1", approved: str = "a") -> dict[str, Any]:
     return {**new(known=known), "runtime": {"python": "", "code": code * 40}, "approved_code": approved * 40}
 
 
 @pytest.mark.parametrize(
     ("status", "wanted"),
     [
-        (running("b", known="1.2"), UpgradeCommand(Versions(1, 2), "b" * 40)),
-        (running("b"), UpgradeCommand(Versions(1, 1), "b" * 40)),
+        (running("b", known="3.2"), UpgradeCommand(Versions(3, 2), "b" * 40)),
+        (running("b"), UpgradeCommand(Versions(3, 1), "b" * 40)),
         (running("a"), None),
         (OLD, None),
     ],
@@ -88,7 +89,7 @@ def test_a_replica_with_different_code_blocks_an_upgrade_unless_excluded() -> No
     observations = observed(running("c"), *[running("b")] * 3)
     with pytest.raises(NotYet, match="different code"):
         next_upgrade(observations, FOUR)
-    assert next_upgrade(observations, FOUR, without=[0]) == UpgradeCommand(Versions(1, 1), "b" * 40)
+    assert next_upgrade(observations, FOUR, without=[0]) == UpgradeCommand(Versions(3, 1), "b" * 40)
 
 
 def test_code_is_proposed_only_if_a_quorum_runs_it() -> None:
@@ -113,3 +114,14 @@ def test_a_faulty_replica_cannot_hold_up_a_release_by_claiming_an_older_bft() ->
     statuses = [*[new(known=f"{NEWEST}.1")] * 3, OLD]
     assert older_bft_advice(Path("prod"), observed(*statuses), FOUR, without=[3]) == ""
     assert older_bft_advice(Path("prod"), observed(*statuses, convicted=(3,)), FOUR) == ""
+
+
+@pytest.mark.parametrize("statuses", [(new("2.1"),) * 4, (new("2.1"), new("2.1"), new("2.1"), None)])
+def test_a_cluster_at_a_retired_version_is_sent_back_to_0_4(statuses: Any) -> None:
+    with pytest.raises(Outdated, match=r"needs version 2 of execution, which is retired; use bft 0\.4 first"):
+        require_supported_version(observed(*statuses), FOUR)
+
+
+@pytest.mark.parametrize("statuses", [(new("1.1"), new("1.1"), new(), new()), (None,) * 4, ({},) * 4])
+def test_a_wiped_replica_and_a_liar_cannot_make_a_cluster_seem_retired(statuses: Any) -> None:
+    require_supported_version(observed(*statuses), FOUR)

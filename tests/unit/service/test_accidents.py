@@ -86,28 +86,6 @@ def test_a_value_that_one_version_adds_can_be_retired_by_the_next():
 # --- encoding
 
 
-@pytest.mark.parametrize(
-    ("declared", "value"),
-    [
-        ("list[int]", "list(range(5000))"),
-        ("list[str]", "{'b', 'a', 'c'}"),
-        ("list[dict[str, int]]", "[{}, {'b': 1, 'a': 2}] * 500"),
-        ("list[list[bool]]", "[[], (True,)] * 500"),
-        ("list[Cash | Voucher | None]", "[Cash(), Voucher('a\\n'), None] * 500"),
-        ("Voucher", "type(Voucher)('Gift', (Voucher,), {'__annotations__': {'to': int}, 'to': 1}, tag='Voucher')()"),
-        ("list[date]", "[date(2027, 1, 1)] * 100"),
-        ("Annotated[Decimal, places(2)]", "Decimal(3)"),
-        ("bytes", "bytes(50_000)"),
-        ("str", "chr(233) * 50_000"),
-    ],
-    ids=lambda text: text[:12],
-)
-def test_version_3_stores_identical_bytes_at_no_higher_cost_than_version_2(declared, value):
-    old, new = Replica(declared, execution=2), Replica(declared, execution=3)
-    assert old.store(value) == new.store(value) != "internal"
-    assert new.cost <= old.cost
-
-
 @pytest.mark.parametrize("value", ["{frozenset('a'), frozenset('b')}", "{(frozenset('a'),), (frozenset('b'),)}"])
 def test_a_set_of_unsortable_items_cannot_be_stored(value):
     assert Replica("list[list[str | list[str]]]").store(value) == "internal"
@@ -129,17 +107,16 @@ def test_encoding_a_large_value_stops_when_the_budget_is_spent(declared, item):
 @pytest.mark.parametrize(
     "call", ["get(ctx, 'a')", "put(ctx, 'a', 1)", "has(ctx, 'a')", "items(ctx, after='').__next__()"]
 )
-@pytest.mark.parametrize("execution", [2, 3])
-def test_framework_stack_depth_affects_results_only_before_version_3(call, execution, monkeypatch):
+def test_framework_stack_depth_does_not_affect_results(call, monkeypatch):
     def deeper(*arguments: Any, levels: int = 30) -> bytes:
         return deeper(*arguments, levels=levels - 1) if levels else key_of(*arguments)
 
-    replica = Replica(execution=execution)
+    replica = Replica()
     replica.store("1")
     assert replica.run(f"self.rows.{call}", depth=480) != "too_deep"
     key_of = Table[Any, Any]._key
     monkeypatch.setattr(Table, "_key", deeper)
-    assert (replica.run(f"self.rows.{call}", depth=480) == "too_deep") == (execution == 2)
+    assert replica.run(f"self.rows.{call}", depth=480) != "too_deep"
 
 
 # --- timers

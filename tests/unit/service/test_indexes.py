@@ -10,8 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.parameters import SECOND
 from bft.protocol.values.keys import sortable
 from bft.service import ApplicationError
+from bft.service.migration_progress import Progress, note_progress
 from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations
 from tests.unit.service.indexed import BY_TONS, DOUBLING, ROWS, Store, code, code_of
 from tests.unit.service.versioned import release
@@ -163,22 +165,21 @@ def test_a_migration_continues_identically_after_a_state_transfer():
     assert other.reads.migrations()[0].is_complete
 
 
-@pytest.mark.parametrize("remedy", ["delete the row", "replace the row", "a new version"])
-def test_a_failing_row_blocks_a_migration_until_fixed_in_version_2(remedy):
-    store = Store(BY_TONS, DOUBLING, version=3, execution=2)
-    store.save({key: ("a", 13 if key == 77 else 1) for key in range(100)})
+def test_a_migration_that_waited_at_a_row_under_version_2_of_execution_continues():
+    store = Store(BY_TONS, DOUBLING)
+    store.save({key: ("a", 13 if key == 77 else 1) for key in range(77, 100)})
+    retry_ns = store.state.position.time_ns + 60 * SECOND
+    waiting = Progress(target=2, start=b"%020d" % 77, slice_rows=1, failures=7, retry_ns=retry_ns)
+    keys = store.state._store.application
+    keys.begin()
+    note_progress(keys, "items", waiting)
+    keys.commit()
     store.harness.version = 2
     store.wait_through_failures(5)
     assert store.state.reads.migrations()[0].failing_key == f"items/{77:020d}"
-    assert (code_of(store.shop.row, 77), store.shop.row(99).tons) == ("internal", 2)
-    if remedy == "a new version":
-        store.harness.version = 3
-    elif remedy == "delete the row":
-        store.shop.drop(77)
-    else:
-        store.save({77: ("a", 26)})
-    store.harness.wait(65)
-    assert store.keys("by_tons", "26") == ([] if remedy == "delete the row" else [77])
+    store.wait_through_failures(65)
+    (report,) = store.state.reads.migrations()
+    assert (report.is_complete, report.failing_key, report.set_aside_keys) == (True, "", [f"items/{77:020d}"])
 
 
 def test_a_migration_cannot_change_a_field_used_by_an_existing_index():

@@ -8,7 +8,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from bft.execution.governance.policy import Policy
-from bft.execution.governance.versions import FIRST
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.results import decode_result, is_ok
 from bft.service import (
@@ -64,13 +63,6 @@ def test_a_refused_inner_operation_rolls_back_its_writes_events_and_timers():
     harness.wait(5)
     assert bank.names() == ["a", "b", "reminded a", "reminded b"]
     assert [(event.offset, event.value) for event in bank.payments.subscribe()] == [(1, "a"), (2, "b")]
-
-
-def test_version_1_keeps_the_writes_of_a_refused_inner_operation():
-    state = ReplicatedState(Bank())
-    state.set_initial_versions(FIRST)
-    state.apply(Bank.pay_all.encode(["nobody"]), client=b"", client_name="ada", seq=1, time_ns=1)
-    assert state.reads.query(Bank.names.encode(), client=b"", client_name="ada") == b'\0["nobody"]'
 
 
 def test_a_suspended_operation_is_refused_even_when_called_by_another_operation():

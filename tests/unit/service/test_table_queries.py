@@ -28,8 +28,8 @@ from tests.golden.executions.transcript import Transcript
 CRATES = encode_query(PAGE, table="crates")
 
 
-def stocked(service: StateMachine | None = None, *, version: int = 3, count: int = 5) -> Transcript:
-    script = Transcript(service or Yard(), version, digest_of({b"": b"first"}))
+def stocked(service: StateMachine | None = None, *, count: int = 5) -> Transcript:
+    script = Transcript(service or Yard(), 3, digest_of({b"": b"first"}))
     script.step("", *map(script.register, ("admin", "north/admin", "ada")))
     script.step("", *script.policy(*POLICY))
     script.send("", Yard.stock.encode("north", count))
@@ -96,10 +96,6 @@ def test_access_to_one_table_reveals_nothing_about_other_tables(yard):
     assert [each["name"] for each in ask(yard, encode_query(LIST), "eve")] == ["crates"]
     assert ask(yard, encode_query(PAGE, table="oddities"), "eve") == "permission_denied"
     assert ask(yard, encode_query(PAGE, table="crates", index="by_all"), "eve") == "bad_argument"
-
-
-def test_version_2_refuses_table_read_rules_so_rollback_stays_possible():
-    assert stocked(version=2).state.in_force.policy.rules == ()
 
 
 def test_table_read_rules_round_trip_through_the_policy_file():
@@ -239,13 +235,9 @@ class Echo(StateMachine):
     query = apply
 
 
-@pytest.mark.parametrize(
-    ("service", "version", "reason"),
-    [(Yard, 1, "version 3"), (Yard, 2, "version 3"), (Echo, 2, "a typed service"), (Echo, 3, "not typed")],
-)
-async def test_the_sdk_says_why_a_cluster_has_no_tables_to_read(service, version, reason):
-    with pytest.raises(ApplicationError, match=reason):
-        await Client.table_page(client_of(stocked(service(), version=version)), "crates")
+async def test_the_sdk_says_that_an_untyped_service_has_no_tables_to_read():
+    with pytest.raises(ApplicationError, match="not typed"):
+        await Client.table_page(client_of(stocked(Echo())), "crates")
 
 
 def test_clients_and_replicas_agree_on_the_arguments_and_their_order():

@@ -4,7 +4,6 @@ from contextlib import suppress
 
 import pytest
 
-from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import ApplicationError, Context, ReadContext, Service, Table, operation, query, timer
 from bft.testing import ServiceHarness
@@ -137,19 +136,3 @@ def test_a_timer_scheduled_in_the_past_is_clamped_to_the_present():
     state = ReplicatedState(Alarms())
     state.apply(Alarms.set.encode("a", -5), client=bytes(32), client_name="alice", seq=1, time_ns=10 * SECOND)
     assert state.timers.due_ns == 10 * SECOND + 1
-
-
-def test_version_1_keeps_its_original_error_text_for_a_mistyped_timer_time():
-    class Catching(Alarms):
-        @operation
-        def attempt(self, ctx: Context) -> str:
-            try:
-                self.ring.schedule(ctx, "noon", "a")  # type: ignore[arg-type]
-            except TypeError as error:
-                return str(error)
-            return ""
-
-    state = ReplicatedState(Catching())
-    state.set_initial_versions(Versions(1, 1))
-    result = state.apply(Catching.attempt.encode(), client=b"", client_name="ada", seq=1, time_ns=1)
-    assert b"a timer's time is an int, in nanoseconds of the agreed clock" in result

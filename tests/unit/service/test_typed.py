@@ -1,18 +1,13 @@
 """A typed service's class, and the calls that any client may send to it."""
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from bft.errors import UnreadableResult
-from bft.execution.governance.versions import Versions
-from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.contract.canonical import DESCRIBE, malformed_call
-from bft.protocol.contract.results import encode_ok
 from bft.service import (
-    OPERATION_WORK_MAX,
     ApplicationError,
     Context,
     ReadContext,
@@ -248,19 +243,3 @@ def test_a_result_of_the_wrong_type_causes_an_internal_error():
 def test_the_service_description_is_cached(harness):
     assert Registry.describe(1, documented=True) is Registry.describe(1, documented=True)
     assert harness.query(DESCRIBE) == Registry.describe(1, documented=True)
-
-
-def test_version_1_continues_a_call_after_a_caught_work_limit_error():
-    class Wrapper(Service):
-        @operation
-        def ping(self, ctx: Context) -> int:
-            return 1
-
-        def apply(self, ctx: Context, operation: bytes) -> bytes:
-            with suppress(ApplicationError):
-                ctx.store.charge(OPERATION_WORK_MAX + 1)
-            return super().apply(ctx, operation)
-
-    state = ReplicatedState(Wrapper())
-    state.set_initial_versions(Versions(1, 1))
-    assert state.apply(Wrapper.ping.encode(), client=b"", client_name="ada", seq=1, time_ns=1) == encode_ok(b"1")

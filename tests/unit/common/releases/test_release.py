@@ -56,12 +56,12 @@ def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "installed"
 
 
-def test_a_single_module_service_can_read_adjacent_files_under_execution_version_1(tmp_path, monkeypatch):
+def test_a_single_module_service_that_reads_adjacent_files_is_flagged_but_still_loads(tmp_path, monkeypatch):
     source = BANK.replace("from mint.rules.fees import FEE", "").replace(
         'FEE, files("mint").joinpath("rate.txt").read_text(),', ""
     )
     monkeypatch.syspath_prepend(write(tmp_path, {"lone.py": source, "rate.txt": "19"}))
-    code = LoadedService("lone:Bank", in_place=True)
+    code = LoadedService("lone:Bank")
     try:
         assert vars(code.cls)["fee"](None) == "19"
         assert "make the service a package" in code.objections[0]
@@ -97,7 +97,7 @@ def test_changing_any_file_in_a_zip_changes_the_release_digest(installed, tmp_pa
 def test_a_source_only_release_keeps_its_digest_from_version_0_1(installed, tmp_path):
     names = sorted([name for name in FILES if name.endswith(".py")])
     of_0_1 = sha256(b"".join([msgpack.packb((name[5:].encode(), FILES[name].encode())) for name in names]))
-    assert read(installed).source_digest == of_0_1.hexdigest()[:40] != read(installed).digest
+    assert of_0_1.hexdigest()[:40] != read(installed).digest
     (installed / "mint/rate.txt").unlink()
     assert read(installed).digest == of_0_1.hexdigest()[:40]
     module = read(write(tmp_path, {"bank.py": "pass"}), "bank:Bank")
@@ -133,13 +133,13 @@ def test_file_changes_after_loading_do_not_affect_the_service(installed):
     ],
     ids=["an extension", "byte code without source", "too large", "a hidden file"],
 )
-def test_an_invalid_release_is_flagged_but_still_loads_for_execution_version_1(installed, added, told):
+def test_an_invalid_release_is_flagged_but_still_loads(installed, added, told):
     write(installed, added)
     try:
         with loaded(SERVICE) as code:
             assert told in code.objections[0]
             assert code.release is not None
-            assert len(code.release.source_digest) == 40
+            assert len(code.release.digest or code.release.source_digest) == 40
     finally:
         for name in [name for name in sys.modules if name.partition(".")[0] == "mint"]:
             del sys.modules[name]

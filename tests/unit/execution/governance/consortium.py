@@ -26,12 +26,14 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.execution.governance.policy import Policy, Rule
 from bft.execution.governance.roll_call import ready_statement
+from bft.execution.governance.versions import Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state.system_records import SEQ, SystemRecord
 from bft.kv import KeyValue
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.messages import Authenticated, Batch, Evidence, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
+from bft.protocol.rules.versions import NEWEST
 from bft.service import StateMachine
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem
@@ -113,6 +115,7 @@ def founded(*operators: str, threshold: int = 1) -> ClusterConfig:
         replicas=tuple([offer(name, f"r{i}").entry(i, name) for i, name in enumerate(operators)]),
         parameters=Parameters(n=len(operators), checkpoint_interval=8, window=16),
         threshold=threshold,
+        versions=Versions(NEWEST, 1),
     )
 
 

@@ -9,10 +9,10 @@ from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
 )
-from tests.helpers.restored import snapshot_of
+from tests.helpers.restored import NEWEST_POSITION, snapshot_of
 from tests.unit.execution.governance.consortium import FOUR, approved, card, key_of
 
-STATE = snapshot_of({SystemRecord.WALL_CLOCK.tree_key(): bytes(8)})
+STATE = snapshot_of({SystemRecord.WALL_CLOCK.tree_key(): bytes(8)} | NEWEST_POSITION)
 KEYS = {key_of(f"r{number}").public.raw: key_of(f"r{number}") for number in range(6)}
 REPLACEMENTS = {1: ("south", "r4"), 0: ("north", "r5"), 3: ("west", "r5")}
 
@@ -26,5 +26,7 @@ def replaced(epochs: Epochs, replica: int, *, end: int = 128, signers: int = 3) 
     """Return the epochs, extended by one in which the replica has a new key."""
     config = epochs.current
     change = approved(MemberChange(3, 2, card=card(*REPLACEMENTS[replica])).encode(), config.domain, *FOUR)
-    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.signed_record()})
+    state = snapshot_of(
+        {SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.signed_record()} | NEWEST_POSITION
+    )
     return epochs.extended((make_epoch_proof(certified(config, state.root, signers, end), state),))

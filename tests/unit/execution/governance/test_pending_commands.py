@@ -8,7 +8,7 @@ from bft.common.proofs.changes import MemberChange
 from bft.consensus.ports import Upgrade
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.execution.governance.policy import PolicyChange
-from bft.execution.governance.versions import FIRST, Versions
+from bft.execution.governance.versions import Versions
 from bft.execution.state.system_records import SystemRecord
 from bft.kv import encode_get, encode_put
 from bft.protocol.contract.results import Ok
@@ -465,7 +465,7 @@ def test_a_downgraded_replica_refuses_approvals_of_an_unknown_version(cluster):
     cluster.state.in_force.known_versions = Versions(NEWEST, 2)
     words = "approve", cluster.propose("north", UPGRADE, b"%d.2" % NEWEST).digest, b""
     assert verdict(cluster, "south/admin", *words) is Upgrade.PERMITTED
-    cluster.state.in_force.known_versions = FIRST
+    cluster.state.in_force.known_versions = Versions(NEWEST, 1)
     assert verdict(cluster, "south/admin", *words) is Upgrade.UNKNOWN_VERSION
 
 

@@ -9,10 +9,9 @@ from hypothesis import strategies as st
 from bft.common.codec.signer import KeySigner
 from bft.common.releases.release import Release
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.execution.governance.policy import Policy
 from bft.execution.governance.releases import Override, ReleaseCommand, Runs, decode_files, encode_files
 from bft.execution.governance.roll_call import ready_statement
-from bft.execution.governance.versions import FIRST, UpgradeCommand, Versions
+from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.execution.own_release import Inherited, OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.ops.descriptions.commands import describe_audit_line
@@ -21,14 +20,14 @@ from bft.protocol.contract.results import NotOk, Ok
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND
 from bft.protocol.rules.limits import SUCCESSORS_MAX
-from bft.protocol.rules.refusals import RefusalKind
+from bft.protocol.rules.versions import NEWEST
 from bft.service import Context, Service, operation
 from bft.sim.machine.releases import SimulatedReleases
 from tests.unit.execution.governance.consortium import FOUR, GovernedCluster, code, founded, key_of
 from tests.unit.ops.journaled import Journaled, shown
 
 OLD, NEW, OTHER = [Release.of_files("shop", {b"": source}) for source in (b"old", b"new", b"other")]
-NOW, NEXT = Versions(2, 1), Versions(2, 2)
+NOW, NEXT = Versions(NEWEST, 1), Versions(NEWEST, 2)
 RUNS_NEW = Runs(NEW.digest, NEXT).encode()
 
 
@@ -56,7 +55,7 @@ def running(
     cluster.state.set_initial_versions(versions, OLD.digest)
     cluster.state.in_force.replica_keys = tuple(cluster.config.replica_keys)
     store = SimulatedReleases({each.digest: SERVICES[each.digest] for each in (release, *kept)}, release.digest)
-    cluster.state.in_force.use_releases(OwnRelease(release.digest, release.digest, **own), store)
+    cluster.state.in_force.use_releases(OwnRelease(release.digest, **own), store)
     return cluster
 
 
@@ -106,8 +105,8 @@ def test_an_approved_release_takes_effect_once_a_quorum_runs_it():
     assert (in_force(cluster), cluster.executor.may_execute) == ((NEW.digest, NEXT), False)
 
 
-@pytest.mark.parametrize(("before", "after", "count"), [(2, 2, 0), (2, 3, 0), (3, 3, 1)])
-def test_release_activation_is_audited_and_journaled_from_version_3(tmp_path, before, after, count):
+@pytest.mark.parametrize(("before", "after"), [(3, 3), (3, 4), (4, 4)])
+def test_release_activation_is_audited_and_journaled(tmp_path, before, after):
     cluster = Journaled(founded(*FOUR, threshold=3), Shop)
     cluster.state.set_initial_versions(Versions(before, 1), OLD.digest)
     versions = Versions(after, 2)
@@ -116,7 +115,7 @@ def test_release_activation_is_audited_and_journaled_from_version_3(tmp_path, be
     cluster.call("north/alice", UpgradeCommand(versions, OTHER.digest).encode(), kind=RequestKind.READY)
     say(cluster, runs, "r0", "r0", "stranger", "r1", "r2")
     text = f"the release {NEW.digest} takes effect: execution version {versions} is now in force"
-    expected = [(cluster.now_ns, text)] * count
+    expected = [(cluster.now_ns, text)]
     say(cluster, runs, "r2", "r3")
     assert in_force(cluster) == (NEW.digest, versions)
     assert [(line.time_ns, *describe_audit_line(line)) for line in cluster.trail(after=1).lines] == expected
@@ -156,9 +155,9 @@ def test_a_replica_is_not_ready_until_it_has_saved_both_releases(monkeypatch, un
 
 
 def test_a_replica_is_ready_for_new_rules_whichever_release_is_installed():
-    cluster = running(NEW)
-    approve(cluster, OLD, command_for(OLD, OldShop, Versions(3, 1)))
-    assert statement_of(cluster) == Runs(OLD.digest, Versions(3, 1)).encode()
+    cluster = running(NEW, Versions(NEWEST - 1, 1))
+    approve(cluster, OLD, command_for(OLD, OldShop, NOW))
+    assert statement_of(cluster) == Runs(OLD.digest, NOW).encode()
 
 
 def test_an_adopted_state_selects_its_release():
@@ -230,7 +229,7 @@ def test_foreign_duplicate_stale_or_mismatched_ready_statements_do_not_count():
     approve(cluster, NEW)
     say(cluster, RUNS_NEW, "r0", "r1", "r1", "north", "stranger")
     say(cluster, RUNS_NEW, "r2", age_ns=3600 * SECOND)
-    say(cluster, Runs(NEW.digest, Versions(2, 3)).encode(), "r2")
+    say(cluster, Runs(NEW.digest, Versions(NEWEST, 3)).encode(), "r2")
     assert in_force(cluster) == (OLD.digest, NOW)
     cluster.now_ns += 600 * SECOND  # the two may have gone back to the old release since
     say(cluster, RUNS_NEW, "r2", "r3")
@@ -256,14 +255,6 @@ def test_releases_are_published_per_member_before_they_can_be_proposed():
 def test_a_legacy_upgrade_command_cannot_replace_the_approved_release():
     upgrade = UpgradeCommand(NEXT, NEW.digest).encode()
     assert code(proposed(running(OLD), upgrade, CommandKind.UPGRADE)) == "bad_upgrade"
-
-
-def test_execution_version_1_still_refuses_releases_and_suspensions():
-    cluster = running(OLD, FIRST)
-    suspension = Policy().change_to(Policy([("suspend", "sell")])).encode()
-    refused = publish(cluster, NEW), proposed(cluster, b"x"), proposed(cluster, suspension, CommandKind.POLICY)
-    expected = RefusalKind.DECISION_MALFORMED, RefusalKind.COMMAND_INVALID, RefusalKind.POLICY_CHANGE_MALFORMED
-    assert [code(each) for each in refused] == [kind.code for kind in expected]
 
 
 def test_reapproving_the_current_release_withdraws_its_successors():

@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from bft.common.proofs.changes import MemberChange
+from bft.common.proofs.member_keys import CertifiedMemberKeys
 from bft.consensus.events import ClientRequest
 from bft.consensus.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.pending_commands import CommandKind
 from bft.execution.governance.revocations import Revocations
-from bft.execution.governance.versions import UpgradeCommand, Versions
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue, encode_get
 from bft.protocol.contract.results import NotOk, Ok, decode_result
@@ -18,7 +17,7 @@ from bft.protocol.messages import GENESIS, Authenticated, Outcome, ReplyStatus, 
 from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_revocations
 from bft_crypto.certificates import Certificate
 from bft_crypto.compaction import Issued
-from bft_crypto.cutoffs import compaction_mark, encode_cutoff
+from bft_crypto.cutoffs import UNKNOWN, compaction_mark, encode_cutoff
 from tests.consensus.paper.stage import TENANT, Stage, executor_of
 from tests.unit.consensus.requests import operation, outcomes, register
 from tests.unit.execution.governance.consortium import (
@@ -246,14 +245,6 @@ def has_session(cluster: GovernedCluster, name: str) -> bool:
     return code(cluster.call(name, encode_get(b"k"))) == ""
 
 
-@pytest.fixture
-def of_version_2() -> GovernedCluster:
-    cluster = GovernedCluster()
-    cluster.state.set_initial_versions(Versions(2, 1))
-    assert cluster.register("north/alice")
-    return cluster
-
-
 def test_a_revocation_cutoff_applies_only_to_clients_of_its_own_ca(cluster: GovernedCluster) -> None:
     names = ("north/alice", "south/alice")
     bring(cluster, "north/bob", revocations("north", 1, map(cutoff_of, names)))
@@ -266,11 +257,19 @@ def test_a_revocation_cutoff_does_not_affect_newer_certificates(cluster: Governe
     assert has_session(cluster, "north/alice")
 
 
-def test_execution_ignores_a_cutoff_until_the_upgrade_to_version_3(of_version_2: GovernedCluster) -> None:
-    bring(of_version_2, "north/bob", revocations("north", 1, [cutoff_of("north/alice")]))
-    assert has_session(of_version_2, "north/alice")
-    assert code(of_version_2.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(3, 1), "").encode())) == ""
-    assert [has_session(of_version_2, name) for name in ("north/alice", "north/bob")] == [False, True]
+def test_a_cutoff_closes_a_session_that_was_opened_under_a_retired_version(monkeypatch) -> None:
+    """Such a session does not say when its certificate was issued."""
+    admit = CertifiedMemberKeys.admit
+
+    def without_validity(*arguments, **options):
+        admitted = admit(*arguments, **options)
+        return admitted and admitted._replace(validity=UNKNOWN)
+
+    monkeypatch.setattr(CertifiedMemberKeys, "admit", without_validity)
+    cluster = GovernedCluster()
+    assert cluster.register("north/alice")
+    bring(cluster, "north/bob", revocations("north", 1, [cutoff_of("north/alice")]))
+    assert [has_session(cluster, name) for name in ("north/alice", "north/bob")] == [False, True]
 
 
 def test_compacting_an_old_revocation_list_does_not_undo_newer_revocations(cluster: GovernedCluster) -> None:

@@ -7,7 +7,7 @@ from bft import ApplicationError, kv
 from bft.consensus.effects import Executed, Send
 from bft.consensus.events import ClientRequest
 from bft.execution.governance.pending_commands import CommandKind, PendingCommand
-from bft.execution.governance.versions import FIRST, UnknownVersion, UpgradeCommand, Versions
+from bft.execution.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import operations
@@ -26,7 +26,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND
 from bft.protocol.rejections import Rejection
-from bft.protocol.rules.versions import NEWEST, RULES
+from bft.protocol.rules.versions import NEWEST, OLDEST, RULES
 from bft.service import Context, StateMachine
 from bft.sim.signatures.symbolic import symbolic_proposal
 from tests.consensus.paper.stage import TENANT, Stage, rejections, sent
@@ -35,7 +35,9 @@ from tests.unit.consensus.requests import SESSION, operation, outcomes, register
 from tests.unit.execution.governance.consortium import code
 
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
-NEXT = Versions(2, 2)  # `Teller` has a version 2
+FIRST = Versions(OLDEST, 1)
+RETIRED = Versions(OLDEST - 1, 1)
+NEXT = Versions(OLDEST + 1, 2)  # `Teller` has a version 2
 KNOWN = Versions(NEWEST, 2)
 BEYOND = Versions(NEWEST + 1, 2)
 CODE, OTHER_CODE = "a" * 40, "b" * 40
@@ -95,7 +97,7 @@ def test_an_upgrade_takes_effect_in_the_next_batch(old: Stage) -> None:
     assert old.executor.state.in_force.versions == NEXT
 
 
-@pytest.mark.parametrize("second", [NEXT, Versions(2, 1)], ids=str)
+@pytest.mark.parametrize("second", [NEXT, NEXT._replace(service=1)], ids=str)
 def test_a_second_upgrade_cannot_undo_the_first(old: Stage, second: Versions) -> None:
     state_of(old).in_force.known_versions = Versions(9, 9)
     assert codes(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, second)))) == ["", "wrong_version"]
@@ -105,7 +107,18 @@ def test_a_second_upgrade_cannot_undo_the_first(old: Stage, second: Versions) ->
 
 @pytest.mark.parametrize(
     "wanted",
-    [FIRST, Versions(4, 2), Versions(2, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"],
+    [
+        FIRST,
+        RETIRED,
+        Versions(NEXT.bft + 2, 2),
+        NEXT._replace(service=4),
+        b"",
+        b"1",
+        b"1.2 ",
+        b"01.2",
+        b"\xff",
+        b"1.-2",
+    ],
     ids=str,
 )
 def test_an_upgrade_cannot_lower_or_skip_a_version(wanted: Versions | bytes) -> None:
@@ -176,6 +189,30 @@ def test_versions_survive_a_state_transfer_and_a_restore(versions: Versions) -> 
     assert other.checkpoints.restore(8, blocks) == root == other.root()
 
 
+def test_a_replica_with_a_retired_version_neither_executes_nor_stops_when_a_peer_sends_an_old_batch() -> None:
+    """A wiped replica begins with the versions of the founding, and a faulty peer may have kept the first batch."""
+    stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
+    state_of(stage).set_initial_versions(RETIRED)
+    batch = Batch(stage.now.wall_ns, (register(),))
+    stage.receive(0, stage.proposal(seq=1, batch=batch))
+    for other in (0, 2, 3):
+        stage.receive(other, stage.commit(other, seq=1, digest=batch.digest))
+    assert stage.replica.last_executed == 0
+
+
+def test_execution_pauses_while_the_adopted_state_has_a_retired_version() -> None:
+    """A faulty peer may serve any state that was ever certified."""
+    state = ReplicatedState(Teller())
+    may_execute = []
+    for seq, versions in ((8, RETIRED), (16, FIRST)):
+        source = ReplicatedState(Teller())
+        source.in_force.versions = versions
+        source.checkpoints.take(seq)
+        state.checkpoints.restore(seq, blocks_at(source, seq))
+        may_execute.append(state.in_force.may_execute)
+    assert may_execute == [False, True]
+
+
 def test_loading_a_state_with_an_unknown_version_raises() -> None:
     ahead = ReplicatedState(Teller())
     ahead.in_force.versions = BEYOND
@@ -208,16 +245,16 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
     return upgrade(number, UpgradeCommand(versions, digest).encode())
 
 
-@pytest.mark.parametrize("versions", [Versions(1, 2), NEXT], ids=["of the service alone", "of bft too"])
+@pytest.mark.parametrize("versions", [Versions(OLDEST, 2), NEXT], ids=["of the service alone", "of bft too"])
 @pytest.mark.parametrize("named", [OTHER_CODE, ""])
 def test_a_replica_does_not_vote_for_an_upgrade_to_different_code(old: Stage, named: str, versions: Versions) -> None:
-    state_of(old).in_force.own = OwnRelease(CODE, CODE)
+    state_of(old).in_force.own = OwnRelease(CODE)
     assert rejections(old.step(ClientRequest(with_code(1, versions, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(old.order(2, with_code(1, versions, named)), Prepare) == []
 
 
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
-    state_of(old).in_force.own = OwnRelease(CODE, CODE)
+    state_of(old).in_force.own = OwnRelease(CODE)
     assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
     state_of(old).checkpoints.take(8)
     other = ReplicatedState(Teller())
@@ -226,15 +263,15 @@ def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
 
 
 def test_a_patch_for_the_current_version_can_be_approved_only_once(old: Stage) -> None:
-    state_of(old).in_force.own = OwnRelease(CODE, CODE)
+    state_of(old).in_force.own = OwnRelease(CODE)
     found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
-    assert found == [[""], ["wrong_version"]]
+    assert found == [[""], ["bad_upgrade"]]  # the cluster now binds its release
     assert (state_of(old).in_force.versions, state_of(old).in_force.approved_code) == (FIRST, CODE)
 
 
 def test_a_patch_cannot_lower_the_version() -> None:
     stage = stage_at(NEXT)
-    state_of(stage).in_force.own = OwnRelease(CODE, CODE)
+    state_of(stage).in_force.own = OwnRelease(CODE)
     assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
 
 
@@ -251,7 +288,7 @@ def test_an_opcode_from_a_later_version_is_refused_like_an_unknown_opcode(versio
         operations.decode(kv.encode_status(), rules)
     with pytest.raises(ApplicationError) as unknown:
         operations.decode(b"\x91\x63", rules)
-    assert encode_refusal(refused.value, rules) == encode_refusal(unknown.value, rules)
+    assert encode_refusal(refused.value) == encode_refusal(unknown.value)
 
 
 def test_the_newest_version_supports_every_opcode_and_proposable_command():

@@ -3,7 +3,7 @@
 from typing import Any
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.versions import FIRST
+from bft.execution.governance.versions import Versions
 from bft.execution.journal.entries import JournalEntry
 from bft.execution.journal.kept import KeptJournal
 from bft.execution.journal.records import PrivateRecord, decode_record
@@ -24,7 +24,7 @@ class Written:
     def __init__(self, *, bytes_max: int = 1 << 30, files: Any = None, **parameters: Any) -> None:
         self.parameters = Parameters(n=4, checkpoint_interval=INTERVAL, **parameters)
         state = ReplicatedState(Emitter())
-        state.set_initial_versions(FIRST)  # a golden file is written from this history
+        state.set_initial_versions(Versions(3, 1))  # a golden file is written from this history
         self.executor = BatchExecutor(self.parameters, SymbolicMemberKeys(), state)
         self.files: Any = files or MemoryJournal()
         self.kept = KeptJournal(self.files, interval=INTERVAL, bytes_max=bytes_max)

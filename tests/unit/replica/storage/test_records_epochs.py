@@ -1,6 +1,8 @@
 """A WAL contains consecutive epochs, and statements from an earlier epoch have no effect on the current one."""
 
-from bft.replica.storage.records import RecordType, WalEntry, epoch_begins, of_epoch, retained
+import pytest
+
+from bft.replica.storage.records import RecordType, WalEntry, epoch_begins, is_rejoining, of_epoch, retained
 
 OLD, NEW = WalEntry(RecordType.LEFT_VIEW, 50, b"old"), WalEntry(RecordType.LEFT_VIEW, 2, b"new")
 
@@ -22,3 +24,17 @@ def test_retention_keeps_the_current_view_change_despite_higher_views_in_older_e
     wal = [OLD, epoch_begins(128), NEW]
     kept = retained([(entry.type, entry.seq) for entry in wal], 128)
     assert [wal[position] for position in kept] == [epoch_begins(128), NEW]
+
+
+@pytest.mark.parametrize(
+    ("types", "has_saved_state", "expected"),
+    [
+        ([RecordType.SIGNING_RESUMED], False, False),  # an ordinary restart
+        ([RecordType.SIGNING_RESUMED, RecordType.AMNESIA], True, True),
+        ([RecordType.AMNESIA, RecordType.SIGNING_RESUMED], False, True),
+        ([RecordType.AMNESIA, RecordType.SIGNING_RESUMED], True, False),
+    ],
+)
+def test_a_replica_is_rejoining_until_it_signs_again_and_has_saved_a_state(types, has_saved_state, expected):
+    entries = [WalEntry(each, 0, b"") for each in types]
+    assert is_rejoining(entries, has_saved_state=has_saved_state) is expected

@@ -1,5 +1,5 @@
 """The program behind `install.sh`.
 
 `survey` asks each host what it has, `plan` decides what may be done there, and `install.yml` does it with Ansible.
-`installer` runs these steps, hands over the keys of new replicas, and starts them.
+`installer` runs these steps for the replicas of the `inventory`, and starts them after the `hand_over` of new keys.
 """

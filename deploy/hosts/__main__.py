@@ -15,6 +15,7 @@ from bft.ops.running.lifecycle import NotReady, ReplicaStopped
 from bft.ops.status.observation import open_present
 from bft.replica.storage.scratch import scratch_directory
 from deploy.hosts.installer import Installer
+from deploy.hosts.inventory import take_inventory
 from deploy.hosts.playbooks import Playbooks
 
 
@@ -42,14 +43,14 @@ def install(directory: Path, *, previous: bool, unapproved: bool, timeout: float
         _lock_until_exit(directory)
         with scratch_directory(directory) as scratch:
             playbooks = Playbooks(scratch, ["-v" for _ in range(verbose)])
-            installer = Installer(cluster, playbooks, scratch, timeout_s=timeout, report=click.echo)
+            installer = Installer(take_inventory(cluster), playbooks, scratch, timeout_s=timeout, report=click.echo)
             try:
                 if previous:
                     installer.go_back()
                 else:
                     installer.install(unapproved=unapproved)
             finally:
-                errors += installer.failures.values()
+                errors += installer.failures.by_host.values()
     except BftError as error:
         errors.append(error)
     except OSError as error:

@@ -2,39 +2,33 @@
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from bft.common.config import Address, ReplicaEntry, load_replica, short_id
+from bft.common.config import Address, short_id
 from bft.common.config.address_overrides import ADDRESSES_FILE
-from bft.common.config.replica import FIRST_START
 from bft.common.escaping import plain
 from bft.common.releases.kept import KEPT_RELEASES, keep, kept_at
 from bft.common.releases.release import Release
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
-from bft.ops.directory import ClusterDirectory, replicas_by_key
-from bft.ops.governance.reconfiguration import expected_replicas
 from bft.ops.governance.release_upgrade import ReleaseUpgrade
-from bft.ops.machines import ssh
-from bft.ops.machines.hosts import CURRENT, SUDO, add_directories
+from bft.ops.machines.hosts import CURRENT
 from bft.ops.progress import Report
 from bft.ops.releases import release_with
 from bft.ops.running.rolling_restart import RollingRestart
 from bft.ops.running.units import Units
-from bft.ops.status.health import judge
-from bft.ops.status.observation import administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases, release_of
 from bft.ops.status.versions import versions_in_force
 from bft.protocol.quorum import Quorums
-from bft.replica.storage.files import sync_directory
-from bft.replica.storage.first_start import Marker
 from deploy.hosts import plan, probe, software, survey
-from deploy.hosts.plan import Placed, Replica, Step
+from deploy.hosts.failures import Failures
+from deploy.hosts.hand_over import HandOver
+from deploy.hosts.inventory import Inventory
+from deploy.hosts.plan import Placed, Step
 from deploy.hosts.playbooks import Playbooks
-from deploy.hosts.survey import ARRIVING_KEY, KEY, NoPython, Survey
+from deploy.hosts.survey import NoPython, Survey
 
 _SOFTWARE: Final = CURRENT.parent
 _SERVICE_LINK: Final = "service.zip"
@@ -51,19 +45,19 @@ class Installer:
     """Installs a member's replicas.  `scratch` must be inside the member's directory.  Methods raise BftError."""
 
     def __init__(
-        self, cluster: ClusterDirectory, playbooks: Playbooks, scratch: Path, *, timeout_s: float, report: Report
+        self, inventory: Inventory, playbooks: Playbooks, scratch: Path, *, timeout_s: float, report: Report
     ) -> None:
-        self.failures: Final[dict[str, BftError]] = {}  #: by host
-        self._cluster: Final = cluster
+        self.failures: Final = Failures(report)
+        self._cluster: Final = inventory.cluster
+        self._observations: Final = inventory.observations
+        self._entries: Final = inventory.entries
+        self._replicas: Final = inventory.own_replicas
         self._playbooks: Final = playbooks
         self._scratch: Final = scratch
         self._timeout_s: Final = timeout_s
         self._report: Final = report
-        self._directory: Final = quote(str(cluster.directory))
-        self._quorums: Final = Quorums.of(len(cluster.config.replicas))
-        self._observations: Final = observe(cluster)
-        self._entries: Final = list(map(cluster.config.overrides.apply, expected_replicas(cluster.directory)))
-        self._replicas: Final = self._own_replicas()
+        self._directory: Final = quote(str(self._cluster.directory))
+        self._quorums: Final = Quorums.of(len(self._cluster.config.replicas))
         self._checked: list[_Host] = []
 
     def install(self, *, unapproved: bool) -> None:
@@ -85,7 +79,8 @@ class Installer:
             return
         environments = self._collect_packages()
         self._play({host.name: self._variables(host, environments[host.name], service) for host in self._hosts})
-        self._hand_over()
+        hand_over = HandOver(self._cluster, self._scratch, self.failures, self._report)
+        hand_over.run({host.name: host.placed for host in self._hosts}, timeout_s=self._timeout_s)
         if unapproved:  # the replicas may be crashing, and would not execute this release yet
             self._report(f"nothing was started; see `bft cluster restart {self._directory} --together --override`")
             return
@@ -108,13 +103,13 @@ class Installer:
             if host.survey.current not in (environments[host.name], host.survey.previous):
                 self._report(f"{host.name} keeps {host.survey.current}, which was not installed from this checkout")
                 continue
-            with self._isolated(host.name):
+            with self.failures.isolated(host.name):
                 plan.check_previous(host.name, host.survey, execution=execution)
                 variables[host.name] = self._variables_for_previous(host)
         if variables:
             self._play(variables)
         units = Units(self._cluster, report=self._report)
-        if self.failures:
+        if self.failures.by_host:
             self._report(f"nothing was restarted; to go on regardless: bft cluster restart {self._directory}")
         elif not variables:
             raise ConfigurationError("nothing was changed: run --previous in the checkout that you installed last")
@@ -125,50 +120,9 @@ class Installer:
 
     @property
     def _hosts(self) -> list[_Host]:
-        return [host for host in self._checked if host.name not in self.failures]
-
-    @contextmanager
-    def _isolated(self, host: str) -> Iterator[None]:
-        try:
-            yield
-        except BftError as error:
-            self.failures[host] = error
-            self._report(f"leaving out {host}; the reason follows at the end")
+        return [host for host in self._checked if host.name not in self.failures.by_host]
 
     # --- the checks
-
-    def _own_replicas(self) -> dict[str, list[Replica]]:
-        """Return the member's replicas by host."""
-        cluster = self._cluster
-        member = administrator_of(cluster).subject.member
-        if any(entry.member == member for entry in cluster.config.replicas):
-            check_certificate(cluster, self._observations)  # otherwise running replicas would seem to be down
-        paths = replicas_by_key(cluster.directory)
-        by_host: dict[str, list[Replica]] = {}
-        for entry in self._entries:
-            if entry.member == member or entry.public_key not in cluster.config.replica_keys:
-                replica = self._describe(entry, paths.get(entry.public_key))
-                by_host.setdefault(replica.host, []).append(replica)
-        if not by_host:
-            raise ConfigurationError(f"{member} has no replica; add one with `bft cluster reconfigure`")
-        return by_host
-
-    def _describe(self, entry: ReplicaEntry, local: Path | None) -> Replica:
-        number = self._cluster.config.number_of(entry.public_key)
-        answers = number is not None and self._observations[number].reachable
-        replica = Replica(entry=entry, host=entry.peer.host, answers=answers, is_joining=number is None)
-        if local is None or not (local / KEY).exists():
-            return replica
-        if not Marker.of(local).is_unused:
-            return replace(replica, local=local, has_run_here=True)
-        config = load_replica(local, {})
-        files = sorted(filter(Path.is_file, [*local.iterdir(), *local.glob("data/*")]))
-        return replace(
-            replica,
-            local=local,
-            digests={str(file.relative_to(local)): probe.sha256_of(file) for file in files},
-            listens=(config.listen_peer, config.listen_client, config.listen_admin),
-        )
 
     def _check_hosts(self) -> None:
         self._report(f"checking {', '.join(self._replicas)}")
@@ -177,7 +131,7 @@ class Installer:
             self._playbooks.run("python", {name: {} for name in bare})
             answers |= self._survey(bare)
         for name, answer in answers.items():
-            with self._isolated(name):
+            with self.failures.isolated(name):
                 if isinstance(answer, BftError):
                     raise answer
                 plan.check_host(name, answer, clock_bound_s=self._cluster.config.parameters.clock_bound_ns / 1e9)
@@ -205,7 +159,7 @@ class Installer:
         silent = [each.replica.entry.client for each in host.placed if not each.replica.answers]
         links += [("this machine", each, probe.why_unreachable((each.host, each.port))) for each in silent]
         for source, address, error in links:
-            if error and address.host not in self.failures:
+            if error and address.host not in self.failures.by_host:
                 self._report(
                     f"warning: {source} cannot reach {address}: {plain(error.lower())}; open that port in the firewall"
                 )
@@ -219,7 +173,8 @@ class Installer:
 
     def _play(self, variables: dict[str, dict[str, object]]) -> None:
         for host in self._playbooks.run("install", variables):
-            self.failures[host] = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
+            error = EnvironmentFailure(f"the playbook failed on {host}; Ansible's reason is above")
+            self.failures.by_host[host] = error
 
     def _releases_in_force(self) -> list[Release]:
         """Return the release in force, which a new host needs even if a successor is being installed.
@@ -277,65 +232,13 @@ class Installer:
 
     # --- after the playbook
 
-    def _hand_over(self) -> None:
-        """Delete the local directories that have arrived, and only then give the keys their real names."""
-        for host in self._hosts:
-            with self._isolated(host.name):
-                self._delete_local_directories(host)
-        placed = [each for host in self._hosts for each in host.placed]
-        members = [each for each in placed if not each.replica.is_joining]
-        earlier = [each.replica.entry.id for each in members if each.step is Step.KEEP]
-        has_begun = self._has_begun()
-        if not has_begun and 0 < len(earlier) < len(members):  # their silence would prove nothing
-            Units(self._cluster, report=self._report).start(earlier, timeout_s=self._timeout_s)
-            has_begun = self._has_begun()
-        for each in placed:
-            if each.step is not Step.KEEP:
-                with self._isolated(each.unit.host):
-                    self._activate(each, is_late=has_begun and not each.replica.is_joining)
-
-    def _has_begun(self) -> bool:
-        if self._cluster.config.epoch:
-            return True
-        parameters = self._cluster.config.parameters
-        observations = observe(self._cluster)
-        return plan.has_begun(
-            [o.status.last_executed for o in observations],
-            begins=parameters.begins.seq,
-            has_progress=judge(observations, parameters).progress,
-        )
-
-    def _delete_local_directories(self, host: _Host) -> None:
-        ssh.run(host.name, ["sync"])
-        sent = {each.replica.local: each for each in host.placed if each.replica.local is not None}
-        now = survey.ask(host.name) if sent else host.survey
-        for each in sent.values():
-            plan.check_arrival(each, now)
-        names = {each.replica.entry.public_key: each.unit.directory_name for each in host.placed}
-        add_directories(self._cluster.directory, names)
-        for local, each in sent.items():
-            if not Marker.of(local).is_unused:
-                raise EnvironmentFailure(f"{local} was started on this machine in the meantime; stop it")
-            local.rename(self._scratch / local.name)
-            sync_directory(local.parent)
-            self._report(f"replica {each.replica.entry.id} has arrived on {host.name}, so {local} was deleted")
-
-    def _activate(self, placed: Placed, *, is_late: bool) -> None:
-        steps = [f"cd {quote(str(placed.unit.directory))}"]
-        if is_late:
-            number = placed.replica.entry.id
-            self._report(f"the cluster has begun without replica {number}, which joins as if it had lost its disk")
-            steps += [f"rm -f {FIRST_START}", "sync ."]
-        steps += [f"mv {ARRIVING_KEY} {KEY}", "sync ."]
-        ssh.run(placed.unit.host, [*SUDO, "sh", "-c", " && ".join(steps)])
-
     def _start(self) -> None:
         """Start joining replicas last, because the epoch may then end at any moment."""
         placed = [each for host in self._hosts for each in host.placed]
         if members := [each.replica.entry.id for each in placed if not each.replica.is_joining]:
             self._bring_up(members)
         for unit in [each.unit for each in placed if each.replica.is_joining]:
-            with self._isolated(unit.host):
+            with self.failures.isolated(unit.host):
                 unit.systemctl("start")
                 self._report(f"{unit.name} runs on {unit.host}, and takes part once the members have added it")
 

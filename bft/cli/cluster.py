@@ -747,11 +747,6 @@ def reconfigure(
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
 @click.option(
-    "--together",
-    is_flag=True,
-    help="Restart all replicas at the same time, which makes clients wait. Will be removed in 0.5.",
-)
-@click.option(
     "--no-trial",
     is_flag=True,
     help="Do not try the release on your data first. A migration sets failing rows aside and keeps duplicates.",
@@ -762,7 +757,6 @@ def upgrade(
     identity: str,
     without: tuple[int, ...],
     timeout: float,
-    together: bool,
     no_trial: bool,
     reason: str,
 ) -> None:
@@ -783,13 +777,9 @@ def upgrade(
     from bft.ops.status.observation import check_certificate, observe, open_present
     from bft.ops.status.versions import claimed_code, claimed_versions
 
-    if together:
-        warn(
-            "--together will be removed from this command in 0.5: omit it, because replicas switch code together anyway"
-        )
     cluster = open_present(directory, identity)
     of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
-    of_release.start_in_force(needs_all=together)
+    of_release.start_in_force()
     seen = observe(cluster)
     check_certificate(cluster, seen)
     rows = []
@@ -801,7 +791,7 @@ def upgrade(
         rows.append((str(observation.id), *versions, claimed_code(observation)[:12]))
     print_table(("replica#", "executes by", "knows", "code"), rows)
     try:
-        of_release.upgrade(seen, together=together, without=without, trial=not no_trial)
+        of_release.upgrade(seen, without=without, trial=not no_trial)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise

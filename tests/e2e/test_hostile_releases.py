@@ -56,6 +56,6 @@ def test_a_supervised_replica_refuses_to_start_after_python_has_run_other_code(s
 
 def test_the_doctor_reports_a_time_zone_loaded_from_the_host(shop: ProcessCluster, code: ShopCode):
     code.install(refund="import zoneinfo; zoneinfo.ZoneInfo('Asia/Tokyo')")
-    shop.bft("cluster", "upgrade", shop.directory, "--together")
+    shop.bft("cluster", "upgrade", shop.directory)
     wait_until(lambda: not shop.status()["findings"])
     assert "Asia/Tokyo" in shop.bft("doctor", shop.directory)

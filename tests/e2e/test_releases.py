@@ -74,12 +74,12 @@ def test_unapproved_code_serves_no_client_even_after_a_checkpoint(found: Found, 
 
 
 @pytest.mark.slow
-def test_all_replicas_can_be_upgraded_together(found: Found, code: ShopCode) -> None:
+def test_a_successor_may_behave_differently_under_the_same_version(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()
     assert call(shop, "sell", "item=vase") == "100"
     code.install(price=90)
-    shop.bft("cluster", "upgrade", shop.directory, "--together")
+    shop.bft("cluster", "upgrade", shop.directory)
     until_all_take_part(shop)
     assert (call(shop, "sell", "item=vase"), findings(shop)) == ("190", "")
 

@@ -124,14 +124,14 @@ def test_an_override_of_the_successor_leaves_earlier_batches_to_the_old_release(
     shop.up()
     assert sell(shop) == 100
     code.install(price=1, refund="os._exit(1)")
-    shop.bft("cluster", "upgrade", shop.directory, "--together")
+    shop.bft("cluster", "upgrade", shop.directory)
     call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
     wait_until(lambda: sum(launcher.find(shop.replica(replica)) is None for replica in range(4)) >= 2)
     code.install(price=1)
     shop.bft("cluster", "restart", shop.directory, "--together", "--override")
     assert sell(shop) == 101
     code.install(price=10)
-    shop.bft("cluster", "upgrade", shop.directory, "--together")  # each start replays the refund
+    shop.bft("cluster", "upgrade", shop.directory)  # each start replays the refund
     shop.bft("cluster", "restart", shop.directory, "--together")
     assert sell(shop) == 111
 

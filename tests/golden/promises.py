@@ -17,7 +17,7 @@ Promises = dict[str, list[str]]
 
 REQUIRED: Final = "required"
 #: Subjects that were removed, with all their parts, after the changelog of the minor release before had announced it.
-WITHDRAWN: Final[tuple[str, ...]] = ("bft bench compare", "bft bench gateway")
+WITHDRAWN: Final[tuple[str, ...]] = ("bft bench compare", "bft bench gateway", "bft cluster upgrade --together")
 
 _RANGE: Final = re.compile(r"from (\S+) to (\S+)")
 _HEADER: Final = "# Recorded by `make golden` from bft {version}. Never edit this file: see tests/golden/promises.py.\n"

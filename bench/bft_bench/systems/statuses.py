@@ -1,7 +1,6 @@
 """Read the statuses of a cluster's replicas through their client ports, wherever they run."""
 
 import asyncio
-import json
 import time
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -10,7 +9,6 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from bft.client.admin import BadResponse, connected
-from bft.common.codec import Inspect, Limits, MessageType, Poll, decode_body
 from bft.errors import InvalidMessage
 from bft.ops.status.observation import administrator_of, open_present
 from bft.ops.status.replica_status import read_status
@@ -33,25 +31,21 @@ class StatusReader:
 
     async def read(self, *, needs_root: bool = False) -> list[Status]:
         """Return each replica's status, with `received`, the time at which it arrived on CLOCK_MONOTONIC."""
-        question = Inspect(0) if needs_root else Poll(0)
-        return await asyncio.gather(*(self._ask(replica.id, question) for replica in self.config.replicas))
+        return await asyncio.gather(*(self._ask(replica.id, needs_root=needs_root) for replica in self.config.replicas))
 
     async def aclose(self) -> None:
         await self._stack.aclose()
 
-    async def _ask(self, replica: int, question: Inspect | Poll) -> Status:
+    async def _ask(self, replica: int, *, needs_root: bool) -> Status:
         try:
             async with asyncio.timeout(_ANSWER_S):
                 admin = self._connections.get(replica)
                 if admin is None or admin.connection.lost.done():
                     admin = await self._stack.enter_async_context(connected(self.config, replica, self._identity))
                     self._connections[replica] = admin
-                kind, body = await self._connections[replica].ask(question)
+                document = await self._connections[replica].status(needs_root=needs_root)
             received = time.monotonic()
-            if kind != MessageType.INSPECTION:
-                return None
-            document = json.loads(decode_body(kind, body, Limits.of(self.config.parameters)).unverified.status)
             status = read_status(document, n=len(self.config.replicas))
-        except (BadResponse, InvalidMessage, OSError, RecursionError, ValueError):
+        except (BadResponse, InvalidMessage, OSError, ValueError):
             return None
         return {**msgspec.to_builtins(status), "received": received}

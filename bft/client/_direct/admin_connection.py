@@ -33,10 +33,6 @@ class AccessDenied(BadResponse):
     """A replica denied the request because of the client's identity."""
 
 
-class TooOld(BadResponse):
-    """A replica runs an older release that does not support the request."""
-
-
 class AdminConnection:
     """A connection to one replica, which answers requests in the order they were sent.
 
@@ -81,7 +77,7 @@ class AdminConnection:
             async with self._greeting:
                 connection = await self._greeted()
             if connection.is_open and connection.wire_version < introduced_in(question):
-                raise TooOld(_TOO_OLD)
+                raise BadResponse(_TOO_OLD)
             answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
             if self._unasked is None:
                 self.unanswered.append(answer)
@@ -100,12 +96,20 @@ class AdminConnection:
             raise BadResponse(LATER_EPOCH)
         return kind, body
 
-    async def poll(self) -> tuple[int, bytes]:
-        """Ask for the status, without requiring the state's root unless the replica is too old for that."""
+    async def status(self, *, needs_root: bool = False) -> Any:
+        """Return the replica's status as parsed JSON. Raises the errors of `ask`, or ValueError."""
+        return await self.ask_for_json(Inspect(0) if needs_root else Poll(0))
+
+    async def ask_for_json(self, question: FrameMessage) -> Any:
+        """Send a request that is answered by an INSPECTION frame, and return the parsed JSON."""
+        kind, body = await self.ask(question)
+        if kind != MessageType.INSPECTION:
+            raise BadResponse("sent an unexpected response")
+        document = decode_body(kind, body, self._limits).unverified.status
         try:
-            return await self.ask(Poll(0))
-        except TooOld:
-            return await self.ask(Inspect(0))
+            return json.loads(document)
+        except RecursionError:
+            raise InvalidMessage("the status document is nested too deeply") from None
 
     def _why_closed(self) -> BadResponse:
         if self.connection.reason:
@@ -169,8 +173,7 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
 async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity, *, needs_root: bool = False) -> Any:
     """Return the status of a replica as parsed JSON. Raises BadResponse, InvalidMessage, ValueError or OSError."""
     async with connected(config, replica, identity) as connection:
-        kind, body = await (connection.ask(Inspect(0)) if needs_root else connection.poll())
-    return _document_in(kind, body, config)
+        return await connection.status(needs_root=needs_root)
 
 
 async def ask_for_json(config: ClusterConfig, replica: int, identity: ClientIdentity, question: FrameMessage) -> Any:
@@ -179,15 +182,4 @@ async def ask_for_json(config: ClusterConfig, replica: int, identity: ClientIden
     Raises BadResponse, InvalidMessage, ValueError or OSError.
     """
     async with connected(config, replica, identity) as connection:
-        kind, body = await connection.ask(question)
-    return _document_in(kind, body, config)
-
-
-def _document_in(kind: int, body: bytes, config: ClusterConfig) -> Any:
-    if kind != MessageType.INSPECTION:
-        raise BadResponse("sent an unexpected response")
-    document = decode_body(kind, body, Limits.of(config.parameters)).unverified.status
-    try:
-        return json.loads(document)
-    except RecursionError:
-        raise InvalidMessage("the status document is nested too deeply") from None
+        return await connection.ask_for_json(question)

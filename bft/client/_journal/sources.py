@@ -2,10 +2,9 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
-from bft.client._direct.admin_connection import AdminConnection, BadResponse, TooOld
+from bft.client._direct.admin_connection import AdminConnection, BadResponse
 from bft.client._direct.discovery import discover
 from bft.client.identity import ClientIdentity
 from bft.common.codec import (
@@ -130,9 +129,7 @@ class _Remote:
         return (await self._ask(FetchRecords(first, offset), Records)).data
 
     async def hashes(self, size: int) -> bytes:
-        with suppress(TooOld):
-            return (await self._ask(FetchHashes(size), Hashes)).run
-        return b""
+        return (await self._ask(FetchHashes(size), Hashes)).run
 
     async def executed(self) -> Seq:
         """Run a query on a separate connection, because it may be delayed or never answered."""
@@ -143,8 +140,7 @@ class _Remote:
             await other.close()
 
     async def report(self, size: int) -> None:
-        with suppress(TooOld):
-            await self._ask(ArchiveReport(0, size), JournalNote)
+        await self._ask(ArchiveReport(0, size), JournalNote)
 
     async def close(self) -> None:
         self._drop(self._connection)
@@ -182,8 +178,6 @@ class _Remote:
             connection = await self._connected()
             try:
                 return await connection.ask(question)
-            except TooOld:
-                raise
             except BadResponse:
                 self._drop(connection)
                 if not may_be_stale:

@@ -266,8 +266,8 @@ class TlsConnection:
             self._enqueue(version_notice(oldest))
             supported = " or ".join(map(str, WIRE_VERSIONS))
             raise ConnectionRefused(
-                f"no common wire version: this end requires version {supported}, but the other end runs bft 0.1, "
-                f"another release without it, or another program; {UPGRADE_ADVICE}"
+                f"no common wire version: this end requires version {supported}, but the other end runs "
+                f"a release without it, or another program; {UPGRADE_ADVICE}"
             )
         return version
 

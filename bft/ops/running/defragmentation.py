@@ -1,7 +1,6 @@
 """Asks one member's replicas to return the unused space in their state files to the file system."""
 
 import asyncio
-import json
 import time
 from typing import Final
 
@@ -9,7 +8,7 @@ from bft.client import connect
 from bft.client.admin import Admin, BadResponse, connected
 from bft.client.checkpoints import advance_to_checkpoint
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.common.codec import Defragment, Limits, MessageType, decode_body
+from bft.common.codec import Defragment
 from bft.common.config import ClusterConfig
 from bft.common.config.status import ReportedStatus
 from bft.common.escaping import plain
@@ -82,20 +81,16 @@ async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdent
     """Defragment one replica, and return the size of its file in bytes before and after."""
     async with connected(config, replica, identity) as connection:
 
-        def read(answer: tuple[int, bytes]) -> ReportedStatus:
-            kind, body = answer
-            if kind != MessageType.INSPECTION:
-                raise BadResponse("the replica sent an unexpected response")
-            document = json.loads(decode_body(kind, body, Limits.of(config.parameters)).unverified.status)
+        def read(document: object) -> ReportedStatus:
             return read_status(document, n=len(config.replicas))
 
         until = time.monotonic() + _SAVE_S
-        while read(await connection.poll()).snapshot_seq < seq and time.monotonic() < until:  # noqa: ASYNC110 (asks)
+        while read(await connection.status()).snapshot_seq < seq and time.monotonic() < until:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
-        status = before = read(await connection.ask(Defragment(0)))
+        status = before = read(await connection.ask_for_json(Defragment(0)))
         while status.defragmentation.is_running:
             await asyncio.sleep(_POLL_S)
-            status = read(await connection.poll())
+            status = read(await connection.status())
     if failure := status.defragmentation.failure:
         raise BadResponse(failure)
     return before.disk.file_bytes, status.disk.file_bytes

@@ -15,7 +15,7 @@ from statistics import median_low
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from bft.common.codec import Probe, introduced_in
+from bft.common.codec import Probe
 from bft.common.net.clock import Clock
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS
@@ -60,7 +60,7 @@ class Prober:
         self._round_trips_ns: dict[ReplicaId, deque[int]] = {}
 
     def send(self, *, votes: bool) -> None:
-        """Probe each peer that supports it, without waiting for a round or for the disk."""
+        """Probe each peer, without waiting for a round or for the disk."""
         for peer, connection in list(self._connections.outbound.items()):
             now_ns = self._clock.monotonic_ns()
             heard = self._next_to_echo(peer)
@@ -71,8 +71,7 @@ class Prober:
                 wall_ns=max(0, self._clock.time_ns()),
                 votes=votes,
             )
-            is_supported = connection.transport.wire_version >= introduced_in(probe)
-            if is_supported and self._connections.accounts.has_room(connection.account, OUTGOING):
+            if self._connections.accounts.has_room(connection.account, OUTGOING):
                 self._outgoing.answer_at_once(connection, probe)
                 link = self._links[peer]
                 link.sent += 1
@@ -107,7 +106,7 @@ class Prober:
 
     @property
     def heard(self) -> dict[ReplicaId, Heard]:
-        """The latest probe on each inbound connection.  A peer that reconnects may run a release without probes."""
+        """The latest probe on each inbound connection."""
         latest = {}
         for peer, connection in self._connections.inbound.items():
             if heard := self._links[peer].heard.get(connection):

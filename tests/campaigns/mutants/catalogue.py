@@ -2754,7 +2754,7 @@ MUTANTS = (
     Mutant(
         "wire: an administrator asks a replica that is too old",
         "bft/client/_direct/admin_connection.py",
-        "raise TooOld(_TOO_OLD)",
+        "raise BadResponse(_TOO_OLD)",
         "pass",
     ),
     Mutant(

@@ -1,4 +1,4 @@
-"""Two message types that exist only in tests, as if wire version 12 had added them."""
+"""Two message types that exist only in tests, as if wire version 13 had added them."""
 
 from enum import IntEnum
 from typing import Annotated, Any, cast
@@ -43,7 +43,7 @@ def add_later_forms(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(table, key, value)
 
     for kind in LaterType:
-        enter(INTRODUCED_IN, kind, 12)
+        enter(INTRODUCED_IN, kind, 13)
 
     declaration = Declaration(ExamineTenant, cast("MessageType", LaterType.EXAMINE_TENANT), Channel.CLIENT, None, None)
     enter(frames._FIELDS, ExamineTenant, (declaration.kind, astuple))

@@ -19,7 +19,7 @@ from bft.protocol.messages import FetchBatches
 from tests.integration.fake_replicas import until
 from tests.integration.harness import identity_of, make_cluster, replica_config, running
 from tests.unit.common.codec.later_forms import ShortNewView, add_later_forms
-from tests.unit.common.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, End
+from tests.unit.common.net.ends import NEW, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, End
 
 LATER = ("bft/14", "bft/13")
 OLD_FORM = encode_frame(FetchBatches(7))
@@ -60,12 +60,12 @@ def short_new_view(end: End) -> Any:
         (NEW, NEW, 13),
         (NEW, RELEASE_0_3, 12),
         (RELEASE_0_3, NEW, 12),
-        (NEW, RELEASE_0_2, 11),
-        (RELEASE_0_2, NEW, 11),
+        (NEW, RELEASE_0_4, 13),
+        (RELEASE_0_4, NEW, 13),
         (LATER, NEW, 13),
         (NEW, LATER, 13),
         (NEW[::-1], NEW, 13),
-        (("bft/11",), NEW, 11),
+        (("bft/12",), NEW, 12),
     ],
 )
 async def test_both_ends_use_the_newest_version_that_both_speak(directory, offered, known, agreed):
@@ -88,7 +88,7 @@ async def test_status_shows_that_peers_and_admins_negotiated_the_newest_version(
 
 async def test_a_peer_with_an_older_version_affects_only_its_own_connection(directory):
     listener = End(directory, 1, NEW)
-    diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/11",)), End(directory, 2, NEW)]
+    diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/12",)), End(directory, 2, NEW)]
     async with listener.listening() as address:
         for dialler in diallers:
             await dialler.dial(address, 1)
@@ -96,7 +96,7 @@ async def test_a_peer_with_an_older_version_affects_only_its_own_connection(dire
         agreed = {each.remote.replica: each.wire_version for each in listener.connections}
         for dialler in diallers:
             dialler.close()
-    assert agreed == {0: 13, 3: 11, 2: 13}
+    assert agreed == {0: 13, 3: 12, 2: 13}
 
 
 # --- a man in the middle
@@ -181,7 +181,7 @@ async def test_a_replica_does_not_downgrade_its_offered_versions_after_failed_ha
     peer = config.cluster.replicas[1].peer
     async with await asyncio.start_server(hang_up, peer.host, peer.port), running(config):
         await until(lambda: len(offers) >= 3)
-    assert all(b"\x06bft/13\x06bft/12\x06bft/11" in offer for offer in offers[:3])
+    assert all(b"\x06bft/13\x06bft/12" in offer for offer in offers[:3])
 
 
 # --- a newer message type
@@ -199,26 +199,26 @@ async def test_upgraded_peers_can_exchange_and_verify_a_newer_message_type(direc
 
 
 async def test_a_newer_message_type_is_never_sent_to_an_older_peer(directory):
-    async with pair(directory, NEW, RELEASE_0_2) as (dialler, listener):
+    async with pair(directory, NEW, RELEASE_0_3) as (dialler, listener):
         dialler.say(encode_frame(short_new_view(dialler)), OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert [kind for kind, _ in listener.frames] == [MessageType.FETCH_BATCHES]
 
 
 async def test_a_frame_above_the_agreed_version_closes_the_connection(directory):
-    async with pair(directory, ("bft/11",), NEW) as (dialler, listener):
+    async with pair(directory, ("bft/12",), NEW) as (dialler, listener):
         dialler.connection._enqueue(encode_frame(short_new_view(dialler)))
         dialler.say(OLD_FORM)
         await until(lambda: listener.frames or not listener.connection.is_open)
         assert not listener.frames
-        assert "wire version 12" in listener.connection.reason
+        assert "wire version 13" in listener.connection.reason
 
 
 # --- no common version
 
 
 @pytest.mark.parametrize("port", ["listen_peer", "listen_client"])
-@pytest.mark.parametrize("offered", [RELEASE_0_1, ("bft/10",), ("bft/99",)])
+@pytest.mark.parametrize("offered", [RELEASE_0_1, RELEASE_0_2, ("bft/99",)])
 async def test_a_replica_rejects_and_logs_connections_without_a_common_version(tmp_path, offered, port):
     make_cluster(tmp_path, durability="memory")
     config = replica_config(tmp_path, 1)
@@ -229,13 +229,13 @@ async def test_a_replica_rejects_and_logs_connections_without_a_common_version(t
             reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
             heard = await reader.read(64)
             writer.transport.abort()
-            assert heard == version_notice(11)
+            assert heard == version_notice(12)
             await until(lambda: any(each["event"] == "connection refused" for each in logs))
     (reason,) = [each["reason"] for each in logs if each["event"] == "connection refused"]
-    assert "requires version 13 or 12 or 11, but the other end runs bft 0.1" in reason
+    assert "requires version 13 or 12, but the other end runs a release without it" in reason
 
 
-@pytest.mark.parametrize("known", [RELEASE_0_1, ("bft/99",)])
+@pytest.mark.parametrize("known", [RELEASE_0_1, RELEASE_0_2, ("bft/99",)])
 async def test_dialling_a_peer_without_a_common_version_fails_and_suggests_upgrading(directory, known):
     async with pair(directory, NEW, known) as (dialler, _):
         assert not dialler.connection.was_open

@@ -37,13 +37,6 @@ def test_probe_results_are_dropped_when_the_connection_closes():
     assert not machine.rounds.prober.heard
 
 
-def test_no_probe_is_sent_to_a_peer_with_an_older_wire_version():
-    machine = Machine()
-    machine.outbound[0].wire_version = 11
-    machine.rounds.prober.send(votes=True)
-    assert [len(machine.outbound[peer].heard(Probe)) for peer in (0, 2)] == [0, 1]
-
-
 def test_a_flood_of_extreme_probes_causes_no_traffic_and_no_error():
     machine = Machine()
     machine.rounds.prober.send(votes=True)

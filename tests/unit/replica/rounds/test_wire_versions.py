@@ -23,16 +23,16 @@ def later_forms(monkeypatch):
 def test_the_wire_version_of_a_peer_comes_from_the_outbound_connection():
     machine = Machine()
     connections = machine.rounds.connections
-    machine.outbound[0].wire_version = 11
-    machine.inbound[2].wire_version = 11
+    machine.outbound[0].wire_version = 12
+    machine.inbound[2].wire_version = 12
     connections.close(connections.outbound[3])
-    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [11, 13, None]
+    assert [connections.wire_version(peer) for peer in (0, 2, 3)] == [12, 13, None]
 
 
 def test_a_newer_message_format_is_dropped_only_for_old_peers():
     machine = Machine()
     outgoing = machine.rounds.outgoing
-    machine.outbound[0].wire_version = 11
+    machine.outbound[0].wire_version = 12
     outgoing.dropped.clear()
     outgoing.send((0, 2, 3), NEW_FORM)
     outgoing.send((0, 2, 3), OLD_FORM)
@@ -42,7 +42,7 @@ def test_a_newer_message_format_is_dropped_only_for_old_peers():
     assert outgoing.dropped == {0: 1}
 
 
-@pytest.mark.parametrize(("wire_version", "carried"), [(11, [OLD_FORM]), (12, [NEW_FORM, OLD_FORM])])
+@pytest.mark.parametrize(("wire_version", "carried"), [(12, [OLD_FORM]), (13, [NEW_FORM, OLD_FORM])])
 def test_a_simulated_connection_carries_only_messages_that_its_wire_version_supports(wire_version, carried):
     on_flush = Mock()
     transport = SimulatedTransport(symbolic_replica(0), 0, on_read=Mock(), on_flush=on_flush, on_close=Mock())

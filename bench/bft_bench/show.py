@@ -96,7 +96,7 @@ def notes(document: Mapping[str, Any]) -> dict[str, str]:
     if figures["silent_replicas"] and document["options"]["cluster"]:
         found["status"] = (
             f"replica {', '.join(map(str, figures['silent_replicas']))} did not report its view changes and CPU time, "
-            "which requires a running replica of bft 0.4 and an admin certificate in the cluster's directory"
+            "which requires a running replica and an admin certificate in the cluster's directory"
         )
     median_s = figures["latency_ms"].get("p50", 0.0) / 1000
     if figures["seconds"] < _LATENCIES_MIN * median_s:

@@ -1,8 +1,7 @@
 """Subscriptions on behalf of a user, whose name the replicas accept only from version 4 of execution on.
 
-Until then the client leaves the name out, as release 0.3 did, so that it can be upgraded before the cluster.  Neither a
-faulty replica nor a user can cause that later: the client decides by a linearizable read, which contains nothing from
-the user and which version 4 answers without calling the service.
+Until then the client leaves the name out.  Neither a faulty replica nor a user can cause that later: the client decides
+by a linearizable read, which contains nothing from the user and which version 4 answers without calling the service.
 """
 
 import asyncio

@@ -33,7 +33,7 @@ from bft.execution.governance.releases import Runs
 from bft.execution.governance.roll_call import ready_statement
 from bft.execution.governance.versions import Versions
 from bft.protocol.messages import Authenticated, Request
-from bft.protocol.rules.versions import NEWEST, nearest_rules
+from bft.protocol.rules.versions import NEWEST
 from bft.protocol.voting import Obstacle
 from bft.replica.first_start import FirstStart, begin_volume
 from bft.replica.identity import OwnIdentity
@@ -213,10 +213,7 @@ class NonMember:
             )
         if self._first_start.blank_id:  # it would join as an amnesiac, which the roll call is there to prevent
             raise InvalidMessage("the replica has not had its first start; run `bft cluster begin`")
-        releases = self._releases
-        if not nearest_rules(versions.bft).switches_code:
-            releases = releases[:1]  # a replica of 0.3 reads only one
-        subjects = [Runs(code, versions).encode() for code in releases]
+        subjects = [Runs(code, versions).encode() for code in self._releases]
         subjects.append(PendingCommand.decode_signed(question.record).digest)
         signer = KeySigner(self._key, cluster.domain)
         return [signer.sign(ready_statement(key, subject, time.time_ns())) for subject in subjects]

@@ -24,7 +24,7 @@ from bft.consensus.events import Event, Received
 from bft.consensus.new_view import headers
 from bft.consensus.replica import Replica
 from bft.errors import InvalidMessage
-from bft.execution.governance.releases import IsApproved, Override, Runs
+from bft.execution.governance.releases import Override, Runs
 from bft.protocol.messages import (
     NULL_BATCH,
     NULL_DIGEST,
@@ -503,7 +503,7 @@ class Liar:
         return [ReplyStable(nonce, view, self._stable(), tuple(latest), tuple(changes[-1:]))]
 
     def _say_ready(self, target: Replica) -> list[Any]:
-        """Claim to be ready for a change of members or to run a release, or that the target's release is approved."""
+        """Claim to be ready for a change of members, or to run a release."""
         chance = self._random
         victim = self.hosts[target.id]
         in_force = victim.state.in_force
@@ -512,9 +512,7 @@ class Liar:
         if proposals and chance.random() < 0.5:
             return list(filter(None, [host.say_ready(proposals[0]) for host in signers]))
         code = in_force.own.code or "0" * CODE_DIGITS
-        subjects: list[IsApproved | Override | Runs] = [
-            *[IsApproved(code, seq) for seq in (0, target.last_executed + 1, target.last_executed + 100)],
-            IsApproved("0" * CODE_DIGITS, 0),
+        subjects: list[Override | Runs] = [
             *[successor.release for successor in in_force.releases.successors],
             Override(code, target.last_executed),
             Runs(code, in_force.versions),

@@ -32,6 +32,8 @@ from bft.consensus.replica import Replica
 from bft.consensus.scheduling.batcher import Batcher
 from bft.consensus.view_change import ViewChanges
 from bft.consensus.view_change_acks import ViewChangeAcks
+from bft.execution.governance.releases import Runs
+from bft.execution.governance.versions import Versions
 from bft.execution.in_force import InForce
 from bft.protocol import messages as m
 from bft.protocol.quorum import Quorums
@@ -41,7 +43,6 @@ from bft.replica.rounds.answers import Answers
 from bft.replica.rounds.epoch_end import EpochEnd, Succession
 from bft.replica.rounds.journal_signatures import JournalSignatures
 from bft.replica.rounds.outgoing import Outgoing
-from bft.replica.rounds.release_statements import ReleaseStatements
 from bft.sim.checkers.invariants import Checker
 from bft.sim.checkers.rules.base import Rules
 from bft.sim.checkers.rules.knowledge import unwrapped
@@ -231,7 +232,7 @@ BUGS: dict[str, tuple[Bug, dict[str, Any]]] = {
     "check_possible_read": (returns(Recovery, "readable", value=True), {}),
     "check_query_is_answered": (returns(Answers, "_answer_query"), {"queries": True}),
     "check_release_may_execute": (returns(InForce, "use_service"), {"typed": True}),
-    "check_ready": (returns(ReleaseStatements, "_approves", value=True), liar("say_ready")),
+    "check_ready": (returns(InForce, "statement_due", Runs("0" * 40, Versions(4, 1)).encode()), {"typed": True}),
     "check_journal_checkpoint": (returns(JournalSignatures, "on_signature"), QUICK),
     "check_empty_batch": (returns(EmptyBatches, "primary_needs_one", value=True), {}),
     "check_dry_run_is_compared": (returns(EarlyReplies, "on_executed"), {"halts": 1, **QUICK}),

@@ -71,11 +71,11 @@ class ReleaseStatus(Struct, frozen=True):
     is_overridden: bool = False  # the operator has replaced the release in force
     is_published: bool = False  # the journal contains the release in force
     successors: Annotated[list[str], Meta(max_length=SUCCESSORS_MAX)] = []  # approved, until a quorum runs one
-    terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # for each successor; since 0.3
-    warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover; since 0.3
+    terms: Annotated[list[ApprovedTerms], Meta(max_length=SUCCESSORS_MAX)] = []  # for each successor
+    warnings: Annotated[list[str], Meta(max_length=8)] = []  # about what the digest does not cover
     objection: str = ""  # why the replica's code cannot be a release, or why it cannot take effect
-    running: str = ""  # the release that executes the replica's next batch; since 0.4
-    obstacle: str = ""  # why it cannot; since 0.4
+    running: str = ""  # the release that executes the replica's next batch
+    obstacle: str = ""  # why it cannot
 
 
 class OperationCounts(Struct, frozen=True):
@@ -104,7 +104,7 @@ class ServiceStatus(Struct, frozen=True):
     version: int
     operations: Annotated[dict[Name, OperationCounts], Meta(max_length=DECLARED_MAX)]
     migrations: Annotated[dict[Name, MigrationStatus], Meta(max_length=DECLARED_MAX)]  # by table
-    indexes: Annotated[dict[Name, Name], Meta(max_length=DECLARED_MAX)] = {}  # the table of each; since 0.3
+    indexes: Annotated[dict[Name, Name], Meta(max_length=DECLARED_MAX)] = {}  # the table of each
 
 
 class Failures(Struct, frozen=True):
@@ -219,10 +219,10 @@ class PeerLink(Struct, frozen=True):
     wire_version: int | None = None  # None while the peer cannot be reached
     silent_ms: int = 0  # since the peer's latest probe
     round_trip_ms: int = 0  # recently; 0 if unknown
-    rejoin_wait_ms: int = 0  # how much longer the peer has to wait for this replica's help with rejoining; since 0.4
-    # The addresses of other processes that are connected with the peer's key; since 0.4.
+    rejoin_wait_ms: int = 0  # how much longer the peer has to wait for this replica's help with rejoining
+    # The addresses of other processes that are connected with the peer's key.
     clones: Annotated[tuple[IpAddress, ...], Meta(max_length=_CLONES_MAX)] = ()
-    address: str = ""  # the address that this replica dials; since 0.4
+    address: str = ""  # the address that this replica dials
 
 
 class CertificateEnd(Struct, frozen=True):
@@ -315,7 +315,7 @@ class Delays(Struct, frozen=True):
     cpu_wait_percent: int = 0  # the share of the time in which the replica could have run, but had no CPU
     loop_lag_ms: int = 0  # how late its timers fire
     slow_operation: SlowOperation | None = None
-    # The share of the time in which each tenant was throttled in favour of a lighter one; since 0.4.
+    # The share of the time in which each tenant was throttled in favour of a lighter one.
     throttled_percent: Annotated[dict[AccountName, int], Meta(max_length=THROTTLED_MAX)] = {}
 
 
@@ -342,7 +342,7 @@ class ProcessStatus(Struct, frozen=True, kw_only=True):
     not_ready: str = ""  # the reason; empty if the replica is ready
     recovery_state: str = ""
     blank_volume: str = ""  # the id of a volume that may still get a first start
-    offered_releases: Annotated[list[str], Meta(max_length=NAMED_RELEASES_MAX)] = []  # those of a joiner; since 0.4
+    offered_releases: Annotated[list[str], Meta(max_length=NAMED_RELEASES_MAX)] = []  # those of a joiner
 
 
 class ReportedStatus(ProcessStatus, frozen=True, kw_only=True):

@@ -14,8 +14,7 @@ The backup therefore only sends a COMPLAINT and continues to vote:
 
 If one correct replica leaves, all do (Bracha 1987).  Its quorum included f + 1 correct replicas.  When its VIEW-CHANGE
 reaches them, they repeat their complaints until they leave (4).  So all correct replicas complain, including the
-primary (1), and all of them leave (2).  This does not depend on timing, so it also holds if the first to leave runs
-release 0.3, in which no complaint lapses.
+primary (1), and all of them leave (2).  This does not depend on timing.
 
 The faulty replicas cannot achieve anything on their own.  They can prolong a correct replica's complaint under rule 1
 or 4, but only to postpone a view change that they could cause anyway: see "Complaints" in ``docs/consensus.md``.

@@ -124,7 +124,7 @@ class JournalGuard:
         return [tenant for tenant, debt in self._debts.items() if debt > DEBT_BYTES_MAX]
 
     def reported(self, now_ns: int) -> list[Tenant]:
-        """Like `throttled`, but without the suffix for renewals, because the tools of 0.3 would reject the status."""
+        """Like `throttled`, but without the suffix for renewals, which the status does not allow."""
         return list(dict.fromkeys([account.removesuffix(OF_RENEWALS) for account in self.throttled(now_ns)]))
 
     def _refill(self, now_ns: int) -> None:

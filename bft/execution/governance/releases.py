@@ -123,20 +123,7 @@ class Override(NamedTuple):
         return _AT_BATCH.pack(b"over", bytes.fromhex(self.code), self.since)
 
 
-class IsApproved(NamedTuple):
-    """The subject of a READY stating that the state after `seq` approves the release.
-
-    This READY is never ordered.  If `seq` is 0, it is a question rather than a statement.
-    """
-
-    code: str
-    seq: Seq
-
-    def encode(self) -> bytes:
-        return _AT_BATCH.pack(b"appr", bytes.fromhex(self.code), self.seq)
-
-
-def subject_of(statement: Request) -> Runs | Override | IsApproved | None:
+def subject_of(statement: Request) -> Runs | Override | None:
     """Return what a READY says about a release, or None if it is about something else.  The signer is not checked."""
     subject = statement.operations[0]
     if len(subject) != _RUNS.size or statement != ready_statement(statement.client, subject, statement.number):
@@ -147,9 +134,6 @@ def subject_of(statement: Request) -> Runs | Override | IsApproved | None:
     if subject.startswith(b"over"):
         _, code, since = _AT_BATCH.unpack(subject)
         return Override(code.hex(), since)
-    if subject.startswith(b"appr"):
-        _, code, seq = _AT_BATCH.unpack(subject)
-        return IsApproved(code.hex(), seq)
     return None
 
 

@@ -512,7 +512,7 @@ class _Waiting:
 
 class _Installed(NamedTuple):
     versions: Versions
-    releases: Sequence[str]  # empty for the built-in service, and with 0.3
+    releases: Sequence[str]  # empty for the built-in service
 
 
 def _missing_code(installed: _Installed, offer: CardReplica, observations: Sequence[Observation]) -> BftError | None:
@@ -526,7 +526,7 @@ def _missing_code(installed: _Installed, offer: CardReplica, observations: Seque
             "--cancel"
         )
     approved = approved_releases(observations, quorums)
-    if approved and installed.releases and approved.in_force not in installed.releases:
+    if approved and approved.in_force not in installed.releases:
         return ServiceError(
             f"nothing was changed: the new replica at {offer.peer} does not have the release {approved.in_force}, "
             "which is in force; add it to BFT_RELEASE_PATH there and run the command again, or pass --cancel"

@@ -23,7 +23,6 @@ from bft.ops.running.lifecycle import TAIL_LINES, NotReady, check_release, no_pr
 from bft.ops.running.rolling_restart import override_note, release_to_override, reported_in_force
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, check_certificate, observe
-from bft.ops.status.releases import release_of
 from bft.protocol.quorum import Quorums
 
 _POLL_S: Final = 0.5
@@ -159,8 +158,7 @@ class Units:
         self.stop(replicas)
         if unapproved is not None:
             words = ["override", unapproved.digest]
-            replaced = reported_in_force(observations)
-            if replaced and all(release_of(o.status).running for o in observations if o.reachable):  # not with 0.3
+            if replaced := reported_in_force(observations):
                 words += ["--replaces", replaced]
             _for_each(replicas, lambda replica: self._units[replica].bft_replica(*words))
             self._report(override_note(unapproved))

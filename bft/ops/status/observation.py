@@ -373,8 +373,7 @@ def _fetch(address: Address, path: str, until: float) -> bytes:
     """Read the whole response within a deadline.  The timeout of http.client would restart with each byte."""
     received = bytearray()
     with _connect(address, until) as connection:
-        # Without a second header, a replica of 0.3 would compute its root for every request.
-        connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\nUser-Agent: bft\r\n\r\n".encode())
+        connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
         while len(received) <= _ANSWER_BYTES_MAX:
             connection.settimeout(_left_s(until))
             data = connection.recv(1 << 16)

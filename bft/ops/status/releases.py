@@ -72,8 +72,6 @@ def is_stranded(observation: Observation, approved: Approved | None) -> bool:
     report = release_of(observation.status)
     if report.may_execute or approved is None:
         return not report.may_execute
-    if not report.running:  # 0.3
-        return report.code not in (approved.in_force, *approved.successors)
     return report.is_overridden or report.running == approved.in_force
 
 
@@ -84,13 +82,13 @@ def unused_releases(observations: Sequence[Observation]) -> set[str]:
 
 def _is_unused(status: ReportedStatus) -> bool:
     release = release_of(status)
-    return bool(release.running) and release.code not in (release.running, status.approved_code, *release.successors)
+    return release.code not in (release.running, status.approved_code, *release.successors)
 
 
 def is_overridden_by_others(digest: str, observations: Sequence[Observation], quorums: Quorums) -> bool:
     """Check whether f + 1 replicas, and therefore at least one correct replica, run this release under an override."""
     reports = [release_of(o.status) for o in observations]
-    overridden = [report for report in reports if report.is_overridden and (report.running or report.code) == digest]
+    overridden = [report for report in reports if report.is_overridden and report.running == digest]
     return len(overridden) >= quorums.weak
 
 
@@ -141,17 +139,12 @@ def _problem_at(status: ReportedStatus) -> tuple[str, str] | None:
     if release.objection:
         return f"the service cannot be a release: {release.objection}", ""
     code = release.code[:12]
-    running = release.running[:12] or code
+    running = release.running[:12]
     in_force = status.approved_code[:12]
     if release.is_overridden:
         return (
             f"the operator has overridden the approval, so the release {running} is running instead of {in_force}",
             "get it approved with `bft cluster upgrade`",
-        )
-    if not release.may_execute:  # 0.3
-        return (
-            f"nothing is executed because the release {code} is not approved ({in_force} is in force)",
-            "install an approved release and restart, or get this one approved with `bft cluster upgrade`",
         )
     if _is_unused(status):
         return (

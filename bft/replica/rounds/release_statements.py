@@ -2,9 +2,6 @@
 
 A replica that has a successor installed, or whose operator has overridden the approval, keeps announcing this until the
 state records it.
-
-A replica of 0.3 executes only with its installed release, and asks its peers if it has missed that release's approval.
-Later replicas answer this question, but never ask it.
 """
 
 from collections.abc import Callable
@@ -13,7 +10,6 @@ from typing import Final
 from bft.consensus.events import Instant
 from bft.consensus.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.releases import IsApproved, subject_of
 from bft.execution.governance.roll_call import Spans
 from bft.protocol.messages import Authenticated, ReplicaId, Request
 from bft.replica.rounds.outgoing import Outgoing
@@ -42,7 +38,7 @@ class ReleaseStatements:
         self._submit: Final = submit
         self._repeat_ns: Final = executor.parameters.thresholds.roll_call_repeat_ns
         self._said: tuple[bytes, int] | None = None  # the latest subject, and when to repeat it
-        self._paused_until_ns: dict[tuple[ReplicaId, bool], int] = {}  # for each peer's questions, and its statements
+        self._paused_until_ns: dict[ReplicaId, int] = {}
 
     def say_if_due(self, now_ns: int) -> int | None:
         """Send this replica's statement if one is due, and return when to call again.  Times are monotonic."""
@@ -65,28 +61,10 @@ class ReleaseStatements:
 
         If the statement would have an effect, a backup waits for it to be ordered, as it would for a client's request.
         """
-        subject = subject_of(statement.message)
-        if not isinstance(subject, IsApproved):
-            spans = Spans.of(self._executor.parameters)
-            is_news = self._executor.admin_commands.is_news_of_release(statement.message, now.wall_ns, spans)
-            if is_news and self._takes(sender, now.monotonic_ns, is_question=False):
-                self._submit(sender, statement)
-        elif (
-            not subject.seq and self._approves(subject.code) and self._takes(sender, now.monotonic_ns, is_question=True)
-        ):
-            answer = IsApproved(subject.code, self._core.last_executed)
-            self._outgoing.send([sender], self._process.sign_statement(answer.encode()))
-
-    def _approves(self, code: str) -> bool:
-        in_force = self._in_force
-        if in_force.rules.switches_code:  # the answer would make that replica run a successor before the switch
-            return False
-        is_sound = self._core.last_executed > 0 and not self._core.repairing
-        return is_sound and in_force.is_bound and code in in_force.approved_codes
-
-    def _takes(self, sender: ReplicaId, now_ns: int, *, is_question: bool) -> bool:
-        """Rate-limit a peer's statements, because a peer can make up any number of them."""
-        if now_ns < self._paused_until_ns.get((sender, is_question), 0):
-            return False
-        self._paused_until_ns[sender, is_question] = now_ns + self._repeat_ns // 2
-        return True
+        spans = Spans.of(self._executor.parameters)
+        if not self._executor.admin_commands.is_news_of_release(statement.message, now.wall_ns, spans):
+            return
+        if now.monotonic_ns < self._paused_until_ns.get(sender, 0):  # a peer can make up any number of statements
+            return
+        self._paused_until_ns[sender] = now.monotonic_ns + self._repeat_ns // 2
+        self._submit(sender, statement)

@@ -22,7 +22,7 @@ from bft.consensus.replica import Replica
 from bft.consensus.scheduling.cost import UNIT_NS, Tenant
 from bft.consensus.timers import earliest
 from bft.execution.executor import BatchExecutor
-from bft.execution.governance.releases import IsApproved, subject_of
+from bft.execution.governance.releases import subject_of
 from bft.protocol.messages import Authenticated, CheckpointCertificate, NewView, Request, RequestKind, ShortNewView
 from bft.protocol.parameters import MS, Parameters
 from bft.protocol.rejections import Rejection
@@ -315,12 +315,9 @@ class Rounds:
     def _took_statement(self, received: Received) -> bool:
         """Handle a peer's READY.  Returns False for other requests, and for a READY that is relayed to the primary."""
         statement = cast("Authenticated[Request]", received.message)
-        if statement.message.kind is not RequestKind.READY:
+        if statement.message.kind is not RequestKind.READY or self._core.id == self._core.primary:
             return False
-        subject = subject_of(statement.message)
-        if self._core.id == self._core.primary and not isinstance(subject, IsApproved):
-            return False
-        handler = self.readiness if subject is None else self._release_statements
+        handler = self.readiness if subject_of(statement.message) is None else self._release_statements
         handler.on_statement(received.sender, statement, self._now)
         return True
 

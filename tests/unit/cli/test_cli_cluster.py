@@ -491,6 +491,7 @@ def test_cluster_down_reports_untracked_replicas_that_still_respond(bft, cluster
     status = {
         "id": 2, "cluster": config.cluster, "epoch": 0, "pid": 559, "view": 0, "primary": 0, "active": True,
         "last_executed": 0, "stable_checkpoint": {"seq": 0, "root": ""}, "state_root": "", "obstacle": None,
+        "settings": {},
     }  # fmt: skip
     monkeypatch.setattr(observation, "fetch_json", lambda *_: status)
     result = bft("cluster", "down", cluster)

@@ -41,7 +41,7 @@ LIES: dict[str, Any] = {
 def status(replica: int, cluster: str) -> dict[str, Any]:
     return {
         "id": replica, "cluster": cluster, "epoch": 0, "pid": 1, "view": 0, "primary": 0, "active": True,
-        "last_executed": 8, "obstacle": None,
+        "last_executed": 8, "obstacle": None, "settings": {},
         "stable_checkpoint": {"seq": 0, "root": ""}, "state_root": "aa", "peers": PEERS,
     }  # fmt: skip
 

@@ -19,7 +19,7 @@ def document(replica: int, **changes: Any) -> Any:
     peers = [{"id": peer, "connected": True, "error": ""} for peer in range(4) if peer != replica]
     status = {
         "id": replica, "view": 0, "primary": 0, "active": True, "last_executed": 8, "transferring": False,
-        "state_root": "aa", "obstacle": None,
+        "state_root": "aa", "obstacle": None, "settings": {},
         "stable_checkpoint": {"seq": 0, "root": ""}, "peers": peers, "queues": {}, "rejections": {},
     }  # fmt: skip
     return json.loads(json.dumps(status | changes))

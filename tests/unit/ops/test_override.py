@@ -25,6 +25,7 @@ def running(replica: int, code: str) -> Observation:
     release = {
         "code": code,
         "is_bound": True,
+        "running": code,
         "may_execute": True,
         "is_overridden": code != "approved",
         "is_published": True,

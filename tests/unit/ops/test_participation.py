@@ -32,6 +32,13 @@ def test_a_status_that_does_not_say_whether_the_replica_votes_is_rejected():
         read_status(status, n=4)
 
 
+def test_the_status_of_release_0_3_is_rejected():
+    status = document(0)
+    del status["settings"]
+    with pytest.raises(ValueError, match=r"the field settings is missing.*different version of bft"):
+        read_status(status, n=4)
+
+
 @pytest.mark.parametrize("flaw", [{"state_root": "bb"}, {"disk": {"space_low": 1}}], ids=str)
 def test_a_diverged_or_full_replica_cannot_stand_in_for_another(flaw):
     verdict = with_last(**flaw)

@@ -1,4 +1,4 @@
-"""The tools approve a new release only once no replica of 0.3 can be left."""
+"""The tools approve a new release only once version 4 of execution is in force."""
 
 import pytest
 

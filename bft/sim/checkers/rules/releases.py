@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bft.execution.governance.releases import IsApproved, Runs, subject_of
+from bft.execution.governance.releases import Runs, subject_of
 from bft.protocol.messages import Request, RequestKind
 from bft.sim.checkers.rules.base import ClusterFacts, Moment, Rules, when
 from bft.sim.checkers.rules.knowledge import Knowledge
@@ -34,18 +34,14 @@ class ReleaseRules(Rules):
 
     @when(Moment.ENCODED, Request)
     def check_ready(self, request: Request) -> None:
-        """A replica signs a READY only while it is voting, and says only what is true of its release and its state."""
+        """A replica signs a READY only while it is voting, and says only what is true of its release."""
         known = self.known
         if request.kind is not RequestKind.READY or request.client != known.host.key:
             return
         if request.number != known.host.clock.wall_at(known.host.dated_ns):  # it relays an earlier statement
             return
         subject = subject_of(request)
-        if isinstance(subject, IsApproved):
-            is_true = subject.seq == known.executed and subject.code in self._in_force.approved_codes
-            if subject.seq and (known.is_repairing or not is_true):
-                self.fail(f"claimed without grounds that the state at seq {subject.seq} approves a release")
-        elif isinstance(subject, Runs) and subject.code != self._code:
+        if isinstance(subject, Runs) and subject.code != self._code:
             self.fail("claimed to have a release that is not installed")
         elif known.is_recovering or known.is_repairing:
             self.fail("answered a roll call while it was not able to vote")

@@ -19,7 +19,7 @@ from tests.e2e.shop import SERVICE, ShopCode
 from tests.helpers.programs import skip_unless_required
 from tests.upgrade import changelog, scenario
 from tests.upgrade.mixed_cluster import PATIENT
-from tests.upgrade.releases import NEW, OLD_EXECUTION, ROOT, MissingHistory, Release, old_release
+from tests.upgrade.releases import NEW, OLD_EXECUTION, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
@@ -103,9 +103,3 @@ def test_only_data_of_0_2_is_refused_while_an_inactive_service_release_is_instal
         wait_until(lambda: all(each.status.execution.active.endswith(".2") for each in observe(cluster)))
     finally:
         stop(shop)
-
-
-@pytest.mark.timeout(900)
-def test_the_benchmarks_comparison_code_loads_on_0_3_0(old: Release):
-    script = "import bft_bench.systems.pbft, bft_bench.turns, bft_bench.load.worker"
-    old.with_service(ROOT / "bench").run("-c", script)

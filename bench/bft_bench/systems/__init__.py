@@ -17,7 +17,7 @@ from bft_bench.user_code import imported
 
 __all__ = ["Start", "StoreSession", "System", "class_for", "find", "started"]
 
-# `started` or, for `--hosts`, its counterpart in `bft_bench.hosts`, which cannot be imported with a build of 0.3.
+# `started` or, for `--hosts`, its counterpart in `bft_bench.hosts`.
 Start: TypeAlias = Callable[[BenchOptions, Path, Step], contextlib.AbstractAsyncContextManager[System]]
 
 _KNOWN: Final = {  # imported on demand, because the last two need the extra `etcd`

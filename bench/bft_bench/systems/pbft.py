@@ -13,10 +13,10 @@ from typing import Any, Final
 
 from bft import kv
 from bft.client import Client, ClientSettings, connect
-from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
 from bft.common.config import ClusterConfig, load_cluster
 from bft.common.config.settings import parameter_tables
 from bft.errors import ApplicationError, BftError
+from bft.ops.founding.certificates import add_identity
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft_bench.emulation.network import proxied
@@ -27,7 +27,7 @@ from bft_bench.systems.processes import ReplicaControl, ReplicaProcesses
 from bft_bench.systems.statuses import Status, StatusReader
 from bft_bench.user_code import environment_for
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.keys import PrivateKey
+from bft_crypto.certificates import Role
 
 _VICTIM: Final = 2  # not the primary, unless the view changes twice
 _BATCHES_SHORT: Final = 10  # the margin before a checkpoint, to leave room for writes that are still in flight
@@ -212,14 +212,9 @@ class PbftSystem(ManagedSystem):
             (home / "cluster.toml").write_text(text)
 
     def _add_identities(self) -> None:
-        """Use only what release 0.3.0 has as well, because `bench/tools.py compare` runs this with either build."""
         authority = CertificateAuthority.load(self.directory / "ca")
         for name in map(self.options.identity_of, range(1, self.options.identities)):
-            home = self.directory / "clients" / name
-            home.mkdir(mode=0o700)
-            key = PrivateKey.generate()
-            key.save(home / KEY_FILE)
-            (home / CERTIFICATE_FILE).write_bytes(authority.issue_client(name, key.public, days=1))
+            add_identity(self.directory / "clients" / name, authority, name, Role.CLIENT, days=1)
 
     def _control_of(self, replica: int) -> ReplicaControl:
         return ReplicaProcesses(self.directory)

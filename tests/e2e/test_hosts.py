@@ -15,25 +15,12 @@ from bft.errors import ExitCode
 from tests.e2e.harness import ROOT, ProcessCluster, stop, wait_until
 from tests.e2e.shop import SERVICE, ShopCode
 from tests.outside.hosts.machines import Network, kill, network_in, offer_wheels
-from tests.upgrade.releases import OLD_VERSION, old_release, old_sources
+from tests.upgrade.releases import OLD_VERSION, SWITCHED_EXECUTION, old_release, set_execution, unpack_old_sources
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(2400)]
 
 HOSTS = (1, 2, 3, 4)
 INSTALL = "deploy/install.sh prod"
-RECIPE_OF_0_3 = """
-    cd /opt/bft
-    python3 -m venv .venv
-    .venv/bin/pip install --quiet --require-hashes --requirement deploy/requirements.lock
-    .venv/bin/pip install --quiet --no-deps --no-build-isolation .
-"""
-UNIT_OF_0_3 = """
-    useradd --system --home-dir /var/lib/bft --shell /usr/sbin/nologin bft
-    chown -R bft:bft /var/lib/bft
-    cp /opt/bft/deploy/bft-replica@.service /etc/systemd/system/
-    systemctl daemon-reload
-    systemctl enable --now --no-block bft-replica@{replica}
-"""
 
 
 @pytest.fixture
@@ -184,20 +171,16 @@ def test_four_hosts_are_installed_rebooted_wiped_and_measured_as_the_manual_says
 
 
 @pytest.mark.slow
-def test_a_cluster_of_0_3_0_is_upgraded_and_rolled_back_without_a_failed_call(network: Network) -> None:
+def test_a_cluster_of_the_old_release_is_upgraded_and_rolled_back_without_a_failed_call(network: Network) -> None:
     network.boot(*HOSTS)
-    network.type(f"{old_release().python.parent}/{commands('Four machines')[0]}")
-    (network.home / "old.tar").write_bytes(old_sources())
-    network.type("tar -xOf old.tar deploy/requirements.lock > old.lock")
-    offer_wheels((network.home / "old.lock").read_text())
-    network.type("ssh 10.0.0.1 'sudo mkdir /opt/bft && sudo tar -xC /opt/bft --exclude tests' < old.tar")
-    as_root(network, 1, RECIPE_OF_0_3)
-    for host in HOSTS[1:]:
-        network.type(f"tar -cC {network.disk(1)}/opt bft | ssh 10.0.0.{host} sudo tar -xC /opt")
-    for replica, host in enumerate(HOSTS):
-        receive = "sudo mkdir /var/lib/bft && sudo tar -xC /var/lib/bft"
-        network.type(f"tar -cC prod --remove-files replica-{replica} | ssh 10.0.0.{host} '{receive}'")
-        as_root(network, host, UNIT_OF_0_3.format(replica=replica))
+    checkout = network.home / "old"
+    unpack_old_sources(checkout)
+    offer_wheels((checkout / "deploy/requirements.lock").read_text())
+    init, install, _ = commands("Four machines")
+    old_path = f"PATH={old_release().script.parent}:$PATH"
+    network.type(f"{old_path} {init}")
+    set_execution(network.home / "prod", SWITCHED_EXECUTION)
+    network.type(f"{old_path} old/{install}")
     assert running_versions(network) == {OLD_VERSION}
 
     with beside_a_writer(network):

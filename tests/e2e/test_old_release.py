@@ -1,4 +1,4 @@
-"""The real release 0.3.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
+"""The real release 0.4.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
 
 import itertools
 import json
@@ -19,7 +19,7 @@ from tests.e2e.shop import SERVICE, ShopCode
 from tests.helpers.programs import skip_unless_required
 from tests.upgrade import changelog, scenario
 from tests.upgrade.mixed_cluster import PATIENT
-from tests.upgrade.releases import NEW, OLD_EXECUTION, MissingHistory, Release, old_release
+from tests.upgrade.releases import NEW, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
 pytestmark = pytest.mark.e2e
@@ -35,17 +35,14 @@ def old() -> Release:
         skip_unless_required(str(error))
 
 
-@pytest.mark.parametrize(("workload", "execution"), [(STORE, 2), (TYPED, OLD_EXECUTION)], ids=["store", "typed"])
+@pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda each: each.name)
 @pytest.mark.timeout(900)
-def test_upgrading_from_0_3_0_under_load_fails_no_call(
-    old: Release, workload: Workload, execution: int, tmp_path: Path
+def test_upgrading_from_the_old_release_under_load_fails_no_call(
+    old: Release, workload: Workload, tmp_path: Path
 ) -> None:
-    """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short.
-
-    The store begins with an earlier version of execution, so that one command has to make several switches.
-    """
+    """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short."""
     protocol = {"checkpoint_interval": 8, "window": 32, "archive_batches_max": 16}
-    form = scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)], execution=execution)
+    form = scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)])
     scenario.run(old, workload, form, tmp_path)
 
 

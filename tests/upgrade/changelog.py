@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -17,7 +16,7 @@ from tests.e2e.transcript import Transcript
 from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import Status, status_at
-from tests.upgrade.releases import NEW, OLD_EXECUTION, ROOT, Release, old_sources
+from tests.upgrade.releases import NEW, ROOT, SWITCHED_EXECUTION, Release, set_execution, unpack_old_sources
 from tests.upgrade.workloads import Workload
 
 _PAGE: Final = ROOT / "docs" / "CHANGELOG.md"
@@ -34,7 +33,7 @@ _POLICIES: Final = {
 
 
 def follow(old: Release, workload: Workload, folder: Path) -> None:
-    section = _PAGE.read_text().partition("### Upgrading from 0.3\n")[2].partition("\n### ")[0]
+    section = _PAGE.read_text().partition("### Upgrading from 0.4\n")[2].partition("\n### ")[0]
     blocks = re.findall(r"^```\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
     code = folder / "code"
     shutil.copytree(Path(depot.__file__).parent, code / "depot")
@@ -45,7 +44,7 @@ def follow(old: Release, workload: Workload, folder: Path) -> None:
         _found(page, workload)
         load.start(old.with_service(code), north)
         _wait_under(load, lambda: all(status["stable_checkpoint"]["seq"] for status in _statuses(north)))
-        assert _versions_of_execution(north) == {str(OLD_EXECUTION)}
+        assert _versions_of_execution(north) == {str(SWITCHED_EXECUTION)}
 
         for block in blocks:
             page.run(block)
@@ -69,9 +68,7 @@ def _wait_under(load: Load, condition: Callable[[], bool]) -> None:
 
 
 def _install_old_release(page: Transcript, code: Path) -> None:
-    sources = page.root / "old"
-    sources.mkdir()
-    subprocess.run(["tar", "-x", "-C", sources], input=old_sources(), check=True)
+    unpack_old_sources(page.root / "old")
     path = ENVIRONMENT["PATH"]
     for member in _MEMBERS:
         page.run(
@@ -89,6 +86,7 @@ def _found(page: Transcript, workload: Workload) -> None:
     options = f"--name trade --service {workload.implementation} --policy ../public/policy.toml --anyway"
     for member in _MEMBERS:
         page.run(f"{member}$ bft cluster found {member} ../public/*.card {options}\n")
+        set_execution(page.root / member / member, SWITCHED_EXECUTION)
         page.run(f"{member}$ bft cluster up {member} --timeout 120\n")
 
 

@@ -21,7 +21,7 @@ _STOP_MAX_S: Final = 150
 
 
 class Load:
-    """Each release runs a gateway and programs/clients.py.  A client is named as in `0.3.0/sdk` or `0.3.0/gateway`."""
+    """Each release runs a gateway and programs/clients.py.  A client is named as in `0.4.0/sdk` or `0.4.0/gateway`."""
 
     def __init__(self, workload: Workload, folder: Path, pause_s: float) -> None:
         self.sdks: list[str] = []
@@ -36,7 +36,7 @@ class Load:
 
     def start(self, release: Release, cluster: Path) -> None:
         port = free_base_port(1, kinds=1)
-        gateway = ("-m", "bft.cli.main", self._workload.gateway, cluster, "--listen", f"127.0.0.1:{port}")
+        gateway = (release.script, self._workload.gateway, cluster, "--listen", f"127.0.0.1:{port}")
         self._start(release, "gateway", *gateway)
         wait_until(lambda: self._is_listening(port))
 

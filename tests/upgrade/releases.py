@@ -1,6 +1,6 @@
-"""Today's code and release 0.3.0, each run as a separate program.
+"""Today's code and release 0.4.0, each run as a separate program.
 
-Release 0.3.0 comes from the repository's history, and is installed once into the user's cache.
+Release 0.4.0 comes from the repository's history, and is installed once into the user's cache.
 `python -m tests.upgrade.releases` does that ahead of the tests.
 """
 
@@ -15,10 +15,12 @@ from pathlib import Path
 from typing import IO, Final
 
 import bft
+from bft.protocol.rules.versions import NEWEST
 
-OLD_VERSION: Final = "0.3.0"
-OLD_COMMIT: Final = "d0d040c145f677de2e41503b85d3ae2c457ae14a"
-OLD_EXECUTION: Final = 3  # the newest version of execution that the old release knows
+OLD_VERSION: Final = "0.4.0"
+OLD_COMMIT: Final = "6713bd883598add36fdd97221a0ec9b78a47216d"
+OLD_EXECUTION: Final = 4  # the newest version of execution that the old release knows
+SWITCHED_EXECUTION: Final = min(OLD_EXECUTION, NEWEST - 1)  # the newest of these from which today's code can switch
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases run these
 
@@ -38,6 +40,11 @@ class Release:
     version: str
     python: Path
     import_path: tuple[Path, ...]
+
+    @property
+    def script(self) -> Path:
+        """The `bft` command, which is public, unlike the module that implements it."""
+        return self.python.with_name("bft")
 
     def with_service(self, folder: Path) -> "Release":
         """The same installation, which finds the service's code in `folder`."""
@@ -67,11 +74,11 @@ class Release:
 
     def bft(self, *arguments: str | Path) -> str:
         """Run the release's `bft` command, which must succeed, and return its standard output."""
-        return self.run("-m", "bft.cli.main", *arguments).stdout
+        return self.run(self.script, *arguments).stdout
 
     def bft_error(self, *arguments: str | Path, code: int) -> str:
         """Run the release's `bft` command, which must end with the given exit code, and return its error output."""
-        return self.run("-m", "bft.cli.main", *arguments, code=code).stderr
+        return self.run(self.script, *arguments, code=code).stderr
 
     def _command(self, *arguments: str | Path) -> list[str | Path]:
         return [self.python, "-P", *arguments]  # -P keeps the working directory off the import path
@@ -85,7 +92,7 @@ NEW: Final = Release(bft.__version__, Path(sys.executable), (ROOT, ROOT / "crypt
 
 
 def old_release() -> Release:
-    """Return release 0.3.0, and install it first if necessary.  Raises MissingHistory."""
+    """Return release 0.4.0, and install it first if necessary.  Raises MissingHistory."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft"
     cache.mkdir(parents=True, exist_ok=True)
     name = f"release-{OLD_COMMIT[:8]}-{sys.implementation.cache_tag}"
@@ -108,18 +115,17 @@ def _install(environment: Path, lock: IO[bytes]) -> None:
         # The child inherits the lock, so that it keeps other installers out even if this process is killed.
         subprocess.run(command, check=True, pass_fds=[lock.fileno()])
 
-    archive = old_sources()
     shutil.rmtree(environment, ignore_errors=True)  # the remains of an interrupted installation
     with tempfile.TemporaryDirectory() as source:
-        subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
+        unpack_old_sources(Path(source))
         run(sys.executable, "-I", "-m", "venv", environment)
         install = (environment / "bin" / "python", *_PIP_INSTALL)
         run(*install, "--no-compile", "--require-hashes", "--requirement", Path(source, _LOCK))
         run(*install, "--no-deps", "--no-build-isolation", source)
 
 
-def old_sources() -> bytes:
-    """Return the files of release 0.3.0 as a tar archive.  Raises MissingHistory."""
+def unpack_old_sources(folder: Path) -> None:
+    """Write the files of release 0.4.0 into a new or empty folder.  Raises MissingHistory."""
     if shutil.which("git") is None:
         raise MissingHistory(f"cannot install release {OLD_VERSION}: git is not installed")
     done = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True, check=False)
@@ -128,7 +134,19 @@ def old_sources() -> bytes:
             f"cannot install release {OLD_VERSION} from commit {OLD_COMMIT[:8]} ({done.stderr.decode().strip()}): "
             "use a full clone of the repository, or run `git fetch --unshallow`"
         )
-    return done.stdout
+    folder.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", folder], input=done.stdout, check=True)
+
+
+def set_execution(directory: Path, version: int) -> None:
+    """Change the version of execution of a cluster that the old release has founded, and that has not run yet.
+
+    No command has an option for this.
+    """
+    for path in directory.rglob("cluster.toml"):
+        text = path.read_text()
+        assert f'execution = "{OLD_EXECUTION}.' in text
+        path.write_text(text.replace(f'execution = "{OLD_EXECUTION}.', f'execution = "{version}.'))
 
 
 def _assert_isolated(release: Release, environment: Path) -> None:

@@ -1,4 +1,4 @@
-"""The life of a cluster that release 0.3.0 founds, and that today's code takes over."""
+"""The life of a cluster that release 0.4.0 founds, and that today's code takes over."""
 
 import json
 import shutil
@@ -16,7 +16,7 @@ from tests.e2e.harness import ProcessCluster, set_protocol, stop
 from tests.golden.executions import depot
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
-from tests.upgrade.releases import NEW, OLD_EXECUTION, PROGRAMS, Release
+from tests.upgrade.releases import NEW, OLD_EXECUTION, PROGRAMS, Release, set_execution
 from tests.upgrade.workloads import TYPED, Workload
 
 _VIEW_CHANGES_MAX: Final = 8
@@ -29,7 +29,6 @@ class Form:
     protocol: dict[str, int]  # the parameters that differ from the defaults
     pause_s: float  # after each of a client's rounds of calls
     first_upgraded: list[tuple[int, int]]  # for each round, the two replicas that get today's code first
-    execution: int = OLD_EXECUTION  # the version of execution with which the cluster is founded
 
 
 def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
@@ -43,8 +42,12 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
         port = str(free_base_port(len(REPLICAS)))
         old.bft("cluster", "init", cluster.directory, "--service", workload.implementation, "--base-port", port)
         set_protocol(cluster, **form.protocol)
-        _set_execution(cluster, form.execution)
+        set_execution(cluster.directory, workload.execution)
         old.bft("cluster", "up", cluster.directory, *PATIENT)
+        if workload is TYPED:  # under the initial policy, the depot would not let the clients subscribe
+            policy = folder / "policy.toml"
+            policy.write_text("access_control = false")
+            old.bft("policy", "apply", policy, "--cluster", cluster.directory, *PATIENT)
 
         load = stack.enter_context(closing(Load(workload, folder, form.pause_s)))
         load.start(old, cluster.directory)
@@ -66,20 +69,14 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
                 mixed.install(replica, new)
             mixed.install_everywhere(old)  # the rollback
         mixed.install_everywhere(new)
-        assert mixed.status()["execution"]["active"].startswith(f"{form.execution}.")
+        assert mixed.status()["execution"]["active"].startswith(f"{workload.execution}.")
         _switch_to_newest_execution(mixed, old, new)
 
         _finish_load(mixed, load)
         files.assert_archive_continues(mixed.status()["execution"]["active"])
         files.assert_proofs_verify()
     _select_release(code, "first")
-    files.assert_backup_restores(f"{form.execution}.1")
-
-
-def _set_execution(cluster: ProcessCluster, version: int) -> None:
-    """Change the version of execution of a cluster that has not run yet.  `bft cluster init` has no such option."""
-    for path in cluster.directory.rglob("cluster.toml"):
-        path.write_text(path.read_text().replace(f'execution = "{OLD_EXECUTION}.', f'execution = "{version}.'))
+    files.assert_backup_restores(f"{workload.execution}.1")
 
 
 def _select_release(code: Path, module: str) -> None:
@@ -135,10 +132,14 @@ def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release, new: Rele
 
 
 def _switch_to_newest_execution(mixed: MixedCluster, old: Release, new: Release) -> None:
-    """After the switch, the old release refuses the data."""
+    """After the switch, the old release runs a replica only if it knows the newest version too."""
     new.bft("cluster", "upgrade", mixed.directory, *PATIENT)
     assert mixed.settle()["execution"]["active"].startswith(f"{NEWEST}.")
 
+    if NEWEST == OLD_EXECUTION:
+        mixed.install(3, old)
+        mixed.install(3, new)
+        return
     mixed.stop(3)
     error = old.bft_error("replica", "run", mixed.directory / "replica-3", code=ExitCode.OUTDATED)
     assert f"version {NEWEST}." in error
@@ -156,7 +157,7 @@ def _finish_load(mixed: MixedCluster, load: Load) -> None:
 
 
 class OldFiles:
-    """Files that 0.3.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
+    """Files that 0.4.0 makes while it runs all replicas, and that today's code has to accept after the upgrade."""
 
     def __init__(self, old: Release, new: Release, workload: Workload, cluster: Path, folder: Path) -> None:
         self._old = old

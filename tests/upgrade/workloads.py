@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from tests.upgrade.releases import OLD_EXECUTION
+
 
 class ExpectedRefusal(NamedTuple):
     code: str
@@ -13,6 +15,7 @@ class ExpectedRefusal(NamedTuple):
 class Workload:
     name: str  # for programs/clients.py
     implementation: str
+    execution: int  # the version of execution with which `scenario` founds the cluster
     gateway: str  # the command
     events: tuple[str, ...]  # that each write causes
     write: tuple[str, ...]  # a command that sets the key `marker` to `kept`
@@ -23,6 +26,7 @@ class Workload:
 STORE: Final = Workload(
     name="store",
     implementation="bft.kv:KeyValue",
+    execution=OLD_EXECUTION - 1,  # so that there is a switch even if today's code adds no version
     gateway="etcd",
     events=("written",),
     write=("kv", "put", "marker", "kept"),
@@ -38,6 +42,7 @@ STORE: Final = Workload(
 TYPED: Final = Workload(
     name="typed",
     implementation="depot:Depot",
+    execution=OLD_EXECUTION,  # the old release would switch to it anyway before the migration
     gateway="http",
     events=("written", "reminded"),
     write=("call", "put", "key=marker", "value=kept"),

@@ -185,7 +185,7 @@ def test_a_replica_repeats_its_lapsed_complaint_once_a_peer_has_left() -> None:
 
 
 def test_all_follow_a_replica_that_leaves_because_of_a_complaint_that_has_lapsed_elsewhere() -> None:
-    """Replica 2 gets the complaint late, so it forgets it late.  The liar tells only replica 2."""
+    """Replica 2 gets the complaint late, after it has lapsed elsewhere.  The liar tells only replica 2."""
     cluster = CoreCluster(4, dead=(3,))
     short_outage(cluster, 1)
     for sender in (1, 3):

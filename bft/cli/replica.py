@@ -8,7 +8,7 @@ import click
 from bft.cli.hints import current_hints
 from bft.cli.options import PATH, require_linux
 from bft.cli.output import Group, examples, print_json
-from bft.errors import ExitCode
+from bft.errors import ConfigurationError, ExitCode
 
 
 @click.group(
@@ -53,6 +53,34 @@ def ready(directory: Path) -> int:
     reason = why_not_ready(load_replica(directory).listen_admin)
     click.echo(f"not ready: {reason}" if reason else "ready")
     return ExitCode.UNAVAILABLE if reason else ExitCode.OK
+
+
+@replica.command("execution-version", epilog=examples("bft replica execution-version"))
+def execution_version() -> None:
+    """Print the newest version of execution that this installation of bft supports, as a bare number."""
+    from bft.protocol.rules.versions import NEWEST
+
+    click.echo(NEWEST)
+
+
+@replica.command("check-service", epilog=examples("bft replica check-service shop.bank:Bank"))
+@click.argument("service", metavar="MODULE:CLASS")
+def check_service(service: str) -> None:
+    """Check that this installation can import a service and its libraries, as a replica would.
+
+    Unlike `bft release`, this executes the code wherever it is found, including BFT_RELEASE_PATH. If the import fails,
+    the command prints the reason and exits with 3.
+    """
+    require_linux()
+    import bft.replica  # noqa: F401 (the service's libraries must not have broken those of the replica)
+    from bft.common.releases.importer import loaded
+    from bft.protocol.contract.loader import ServiceNotFound
+
+    try:
+        with loaded(service):
+            click.echo(f"{service} can be imported")
+    except ServiceNotFound as error:
+        raise ConfigurationError(str(error)) from error
 
 
 @replica.command(epilog=examples("bft replica repair mycluster/replica-0"))

@@ -69,26 +69,21 @@
         group: bft
         mode: "0640"
 
+    # 0.4 has no command for this check, so the fallback imports its private modules, which can no longer change.
     - name: Check that the service loads; its libraries belong in DIR/requirements.txt
       environment:
         BFT_RELEASE_PATH: "{{ bft_release }}"
-      ansible.builtin.command:
-        argv:
-          - runuser
-          - --user=bft
-          - --
-          - "{{ bft_environment }}/bin/python"
-          - -Ic
-          - |
-            import sys
-            try:
-                import bft.replica
-                from bft.common.releases.importer import loaded
-            except ModuleNotFoundError:  # 0.4
-                import bft.node
-                from bft.releases.importer import loaded
-            with loaded(sys.argv[1]): pass
-          - "{{ bft_service }}"
+        VENV: "{{ bft_environment }}"
+        SERVICE: "{{ bft_service }}"
+        FALLBACK_FOR_0_4: |
+          import sys, bft.node, bft.releases.importer
+          with bft.releases.importer.loaded(sys.argv[1]): pass
+      ansible.builtin.shell:
+        cmd: |
+          case "$("$VENV/bin/bft" --version)" in
+            "bft, version 0.4."*) runuser --user=bft -- "$VENV/bin/python" -Ic "$FALLBACK_FOR_0_4" "$SERVICE" ;;
+            *) runuser --user=bft -- "$VENV/bin/bft" replica check-service "$SERVICE" ;;
+          esac
       changed_when: false
 
     - name: Select the code for the next start

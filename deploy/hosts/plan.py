@@ -99,6 +99,11 @@ def check_previous(host: str, survey: Survey, *, execution: int) -> None:
         raise EnvironmentFailure(
             f"{host} has no previous version; install one by hand, and point the link /opt/bft/previous at it"
         )
+    if survey.previous_execution is None:
+        raise EnvironmentFailure(
+            f"could not tell which versions of execution the previous version on {host} supports; it must be 0.4 or "
+            f"later, so check what `{survey.previous}/bin/bft --version` prints there"
+        )
     if survey.previous_execution < execution:
         raise Outdated(
             f"the previous version on {host} does not know version {execution} of execution, which is in force; after "

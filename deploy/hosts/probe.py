@@ -40,10 +40,18 @@ def _python() -> str:
     return next(filter(shutil.which, [f"python3.{minor}" for minor in minors]), "")
 
 
-def _environment(*names: str) -> str:
-    """Return the path of the first of these virtual environments that contains bft."""
-    paths = [(_SOFTWARE / name).resolve() for name in names]
-    return next((str(path) for path in paths if (path / "bin" / "bft").exists()), "")
+def _environment(link: str) -> str:
+    """Return the path of the virtual environment behind a link, or "" if it does not contain bft."""
+    path = (_SOFTWARE / link).resolve()
+    return str(path) if (path / "bin" / "bft").exists() else ""
+
+
+def newest_execution(bft: Path) -> int | None:
+    """Return the newest version of execution that a `bft` command supports, or None if it does not tell."""
+    if _output(bft, "--version").startswith("bft, version 0.4."):  # 0.4 has no command for this
+        return 4
+    answer = _output(bft, "replica", "execution-version")
+    return int(answer) if answer.isdecimal() else None
 
 
 def _directory(path: Path) -> dict[str, object]:
@@ -95,12 +103,6 @@ def why_unreachable(address: tuple[str, int]) -> str:
 
 def _main(asked: dict[str, list[tuple[str, int]]]) -> None:
     python = _python()
-    previous = _environment("previous")
-    newest = (
-        "try: from bft.protocol.rules.versions import NEWEST\n"
-        "except ModuleNotFoundError: from bft.rules.versions import NEWEST\n"  # 0.4
-        "print(NEWEST)"
-    )
     directories = filter(Path.is_dir, Path("/var/lib/bft").glob("replica-*"))
     with ThreadPoolExecutor(max_workers=32) as pool:
         dial_errors = list(pool.map(why_unreachable, asked["dial"]))
@@ -109,9 +111,9 @@ def _main(asked: dict[str, list[tuple[str, int]]]) -> None:
         "has_systemd": Path("/run/systemd/system").is_dir(),
         "python": python,
         "has_venv": bool(_output(python, "-I", "-m", "ensurepip", "--version")),
-        "current": _environment("current", ".venv"),  # the manual of 0.3 installed into the latter
-        "previous": previous,
-        "previous_execution": int(_output(_SOFTWARE / "previous/bin/python", "-I", "-c", newest) or 0),
+        "current": _environment("current"),
+        "previous": _environment("previous"),
+        "previous_execution": newest_execution(_SOFTWARE / "previous/bin/bft"),
         "has_service": (_SOFTWARE / "service.zip").exists(),
         "has_own_variables": bool(re.search(r"^Environment(?!=BFT_RELEASE_PATH=\S+$)", _text(_UNIT), re.MULTILINE)),
         "directories": {path.name: _directory(path) for path in directories},

@@ -60,7 +60,7 @@ class Survey(msgspec.Struct, kw_only=True):
     has_venv: bool
     current: _Environment  # the virtual environment with which a replica starts, or empty
     previous: _Environment
-    previous_execution: int  # the newest version of execution that the previous environment knows
+    previous_execution: int | None  # the newest version of execution that the previous environment knows, if it tells
     has_service: bool
     has_own_variables: bool  # somebody has set environment variables in the unit's own file
     directories: dict[str, Directory]  # by name, which is not validated

@@ -88,6 +88,7 @@ ASK_NO_REPLICA: Final = (
     "cluster addresses",  # it is for replicas that cannot be reached, so it reads only local files
     *("member card", "bench", "sim", "journal show", "journal export", "journal replay"),
     *("dev", "release", "replica override", "journal releases", "receipt make"),
+    *("replica execution-version", "replica check-service"),
 )
 
 

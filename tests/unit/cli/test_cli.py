@@ -59,7 +59,7 @@ def test_every_command_that_contacts_a_cluster_accepts_an_identity():
 WITHOUT_A_CLUSTER = {
     *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # use replica directories
     *("replica override", "replica ready"),  # likewise
-    *("release", "member card", "receipt page"),
+    *("release", "member card", "receipt page", "replica execution-version", "replica check-service"),
     *("sim", "bench growth", "bench report", "bench scale", "bench suite"),  # make their own clusters
 }
 
@@ -106,6 +106,7 @@ def test_two_different_clusters_on_one_command_line_are_refused(bft, cluster, co
         *[(f"cluster {name}", "c") for name in ("up", "down", "restart", "reconfigure")],
         *[(f"replica {name}", "c") for name in ("run", "repair", "accept-results")],
         *[(f"bench {name}", "") for name in ("run", "suite", "scale", "growth")],
+        ("replica check-service", "shop:Shop"),
         ("cluster resume", "c --accept-results"),
         ("kv lock", "name --cluster c -- true"),
     ],

@@ -1,6 +1,7 @@
 """What `install.sh` decides to do on a host, and what it refuses."""
 
 import json
+import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,8 @@ from bft.ops.founding.provisioning import MemberPlan
 from bft.ops.progress import ignore
 from bft.ops.releases import installed_release
 from bft.ops.status.releases import Approved
-from deploy.hosts import plan, software, survey
+from bft.protocol.rules.versions import NEWEST
+from deploy.hosts import plan, probe, software, survey
 from deploy.hosts.plan import Placed, Replica, Step
 from deploy.hosts.playbooks import Playbooks
 from deploy.hosts.survey import ARRIVING_KEY, KEY, Directory, Survey
@@ -30,7 +32,7 @@ BARE = Survey(
     has_venv=True,
     current="",
     previous="",
-    previous_execution=0,
+    previous_execution=None,
     has_service=False,
     has_own_variables=False,
     directories={},
@@ -216,6 +218,23 @@ def test_going_back_is_refused_once_newer_rules_are_in_force():
     plan.check_previous("alpha", upgraded, execution=2)
     with pytest.raises(Outdated, match="restoring a backup"):
         plan.check_previous("alpha", upgraded, execution=3)
+
+
+def test_going_back_is_refused_if_the_previous_version_does_not_tell_which_rules_it_supports():
+    with pytest.raises(EnvironmentFailure, match="could not tell which versions of execution"):
+        plan.check_previous("alpha", host(previous="/opt/bft/versions/broken"), execution=4)
+
+
+def test_the_probe_asks_an_installation_for_its_newest_version_of_execution():
+    assert probe.newest_execution(Path(sys.executable).with_name("bft")) == NEWEST
+
+
+@pytest.mark.parametrize(("version", "execution"), [("0.4.0", 4), ("0.3.0", None)])
+def test_of_the_releases_without_that_command_the_probe_knows_only_0_4(tmp_path: Path, version, execution):
+    command = tmp_path / "bft"
+    command.write_text(f'#!/bin/sh\n[ "$1" = --version ] && echo "bft, version {version}"\n')
+    command.chmod(0o755)
+    assert probe.newest_execution(command) == execution
 
 
 def test_only_an_approved_release_replaces_the_one_on_a_host(tmp_path: Path, monkeypatch):

@@ -54,7 +54,7 @@ from bft.replica.monitoring.status import StatusReport
 from bft.replica.monitoring.timeline import Timeline
 from bft.replica.monitoring.voting import Voting
 from bft.replica.network import Network
-from bft.replica.recovery import recover, set_initial_versions
+from bft.replica.recovery import recover, require_supported_version, set_initial_versions
 from bft.replica.release_keeper import ReleaseKeeper
 from bft.replica.roll_call import RollCaller
 from bft.replica.rounds.epoch_end import Succession
@@ -64,6 +64,7 @@ from bft.replica.rounds.rounds import Rounds
 from bft.replica.scrub import Scrubber
 from bft.replica.service_watch import ServiceWatch
 from bft.replica.storage.directory import DataDirectory, Recovered
+from bft.replica.storage.first_start import Marker
 from bft.replica.storage.recent_results import RecentResults
 from bft.replica.storage.wal_format import Identity
 from bft.replica.warning_log import WarningLog
@@ -503,7 +504,10 @@ def _open_data(
     if handoff is not None:
         handoff.data.enter_epoch(limits)
         return handoff.data, None
-    identity = Identity(config.cluster.cluster, config.first_id)
+    cluster = config.cluster
+    if cluster.epoch == 0 and cluster.genesis_root is None and Marker(config.first_start).is_unused:
+        require_supported_version(config, cluster.versions)  # opening the directory would use up the first start
+    identity = Identity(cluster.cluster, config.first_id)
     return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
 
 

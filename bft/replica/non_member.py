@@ -211,6 +211,8 @@ class NonMember:
                 f"the cluster uses execution version {versions}, but this replica only supports up to {self._known}; "
                 "install a newer bft or service"
             )
+        if versions.is_retired:
+            raise InvalidMessage(f"the cluster uses execution version {versions}, which is retired; use bft 0.4 first")
         if self._first_start.blank_id:  # it would join as an amnesiac, which the roll call is there to prevent
             raise InvalidMessage("the replica has not had its first start; run `bft cluster begin`")
         subjects = [Runs(code, versions).encode() for code in self._releases]

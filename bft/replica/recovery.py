@@ -16,6 +16,14 @@ from bft.replica.storage.snapshot import Saved, SnapshotStore
 _log = structlog.get_logger()
 
 
+def require_supported_version(config: ReplicaConfig, versions: Versions) -> None:
+    """Raise Outdated if the replica's data needs a retired version of execution."""
+    versions.require_not_retired(
+        f"refusing to start (nothing was changed): {config.data}",
+        "start the replica with it, and run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`",
+    )
+
+
 def set_initial_versions(cluster: ClusterConfig, state: ReplicatedState) -> None:
     """Give the empty state the versions and the release of the founding.  Raises UnknownVersion."""
     is_replaced_before_use = cluster.genesis_root is not None or cluster.epoch > 0
@@ -41,7 +49,7 @@ def recover(
     if store is not None and saved is not None:
         is_lost = not _open(store, saved, state)
         if not is_lost:
-            _require_supported_version(config, recovered, state)
+            _require_usable_state(config, recovered, state)
         rounds.recover(recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost)
         return True
     is_first_start = not (recovered.amnesiac or recovered.record_count)
@@ -54,21 +62,18 @@ def recover(
     elif config.cluster.epoch > 0 and config.genesis.exists():
         _restore(config, state)  # a recent state, so that less has to be fetched
     if config.cluster.epoch == 0:  # a later epoch begins with a state that the replica fetches
-        _require_supported_version(config, recovered, state)
+        _require_usable_state(config, recovered, state)
     if recovered.record_count or genesis_root is not None:
         rounds.recover(recovered.records, GENESIS)
         return True
     return False
 
 
-def _require_supported_version(config: ReplicaConfig, recovered: Recovered, state: ReplicatedState) -> None:
+def _require_usable_state(config: ReplicaConfig, recovered: Recovered, state: ReplicatedState) -> None:
     """After a lost disk the replica fetches a later state, so the one that it has says nothing about the cluster."""
     versions = state.in_force.versions
     if not (recovered.amnesiac or recovered.rejoining):
-        versions.require_not_retired(
-            f"refusing to start (nothing was changed): {config.data}",
-            "start the replica with it, and run `bft cluster upgrade` and then `bft backup --fresh`",
-        )
+        require_supported_version(config, versions)
     elif versions.is_retired:
         _log.info("the state's version of execution is retired, so a later state is needed", version=versions.bft)
 

@@ -22,7 +22,8 @@ from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from bft.ops.machines import launcher
 from bft.replica.storage.data_copy import saved_seq
-from tests.e2e.harness import ProcessCluster, kill, wait_until
+from bft.replica.storage.first_start import Marker
+from tests.e2e.harness import ProcessCluster, kill, make, wait_until
 from tests.golden.clusters import finding_service_in, unpack
 from tests.golden.files import GOLDEN, RETIRED
 from tests.upgrade.releases import NEW, old_release
@@ -60,6 +61,15 @@ def test_a_replica_refuses_data_of_a_retired_version_and_leaves_it_unchanged(rel
     assert [path.name for path in before if before[path] != after.get(path)] == []
 
 
+@pytest.mark.e2e
+def test_a_refused_first_start_is_not_used_up(tmp_path):
+    replica = make(tmp_path / "new").replica(0)
+    file = replica / "cluster.toml"
+    file.write_text(re.sub('execution = ".*"', 'execution = "2.1"', file.read_text()))
+    assert re.fullmatch(USE_0_4, NEW.bft_error("replica", "run", replica, code=ExitCode.OUTDATED))
+    assert Marker.of(replica).is_unused
+
+
 @each_retired_release
 def test_a_backup_of_a_retired_version_is_not_restored(release, tmp_path):
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
@@ -91,7 +101,14 @@ def test_a_refused_cluster_starts_after_the_steps_that_the_error_names(release, 
     old = old_release()
     NEW.bft_error("replica", "run", cluster.replica(0), code=ExitCode.OUTDATED)
     old.bft("cluster", "up", cluster.directory, *WAIT)
-    assert re.fullmatch(USE_0_4, cluster.bft("cluster", "restart", cluster.directory, code=ExitCode.OUTDATED))
+    for command in (
+        ("cluster", "restart", cluster.directory),
+        ("cluster", "restart", cluster.directory, "--together"),
+        ("cluster", "upgrade", cluster.directory),
+        ("cluster", "reconfigure", cluster.directory, "--replace", "3"),
+        ("ca", "revoke", cluster.directory, "default"),
+    ):
+        assert re.search(USE_0_4, cluster.bft(*command, code=ExitCode.OUTDATED)), command
     old.bft("cluster", "upgrade", cluster.directory)
     old.bft("backup", cluster.directory, "--fresh", "--out", tmp_path / "old" / "fresh.backup")
     cluster.bft("cluster", "restart", cluster.directory, *WAIT)

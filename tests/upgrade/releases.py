@@ -141,7 +141,7 @@ def unpack_old_sources(folder: Path) -> None:
 def set_execution(directory: Path, version: int) -> None:
     """Change the version of execution of a cluster that the old release has founded, and that has not run yet.
 
-    No command has an option for this.
+    `bft cluster init` has no option for this.
     """
     for path in directory.rglob("cluster.toml"):
         text = path.read_text()

@@ -18,7 +18,6 @@ from bft.protocol.values.call_encoding import encode_call
 from bft.protocol.values.scalars import TYPE_OF_FORMAT, scalar_writer
 from bft.protocol.values.table_calls import ARGUMENTS, GET
 
-_NO_TABLES: Final = TypedRefusal.NO_TABLES.code
 PAGE_TOO_LARGE: Final = (RefusalKind.TOO_MUCH_WORK.code, RefusalKind.RESULT_TOO_LARGE.code)
 
 

@@ -47,9 +47,6 @@ class PolicyChange(NamedTuple):
     removed: tuple[Rule, ...]
     added: tuple[Rule, ...]
 
-    def has_rule(self, kind: str) -> bool:
-        return any(rule[0] == kind for rule in (*self.removed, *self.added))
-
     def encode(self) -> bytes:
         return pack_strict(self)
 

@@ -11,8 +11,11 @@ from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import identity_directory, load_identity
 from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
-from bft.ops.directory import OLD_CA_DIRECTORY
+from bft.ops.directory import OLD_CA_DIRECTORY, ClusterDirectory
 from bft.ops.founding.certificates import CertificateRegistry, unknown_client
+from bft.ops.status.observation import observe
+from bft.ops.status.versions import require_supported_version
+from bft.protocol.quorum import Quorums
 from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList
 
@@ -37,6 +40,8 @@ def revoke_certificates(
             f"{issued_before.isoformat()} is in the future, so even renewed certificates would be revoked; specify a "
             "time before the renewals, in UTC or with its offset"
         )
+    observations = observe(ClusterDirectory.open(directory))
+    require_supported_version(observations, Quorums.of(len(observations)))  # a retired version ignores cutoffs
     with CertificateRegistry.open(directory) as newest:
         old = [CertificateRegistry(directory, OLD_CA_DIRECTORY)] if (directory / OLD_CA_DIRECTORY).is_dir() else []
         found = [(registry, registry.find(names, serials, issued_before)) for registry in (*old, newest)]

@@ -57,7 +57,7 @@ from bft.ops.status.health import judge
 from bft.ops.status.observation import Observation, observe
 from bft.ops.status.releases import approved_releases
 from bft.ops.status.replica_status import read_process
-from bft.ops.status.versions import versions_in_force
+from bft.ops.status.versions import require_supported_version, versions_in_force
 from bft.protocol.quorum import Quorums
 from bft.replica.storage.backup import open_certificate, write_genesis
 from bft.replica.storage.block_file import scratch_blocks
@@ -260,6 +260,7 @@ class OwnReplicas:
         n = len(cluster.replicas) if replaces else len(cluster.replicas) + 1
         await self._wait_for_journal(without=replaces, needed=n)
         observations = await self._wait_for_others(without=[replaces], needed=n, joining=1)
+        require_supported_version(observations, Quorums.of(len(observations)))
         if joining is None:
             peer = self._place(site, without=replaces)
             offer = await self._make(peer, site.listen, replaces)

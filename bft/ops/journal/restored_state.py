@@ -78,7 +78,7 @@ def first_state(old: OldState, inputs: Inputs) -> Snapshot:
     try:
         _, versions = position_in(old.snapshot)
         versions.require_not_retired(
-            "nothing was restored: the backup", "restore the backup with it, and run `bft cluster upgrade`"
+            "nothing was restored: the backup", "restore the backup with it, and run `bft cluster upgrade DIR`"
         )
         return restored_state(old.snapshot, now_ns=inputs.now_ns, amend=amend)
     except ValueError as error:

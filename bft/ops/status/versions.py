@@ -40,7 +40,8 @@ def require_supported_version(observations: Sequence[Observation], quorums: Quor
     retired = [in_force for in_force, known in claims if in_force.is_retired and known != FIRST]  # FIRST is the default
     if len(retired) >= quorums.quorum:
         quorums.vouched(retired).require_not_retired(
-            "nothing was changed: the cluster", "run its `bft cluster upgrade` and then `bft backup --fresh`"
+            "nothing was changed: the cluster",
+            "run `bft cluster upgrade DIR` and then `bft backup DIR --fresh --out FILE`",
         )
 
 

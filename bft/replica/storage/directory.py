@@ -244,7 +244,7 @@ class DataDirectory:
                 remove(path / LOST)
             amnesiac = (path / LOST).exists()
             saved = snapshots.load()
-            rejoining = is_rejoining(entries, has_saved_state=saved is not None)
+            rejoining = is_rejoining(entries)
             seq = 0 if saved is None else saved.certificate.seq
             if seq < wal.truncated:
                 raise DataDirectoryError(

@@ -133,10 +133,9 @@ def has_noted_loss(entries: Iterable[_Head]) -> bool:
     return any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries)
 
 
-def is_rejoining(entries: Iterable[_Head], *, has_saved_state: bool) -> bool:
-    """Return whether an epoch's entries record a lost disk, and the replica may not have saved a recent state since."""
-    recoveries = [entry.type for entry in entries if entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED)]
-    return RecordType.AMNESIA in (recoveries[-1:] if has_saved_state else recoveries)
+def is_rejoining(entries: Iterable[_Head]) -> bool:
+    """Return whether an epoch's entries record a lost disk.  They do until a later state has been saved."""
+    return any(entry.type == RecordType.AMNESIA for entry in entries)
 
 
 def epoch_begins(after: Seq) -> WalEntry:

@@ -27,14 +27,9 @@ def test_retention_keeps_the_current_view_change_despite_higher_views_in_older_e
 
 
 @pytest.mark.parametrize(
-    ("types", "has_saved_state", "expected"),
-    [
-        ([RecordType.SIGNING_RESUMED], False, False),  # an ordinary restart
-        ([RecordType.SIGNING_RESUMED, RecordType.AMNESIA], True, True),
-        ([RecordType.AMNESIA, RecordType.SIGNING_RESUMED], False, True),
-        ([RecordType.AMNESIA, RecordType.SIGNING_RESUMED], True, False),
-    ],
+    ("types", "expected"),
+    [([RecordType.SIGNING_RESUMED], False), ([RecordType.AMNESIA, RecordType.SIGNING_RESUMED], True)],
+    ids=["an ordinary restart", "signing again before a state was saved"],
 )
-def test_a_replica_is_rejoining_until_it_signs_again_and_has_saved_a_state(types, has_saved_state, expected):
-    entries = [WalEntry(each, 0, b"") for each in types]
-    assert is_rejoining(entries, has_saved_state=has_saved_state) is expected
+def test_a_replica_is_rejoining_as_long_as_its_wal_records_a_lost_disk(types, expected):
+    assert is_rejoining([WalEntry(each, 0, b"") for each in types]) is expected

@@ -9,7 +9,6 @@ from typing import Final
 import pytest
 
 from bft.common.config import load_replica
-from bft.errors import ExitCode
 from bft.ops.directory import ClusterDirectory
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.observation import observe
@@ -67,14 +66,13 @@ def test_a_consortium_follows_the_changelog_word_by_word_and_no_call_fails(
 
 
 @pytest.mark.timeout(600)
-def test_only_data_of_0_2_is_refused_while_an_inactive_service_release_is_installed(
+def test_a_service_release_that_is_waiting_during_the_upgrade_takes_effect_afterwards(
     old: Release, tmp_path: Path
 ) -> None:
     code = ShopCode(tmp_path / "code")
     old = old.with_service(code.directory)
     new = NEW.with_service(code.directory)
     shop = ProcessCluster(tmp_path / "c")
-    restart = ("cluster", "restart", shop.directory, *PATIENT)
     upgrade = ("cluster", "upgrade", shop.directory, *PATIENT)
     try:
         old.bft("cluster", "init", shop.directory, "--service", SERVICE, "--base-port", str(free_base_port(4)))
@@ -84,19 +82,10 @@ def test_only_data_of_0_2_is_refused_while_an_inactive_service_release_is_instal
         assert "takes effect once" in old.bft(*upgrade)
 
         old.bft("cluster", "down", shop.directory)
-
-        note = load_replica(shop.replica(0)).data / release_note.FILE_NAME
-        original = note.read_text()
-        as_of_0_2 = json.loads(original)
-        del as_of_0_2["is_from_0_2"]
-        note.write_text(json.dumps(as_of_0_2))
-        assert "installed but not in force" in new.bft_error(*restart, "--together", code=ExitCode.SERVICE)
-        refusal = new.bft_error("replica", "run", shop.replica(0), code=ExitCode.SERVICE)
-        assert "installed but not in force" in refusal
-
-        note.write_text(original)
         new.bft("cluster", "up", shop.directory, *PATIENT)
         cluster = ClusterDirectory.open(shop.directory)
         wait_until(lambda: all(each.status.execution.active.endswith(".2") for each in observe(cluster)))
+        note = load_replica(shop.replica(0)).data / release_note.FILE_NAME
+        assert json.loads(note.read_text())["is_from_0_2"] is False  # otherwise 0.4 may refuse a rollback
     finally:
         stop(shop)

@@ -11,25 +11,30 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.doctor.diagnosis import diagnose
 from bft.ops.free_addresses import free_base_port
 from bft.ops.status.finding import Finding, Kind
-from tests.e2e.shop import ShopCode, call
+from tests.e2e.harness import wait_until
+from tests.e2e.shop import Found, ShopCode, call
 from tests.integration.harness import PATIENT, make_cluster, replica_config, running
 from tests.integration.proxy import proxy
 
 pytestmark = pytest.mark.e2e
 
 
-def found(directory: Path, kind: Kind) -> list[Finding]:
+def findings_of(directory: Path, kind: Kind) -> list[Finding]:
     verdict, _ = diagnose(ClusterDirectory.open(directory))
     return [finding for finding in verdict.findings if finding.kind is kind]
 
 
-def test_the_doctor_reports_an_operation_much_slower_than_its_charged_cost(shop, code: ShopCode):
+def test_the_doctor_reports_an_operation_much_slower_than_its_charged_cost(found: Found, code: ShopCode):
     code.install(refund="time.sleep(0.5)")
+    shop = found()
     shop.up()
-    while not (findings := found(shop.directory, Kind.SLOW_SERVICE)):
+
+    def is_reported() -> bool:
         for _ in range(3):
             call(shop, "refund", "item=vase")
-    assert '"refund"' in findings[0].text
+        return any('"refund"' in finding.text for finding in findings_of(shop.directory, Kind.SLOW_SERVICE))
+
+    wait_until(is_reported)
 
 
 @pytest.mark.slow
@@ -42,6 +47,6 @@ async def test_the_doctor_reports_a_slow_link(tmp_path):
         link.pause_s = 0.9
         for config in configs:
             await stack.enter_async_context(running(config))
-        while not (findings := await asyncio.to_thread(found, tmp_path, Kind.SLOW_LINK)):
+        while not (findings := await asyncio.to_thread(findings_of, tmp_path, Kind.SLOW_LINK)):
             pass
     assert all("and 3 is slow" in finding.text for finding in findings)

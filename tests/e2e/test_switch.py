@@ -117,10 +117,12 @@ def test_a_joiner_needs_the_release_in_force(shop: ProcessCluster, code: ShopCod
     assert sell(shop) == 201
 
 
+@pytest.mark.timeout(600)
 def test_an_override_of_the_successor_leaves_earlier_batches_to_the_old_release(
     shop: ProcessCluster, code: ShopCode
 ) -> None:
-    set_protocol(shop, checkpoint_interval=1024, window=2048)
+    # A long timeout, because a replica that left its view alone would rightly stop the upgrade's rolling restart.
+    set_protocol(shop, checkpoint_interval=1024, window=2048, request_timeout_ms=20_000)
     shop.up()
     assert sell(shop) == 100
     code.install(price=1, refund="os._exit(1)")

@@ -2,9 +2,11 @@
 
 import os
 import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+from bft.common.releases.kept import KEPT_RELEASES
 from bft.errors import ExitCode
 from bft.execution.governance.versions import Versions
 from bft.ops.founding.new_cluster import Terms, create_cluster
@@ -88,6 +90,8 @@ def unbind(cluster: ProcessCluster) -> None:
     for directory in (cluster.directory, *cluster.directory.glob("replica-*")):
         path = directory / "cluster.toml"
         path.write_text(re.sub(rf"{SERVICE}@\w+", SERVICE, path.read_text()))
+    # Otherwise the replicas would search this folder, and might find a release that a later command keeps there.
+    shutil.rmtree(cluster.directory / KEPT_RELEASES)
 
 
 def call(cluster: ProcessCluster, *words: str, code: int = 0) -> str:

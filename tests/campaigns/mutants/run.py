@@ -124,7 +124,9 @@ def stages_for(weakened: str, likely: Sequence[str] = ()) -> list[list[str]]:
     path = Path(weakened)
     mirror = Path("tests/unit", *path.parts[1:] if path.parts[0] == "bft" else path.parts)
     folder = next(parent for parent in mirror.parents if (_ROOT / parent).is_dir())
-    own, quick, protocol = (_test_files(*each) for each in ([str(folder)], _QUICK_TESTS, _PROTOCOL_TESTS))
+    own = _test_files(str(folder))
+    quick = _test_files(*_QUICK_TESTS)
+    protocol = _test_files(*_PROTOCOL_TESTS)
     first = [file for file in own if path.stem in Path(file).stem]
     first += [file for file in likely if file in own + quick + protocol]
     stages: list[list[str]] = []

@@ -3,11 +3,17 @@
 A replica holds on to a request until it has something to report, so an idle watch sends nothing and needs no timer.
 Each replica sends a single WATCH_PROGRESS to report the position up to which all of its pending requests have no
 changes. The client merely records that position, and a watch consults it when it needs it.
+
+A replica handles a connection's frames in order, and a request from a past position can take milliseconds. So that
+thousands of them cannot hold up a lease renewal, a client sends only a few before it waits for a *fence*: a request
+that the replica refuses as soon as it gets to it.
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final, Generic, Protocol
 
@@ -19,6 +25,7 @@ from bft.client._ports import ReplicaConnections
 from bft.client.protocol.disagreement import OnContradicted
 from bft.client.protocol.event_merger import EventMerger, T
 from bft.common.codec import Watch, WatchAnswer, WatchProgress, encode_frame
+from bft.common.codec.sizes import WATCHES
 from bft.errors import ApplicationError, BftError, Overloaded
 from bft.protocol.contract.results import NotOk, Ok, decode_result
 from bft.protocol.messages import ReplicaId
@@ -28,6 +35,8 @@ PROGRESS_S: Final = 1.0  # how often an idle watch with `progress` checks its po
 PAUSE_S: Final = 1.0  # the minimum delay before asking a replica again after an error
 POLL_PAUSE_S: Final = 0.05  # the delay before asking a replica again after an empty answer; doubles each time
 PAUSE_MAX_S: Final = 5.0
+ASKED_MAX: Final = 64  # requests to one replica between two fences
+_FENCE: Final = b"\0"  # not a valid subscription
 _ANSWER_BYTES_MAX: Final = 4 << 20
 _TOO_MANY: Final = "too_many_watches"
 
@@ -52,6 +61,15 @@ class _Source(Struct):
     is_named: bool = False  # the replica's WATCH_PROGRESS covers the pending request
     pause: asyncio.TimerHandle | None = None  # the replica is not asked before this has fired
     pause_s: float = POLL_PAUSE_S  # the length of the next pause
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """The requests of all watches to one replica, on the current connection."""
+
+    asked: int = 0  # since the last fence
+    fence: int | None = None  # the nonce of the unanswered fence
+    waiting: "OrderedDict[WatchStream[Any], None]" = field(default_factory=OrderedDict)  # for its answer
 
 
 class WatchStream(Generic[T]):
@@ -114,7 +132,7 @@ class WatchStream(Generic[T]):
         """Ask again on a new connection, because the request on the old connection has been lost."""
         self._take_progress()
         self._reset(self._sources[replica])
-        self._ask(replica)
+        self.ask(replica)
 
     def on_named(self, replica: ReplicaId) -> None:
         """Record that the replica is holding the pending request, which means that it no longer refuses it."""
@@ -142,7 +160,7 @@ class WatchStream(Generic[T]):
                     _end_pause(each)
             elif self._merger.wants(replica):
                 self._pause(replica, POLL_PAUSE_S)
-        if self._changes or self._errors or self._merger.compacted is not None or self._is_disputed():
+        if self._changes or self._errors or self._merger.compacted is not None or self._merger.is_disputed:
             self._news.set()
         if not self._changes:
             self._ask_all()
@@ -206,7 +224,7 @@ class WatchStream(Generic[T]):
         oldest = self._merger.compacted
         if oldest is not None and not self._changes:
             raise self._feed.too_late(oldest)
-        if not self._changes and self._is_disputed():
+        if not self._changes and self._merger.is_disputed:
             raise ReplicasDisagree(f"the event at position {self.position}")
         errors = list(self._errors.values())
         # A replica that is full does no harm while f+1 other replicas hold the watch.
@@ -217,18 +235,16 @@ class WatchStream(Generic[T]):
             if self._refusals(error) >= self._quorums.quorum:
                 raise ApplicationError(error.code, error.message)
 
-    def _is_disputed(self) -> bool:
-        return self._merger.is_disputed(self._hub.connections.is_up)
-
     def _refusals(self, error: NotOk) -> int:
         """Return the number of replicas that refuse the request with this error."""
         return 0 if error.code == _TOO_MANY else list(self._errors.values()).count(error)
 
     def _ask_all(self) -> None:
         for replica in range(self._quorums.n):
-            self._ask(replica)
+            self.ask(replica)
 
-    def _ask(self, replica: ReplicaId) -> None:
+    def ask(self, replica: ReplicaId) -> None:
+        """Send the next request to the replica if one is due."""
         source = self._sources[replica]
         hub = self._hub
         is_due = source.nonce is None and source.pause is None
@@ -236,6 +252,8 @@ class WatchStream(Generic[T]):
             return
         if not hub.connections.has_room(replica):
             self._pause(replica, PAUSE_S)
+            return
+        if not hub.admits(self, replica):
             return
         source.nonce = next(hub.nonces)
         source.since = self._merger.ask(replica)
@@ -273,6 +291,7 @@ class ClientWatches:
         self.nonces = count(1)
         self.questions: Final[dict[int, tuple[WatchStream[Any], ReplicaId]]] = {}  # pending requests, by nonce
         self.progress = [(0, 0)] * quorums.n  # on each replica's connection; by `is_subscription`
+        self._backlogs = [_Backlog() for _ in range(quorums.n)]
         self._watches_max = watches_max
         self._streams: dict[int, WatchStream[Any]] = {}
         self._free: list[int] = []  # numbers are reused, which also ends a watch whose cancellation was lost
@@ -307,11 +326,26 @@ class ClientWatches:
         finally:
             del self._streams[number]
             self._free.append(number)
+            for backlog in self._backlogs:
+                backlog.waiting.pop(stream, None)
             stream.end()
+
+    def admits(self, stream: WatchStream[Any], replica: ReplicaId) -> bool:
+        """Return whether the watch may send a request now. If not, it is asked again when its turn has come."""
+        backlog = self._backlogs[replica]
+        if backlog.asked < ASKED_MAX:
+            backlog.asked += 1
+            return True
+        backlog.waiting[stream] = None
+        if backlog.fence is None:
+            backlog.fence = next(self.nonces)
+            self.connections.send(replica, encode_frame(Watch(WATCHES, backlog.fence, _FENCE, is_subscription=True)))
+        return False
 
     def enter_epoch(self, quorums: Quorums) -> None:
         """Switch to the replicas of a new epoch."""
         self.quorums = quorums
+        self._backlogs = [_Backlog() for _ in range(quorums.n)]
         for stream in self._streams.values():
             stream.enter_epoch(quorums)
         self.progress = [(0, 0)] * quorums.n
@@ -323,6 +357,7 @@ class ClientWatches:
 
     def on_connected(self, replica: ReplicaId) -> None:
         """Resend every watch to a replica that has just connected."""
+        self._backlogs[replica] = _Backlog()
         for stream in self._streams.values():
             stream.on_connected(replica)
         self.progress[replica] = 0, 0
@@ -331,6 +366,16 @@ class ClientWatches:
         stream = self._asker(replica, answer.nonce)
         if stream is not None:
             stream.on_answer(replica, answer.result)
+        elif answer.nonce == self._backlogs[replica].fence:
+            self._on_fence(replica)
+
+    def _on_fence(self, replica: ReplicaId) -> None:
+        backlog = self._backlogs[replica]
+        backlog.asked = 0
+        backlog.fence = None
+        while backlog.waiting and backlog.fence is None:
+            stream, _ = backlog.waiting.popitem(last=False)
+            stream.ask(replica)
 
     def on_progress(self, replica: ReplicaId, progress: WatchProgress) -> None:
         for nonce in progress.named:

@@ -27,8 +27,9 @@ class Window:
         self.chunks = _FIRST_CHUNKS
         self._fastest_s = math.inf
 
-    def on_answer(self, took_s: float) -> None:
-        self._fastest_s = min(self._fastest_s, took_s)
+    def on_answer(self, took_s: float, *, was_alone: bool) -> None:
+        """A chunk that was requested alone has waited behind no other, so it shows if the path has become slower."""
+        self._fastest_s = took_s if was_alone else min(self._fastest_s, took_s)
         step = 1 if took_s <= 2 * self._fastest_s + _QUEUEING_S else -1
         self.chunks = min(max(self.chunks + step, 1), _CHUNKS_MAX)
 
@@ -75,10 +76,10 @@ class Download:
 
     def _ask_ahead(self) -> None:
         while self._asked < self._end and len(self._chunks) < self._window.chunks:
-            self._chunks.append(asyncio.create_task(self._fetch(self._asked)))
+            self._chunks.append(asyncio.create_task(self._fetch(self._asked, is_alone=not self._chunks)))
             self._asked += CHUNK_BYTES
 
-    async def _fetch(self, offset: int) -> bytes | BadResponse:
+    async def _fetch(self, offset: int, *, is_alone: bool) -> bytes | BadResponse:
         """Fetch one chunk. An error is returned rather than raised, because nobody may be left to catch it."""
         began = time.monotonic()
         try:
@@ -87,5 +88,5 @@ class Download:
             return error
         if chunk and len(chunk) != min(CHUNK_BYTES, self._end - offset):  # a trickle would never end
             return WrongLength("sent a chunk of the wrong length")
-        self._window.on_answer(time.monotonic() - began)
+        self._window.on_answer(time.monotonic() - began, was_alone=is_alone)
         return chunk

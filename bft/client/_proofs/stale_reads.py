@@ -17,6 +17,7 @@ from bft.errors import VerificationFailed
 from bft.protocol.messages import ReplicaId
 
 ANSWER_S: Final = 1.0  # how long to wait for an answer before asking the next replica, or for a connection
+ASKED_LAST_S: Final = 30.0  # how long a replica is asked last after a bad or missing proof
 
 #: A function that inspects a valid proof, and raises VerificationFailed if it is missing something the caller needs.
 ProofCheck = Callable[[ProvenState], object]
@@ -46,7 +47,7 @@ class StaleReader:
         self._turns = count(next(nonces))  # chooses the replica that a read asks first
         self._wall_ns = wall_ns
         self._waiting: dict[tuple[ReplicaId, int], asyncio.Future[bytes]] = {}
-        self._failed: set[ReplicaId] = set()  # replicas whose last proof was bad or missing; they are asked last
+        self._asked_last_until: dict[ReplicaId, float] = {}  # on the event loop's clock
         self._connection_came_up = asyncio.Event()
 
     async def prove(
@@ -56,8 +57,11 @@ class StaleReader:
         reasons: dict[ReplicaId, str] = {}
         n = len(self._epochs.current.replicas)
         first = next(self._turns)
-        left = sorted([(first + offset) % n for offset in range(n)], key=self._failed.__contains__)
-        connections_by = min(deadline, asyncio.get_running_loop().time() + ANSWER_S)
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        failed = {replica for replica, until in self._asked_last_until.items() if now < until}
+        left = sorted([(first + offset) % n for offset in range(n)], key=failed.__contains__)
+        connections_by = min(deadline, now + ANSWER_S)
         while left:
             replica = next(filter(self._connections.is_up, left), None)
             if replica is None:
@@ -72,9 +76,9 @@ class StaleReader:
                     check(stored.proven)
             except (VerificationFailed, TimeoutError) as error:
                 reasons[replica] = str(error) or "no answer in time"
-                self._failed.add(replica)
+                self._asked_last_until[replica] = loop.time() + ASKED_LAST_S
             else:
-                self._failed.discard(replica)
+                self._asked_last_until.pop(replica, None)
                 return stored
         errors = self._connections.describe_errors()
         message = f"could not get a proof from any replica: {by_reason(reasons)}"
@@ -94,7 +98,7 @@ class StaleReader:
     def enter_epoch(self, epochs: Epochs) -> None:
         """Switch to the replicas of a new epoch."""
         self._epochs = epochs
-        self._failed.clear()
+        self._asked_last_until.clear()
         for answer in self._waiting.values():
             if not answer.done():
                 answer.set_exception(VerificationFailed("the replicas changed during the request: try again"))

@@ -89,21 +89,23 @@ class ReplyCollector:
                 return digest
         return None
 
-    def is_disputed_at(self, seq: Seq, may_answer: Callable[[ReplicaId], bool]) -> bool:
-        """Return whether the results that the replicas computed in this batch can no longer agree.
+    def disputed_batch(self, may_answer: Callable[[ReplicaId], bool]) -> Seq | None:
+        """Return a batch in which the replicas have computed results that can no longer agree, if there is one.
 
         Correct replicas may answer a query from different batches, and may stop after different operations of it.
         Therefore only the results of one batch are compared, and only as far as all of them go.
         """
         if len(self._votes) <= self._needed:
-            return False
-        results = {
-            sender: vote.outcome.results
-            for sender, vote in self._votes.items()
-            if vote.outcome.seq == seq and vote.outcome.status is ReplyStatus.EXECUTED
-        }
-        shortest = min(map(len, results.values()), default=0)
-        return cannot_agree({sender: each[:shortest] for sender, each in results.items()}, self._quorums, may_answer)
+            return None
+        by_seq: dict[Seq, dict[ReplicaId, tuple[bytes, ...]]] = {}
+        for sender, vote in self._votes.items():
+            if vote.outcome.status is ReplyStatus.EXECUTED:
+                by_seq.setdefault(vote.outcome.seq, {})[sender] = vote.outcome.results
+        for seq, results in by_seq.items():
+            shortest = min(map(len, results.values()))
+            if cannot_agree({sender: each[:shortest] for sender, each in results.items()}, self._quorums, may_answer):
+                return seq
+        return None
 
     def _has_same_number(self, outcome: Outcome) -> bool:
         return (outcome.client, outcome.session, outcome.number) == self._request.id

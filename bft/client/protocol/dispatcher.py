@@ -198,13 +198,17 @@ class Dispatcher:
             # The replicas may have evicted the idle session. Probe it with a no-op request, so that no real call has
             # to fail with "may have executed".
             if len(self._outbox) and not self._exchanges:
-                self._send_first(self._begin(window, *NO_OP, [], now), now)
+                check = self._begin(window, *NO_OP, [], now)
+                check.measures_path = True  # which may have changed meanwhile too
+                self._send_first(check, now)
             return
         begun = []
         while window.is_open and (calls := self._next_bundle(window, now)):
             begun.append(self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls, now))
         if window.is_open and self._outbox.needs_probe(self._exchanges.values()):
-            begun.append(self._begin(window, *NO_OP, [], now))
+            probe = self._begin(window, *NO_OP, [], now)
+            probe.measures_path = self._outbox.measures_path
+            begun.append(probe)
         for exchange in begun:  # a separate loop, because `PrimaryProbe` needs the number of outstanding requests
             self._send_first(exchange, now)
 
@@ -341,16 +345,13 @@ class Dispatcher:
             accepted = answered.collector.add(sender, reply)
         if accepted is None:
             other = exchange.collector.other_request()
-            if other is not None and other not in answered.collector.signed:
-                self._lose_session(_SHARED, now)
-            elif answered.calls and answered.collector.is_disputed_at(reply.outcome.seq, self._connections.is_up):
-                self._on_disagreement(answered, reply.outcome.seq, now)
-            else:
-                return False
+            if other is None or other in answered.collector.signed:
+                return self._ends_in_disagreement(answered, now, may_answer=self._connections.is_up)
+            self._lose_session(_SHARED, now)
         elif not self._follows_seen(answered, accepted, now):
             return False
         elif answered is self._registration:
-            self._outbox.on_registered(now - answered.sent_at)
+            self._outbox.on_registered(now - answered.sent_at, now)
             self._on_registration(accepted, now)
         else:
             self._on_outcome(answered, accepted, now)
@@ -404,6 +405,9 @@ class Dispatcher:
     def on_deadline(self, now: float) -> None:
         """Fail the calls that have timed out, and retransmit the unanswered requests that are due."""
         for exchange in self._outstanding():
+            is_due = min(exchange.resend_at, exchange.earliest_deadline) <= now
+            if is_due and self._ends_in_disagreement(exchange, now, may_answer=lambda _: False):
+                continue  # the remaining replicas have had their time
             for call in exchange.expired(now):
                 _fail(call.waiter, self._unanswered(exchange))
             if exchange.resend_at <= now:
@@ -482,7 +486,7 @@ class Dispatcher:
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
         is_sampled = exchange.is_small and self._probe.chooses(now, outstanding=max(1, len(self._exchanges)))
-        must_overtake = exchange.is_renewal and exchange.load.calls > 0
+        must_overtake = exchange.measures_path or (exchange.is_renewal and exchange.load.calls > 0)
         exchange.to_all = is_sampled or must_overtake or not self._connections.is_up(self.primary)
         if exchange.to_all:
             for replica in range(self._quorums.n):
@@ -574,14 +578,18 @@ class Dispatcher:
         for call in check.calls:
             _fail(call.waiter, ResultLost("the operation executed, but the replicas no longer have its result"))
 
-    def _on_disagreement(self, exchange: Exchange, seq: Seq, now: float) -> None:
-        """Fail the calls of a request that correct replicas have executed with different results."""
+    def _ends_in_disagreement(self, exchange: Exchange, now: float, *, may_answer: Callable[[ReplicaId], bool]) -> bool:
+        """Fail a request's calls and return True if correct replicas have executed it with different results."""
+        seq = exchange.collector.disputed_batch(may_answer) if exchange.calls else None
+        if seq is None:
+            return False
         self._finish(exchange, now)
         if exchange.is_read_only and len(exchange.calls) > 1:  # the other queries must not fail because of one
             self._outbox.put_back_singly(exchange)
-            return
+            return True
         for call in exchange.calls:
             _fail(call.waiter, ReplicasDisagree(f"a result in batch {seq}", ambiguous=not exchange.is_read_only))
+        return True
 
     def _finish(self, exchange: Exchange, now: float) -> None:
         if exchange.is_small:
@@ -680,8 +688,10 @@ class Dispatcher:
             again_at = min((e.resend_at for e in self._outstanding() if e.refusal), default=now)
             return Overloaded(text, retry_after=max(again_at - now, self._round_trip.timeout))
         why = "" if self.has_enough_connections() else self._connections.describe_errors()
-        if not why:
-            why = _TOO_BUSY if self._outbox.answered_at > call.began else "no answer to earlier requests"
+        if not why and self._outbox.answered_at > call.began:
+            why = _TOO_BUSY.format(self._outbox.latest_latency)
+        elif not why:
+            why = "no answer to earlier requests"
         return Timeout(f"the operation could not be sent in time: {why}", ambiguous=False)
 
 
@@ -692,7 +702,10 @@ def _not_authorised(text: str) -> Callable[[bool], BftError]:
     )
 
 
-_TOO_BUSY: Final = "calls arrive faster than the cluster answers them; make fewer calls, or allow them more time"
+_TOO_BUSY: Final = (
+    "the cluster took {:.2f} s for its latest answer, and calls arrive faster than it answers them; run `bft doctor` "
+    "if it is usually faster, and otherwise make fewer calls or allow them more time"
+)
 # Reasons for leaving a session.
 _EVICTED: Final = "the replicas have evicted this session"
 _SHARED: Final = "another process has used this client's session, for example on a clone of this machine"

@@ -1,7 +1,7 @@
 """Decides which changes a watch or subscription may deliver: f+1 replicas must report the same next change."""
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final, Generic, TypeVar
 
 from bft.client._feeds import Item, position_of
@@ -41,14 +41,18 @@ class EventMerger(Generic[T]):
         f = self._quorums.f
         return votes[f] if len(votes) > 2 * f else None
 
-    def is_disputed(self, may_answer: Callable[[ReplicaId], bool]) -> bool:
-        """Return whether the replicas can no longer agree on the change at `position`."""
+    @property
+    def is_disputed(self) -> bool:
+        """Whether correct replicas disagree on the change at `position`.
+
+        The other replicas are not awaited, because a watch has no deadline, and a faulty one may stay silent.
+        """
         changes = {
             replica: claims[0]
             for replica, claims in enumerate(self._claims)
             if claims and position_of(claims[0]) == self.position
         }
-        return cannot_agree(changes, self._quorums, may_answer)
+        return cannot_agree(changes, self._quorums, may_answer=lambda _: False)
 
     def wants(self, replica: ReplicaId) -> bool:
         """Return whether this replica should be asked again."""

@@ -33,6 +33,7 @@ class Exchange:
     after: Seq = 0  # a batch that was already ordered when the request was signed
     after_own: Seq = 0  # the batch of the client's latest result at that time
     checks_session: bool = False  # a no-op whose `calls` were sent earlier, and whose results were discarded
+    measures_path: bool = False  # a no-op that overtakes the replicas' queues
     in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
     withdrawn_for: str = ""  # why f+1 replicas refused that request
     attempts: int = 0

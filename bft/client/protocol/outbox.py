@@ -96,13 +96,19 @@ class Outbox:
             return []
         return self._ordinary.take(now, calls_max=self._settings.calls_max - load.calls, cost_max=room)
 
-    def needs_probe(self, in_flight: Collection[Exchange]) -> bool:
-        """Return whether to send a no-op, to learn if a very slow answer was due to a pause or to an overload."""
-        return self._window.awaits_probe and all(each.is_renewal for each in in_flight)
+    @property
+    def measures_path(self) -> bool:
+        """Whether the next no-op has to overtake the replicas' queues.  See `PathLatency`."""
+        return self._window.path.is_in_doubt
 
-    def on_registered(self, latency: float) -> None:
+    def needs_probe(self, in_flight: Collection[Exchange]) -> bool:
+        """Return whether to send a no-op, to learn if slow answers are due to a pause, the path or an overload."""
+        is_wanted = self._window.awaits_probe or self.measures_path
+        return is_wanted and all(each.is_renewal for each in in_flight)
+
+    def on_registered(self, latency: float, now: float) -> None:
         """Note the latency of a registration, which does not include any work of the service."""
-        self._window.on_outcome(latency, Load(), timeout=math.inf)
+        self._window.path.on_measured(latency, now)
 
     def on_latency(self, exchange: Exchange, now: float) -> None:
         """Learn from a request that has just got an outcome, before its callers are told."""
@@ -111,10 +117,12 @@ class Outbox:
         self.answered_at = now
         self._window.end_probe()
         latency = now - exchange.sent_at
+        if exchange.measures_path and not exchange.was_interrupted:
+            self._window.path.on_measured(latency, now)
         if not self._reflects_load(exchange, latency):
             return
         self._ordinary.queue.on_answer(exchange.calls, now, latency=latency, latency_before=exchange.latency_before)
-        self._window.on_outcome(latency, exchange.load, timeout=self._timeout(exchange.calls, now))
+        self._window.on_outcome(latency, exchange.load, timeout=self._timeout(exchange.calls, now), now=now)
         if self._ordinary.queue:
             self._window.back_off(latency, exchange.load, latency_before=exchange.latency_before, now=now)
 

@@ -34,6 +34,7 @@ _EVENT_OVERHEAD_BYTES: Final = 512  # in memory
 _SHARE_BYTES: Final = 192  # for each subscriber's copy of a change, plus 8 per event; the events themselves are shared
 _ANSWER_BYTES_MAX: Final = 2 << 20  # for one query
 _PAUSE_S: Final = 1.0  # before retrying a watch that the replicas had no room for
+_NARROWING_S: Final = 10.0  # after a subscription has ended; finding the smallest range takes a pass over all of them
 
 
 class Feeds:
@@ -182,7 +183,7 @@ class FeedSubscription:
 
 
 class _Feed:
-    """A single watch on the cluster, whose range grows as subscriptions are added."""
+    """A single watch on the cluster, whose range follows the subscriptions."""
 
     def __init__(self, gateway: Gateway, keys: Keys, since: int) -> None:
         self.position = since  # the subscriptions have received all changes before this revision
@@ -191,28 +192,41 @@ class _Feed:
         self._scope = keys, False  # the range, and whether events have the previous entry
         self._subscriptions: RangeIndex[FeedSubscription] = RangeIndex()
         self._following: asyncio.Task[None] | None = None
+        self._narrowing: asyncio.TimerHandle | None = None
         self._catching_up = asyncio.Lock()
         self._swept = since  # the position at the last check for slow subscribers
         self._delivered_bytes = 0  # since that check
 
     def add(self, subscription: FeedSubscription) -> None:
         self._subscriptions.add(subscription, *subscription.keys)
-        ((start, end), previous) = self._scope
-        low, high = subscription.keys
-        keys = min(start, low), None if end is None or high is None else max(end, high)
-        if self._following is None or (keys, previous or subscription.previous) != self._scope:
-            self._scope = keys, previous or subscription.previous
-            if self._following is not None:
-                self._following.cancel()
-            self._following = asyncio.create_task(self._follow())
+        self._cover([self._scope, (subscription.keys, subscription.previous)])
 
     def remove(self, subscription: FeedSubscription) -> bool:
         """Remove a subscription and return whether any remain.  If none do, the feed stops."""
         self._subscriptions.remove(subscription)
         is_used = bool(self._subscriptions)
+        if is_used and self._narrowing is None:
+            self._narrowing = asyncio.get_running_loop().call_later(_NARROWING_S, self._narrow)
         if not is_used and self._following is not None:
             self._following.cancel()
         return is_used
+
+    def _narrow(self) -> None:
+        self._narrowing = None
+        if self._subscriptions:
+            self._cover([(each.keys, each.previous) for each in self._subscriptions])
+
+    def _cover(self, scopes: list[tuple[Keys, bool]]) -> None:
+        """Follow the smallest scope that contains these."""
+        start = min(low for (low, _), _ in scopes)
+        ends = [high for (_, high), _ in scopes if high is not None]
+        end = max(ends) if len(ends) == len(scopes) else None
+        scope = (start, end), any(previous for _, previous in scopes)
+        if self._following is None or scope != self._scope:
+            self._scope = scope
+            if self._following is not None:
+                self._following.cancel()
+            self._following = asyncio.create_task(self._follow())
 
     async def catch_up(self, revision: int) -> None:
         """Query the changes up to `revision` directly, because an idle watch reports progress only once a second."""

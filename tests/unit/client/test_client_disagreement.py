@@ -7,6 +7,9 @@ import pytest
 from bft.client import ReplicasDisagree
 from bft.client.protocol.bundler import PendingCall
 from bft.client.protocol.disagreement import cannot_agree
+from bft.client.protocol.event_merger import EventMerger
+from bft.errors import Timeout
+from bft.protocol.contract.events import Offset, ServiceEvent
 from bft.protocol.contract.results import encode_ok
 from bft.protocol.messages import RequestKind
 from bft.protocol.quorum import Quorums
@@ -38,6 +41,33 @@ def test_a_write_fails_with_the_last_different_result_that_can_arrive(down):
     answer_differently(world, request, [last])
     assert isinstance(call.error, ReplicasDisagree)
     assert (call.error.executed, world.dispatcher.in_flight) == ("maybe", 0)
+
+
+@pytest.mark.parametrize("timeout", [0.1, 10])
+@pytest.mark.parametrize("n", [4, 7])
+def test_a_proven_disagreement_is_reported_although_the_other_replicas_stay_silent(n, timeout):
+    world = ScriptedClient.registered(n)
+    (call,) = world.submit(b"write", timeout=timeout)
+    answer_differently(world, world.take()[0], range(Quorums.of(n).quorum))
+    world.pass_time(1)
+    assert isinstance(call.error, ReplicasDisagree)
+    assert world.dispatcher.in_flight == 0
+
+
+def test_one_liar_and_two_silent_replicas_are_no_disagreement():
+    world = ScriptedClient.registered()
+    (call,) = world.submit(b"write")
+    answer_differently(world, world.take()[0], range(2))
+    world.pass_time(11)
+    assert isinstance(call.error, Timeout)
+
+
+def test_a_watch_reports_three_different_changes_without_waiting_for_the_fourth_replica():
+    merger: EventMerger[ServiceEvent] = EventMerger(Quorums.of(4), 1)
+    for replica in range(3):
+        assert not merger.is_disputed
+        merger.add(replica, 1, [ServiceEvent(Offset(1), b"topic", bytes([replica]))], 2)
+    assert merger.is_disputed
 
 
 def test_answers_from_different_batches_are_no_disagreement():

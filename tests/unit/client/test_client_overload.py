@@ -3,6 +3,7 @@
 import pytest
 
 from bft import kv
+from bft.client.protocol.dispatcher import IDLE_S
 from bft.errors import Timeout
 from bft.protocol.contract.results import encode_ok
 from bft.protocol.renewals import is_renewal
@@ -21,6 +22,41 @@ def test_three_times_the_capacity_keeps_the_goodput_and_leaves_no_backlog(client
     waiters = cluster.offer(0.5, 5, **callers)
     cluster.wait(5)
     assert all(waiter.result for waiter in waiters)
+
+
+@pytest.mark.parametrize("clients", [1, 10])
+def test_an_overload_of_five_minutes_keeps_the_goodput_and_does_not_lengthen_the_queue(clients: int):
+    cluster = Queueing(capacity=5, clients=clients)
+    cluster.offer(3, 240)
+    assert cluster.goodput(3, 60) > 0.9
+    assert cluster.busy_until - cluster.now < 3
+
+
+@pytest.mark.parametrize(("clients", "path_s", "timeout"), [(1, 1.1, 4), (10, 2, 4), (1, 3, 30)])
+def test_a_path_that_stays_slow_is_not_taken_for_an_overload(clients: int, path_s: float, timeout: float):
+    cluster = Queueing(capacity=1000, clients=clients)
+    cluster.offer(0.01, 2, timeout=timeout)
+    cluster.path_s = path_s
+    cluster.offer(0.01, 3 * timeout, timeout=timeout)
+    assert cluster.goodput(0.01, 20, timeout=timeout) > 0.009
+
+
+def test_a_path_that_becomes_slow_during_an_overload_is_noticed():
+    cluster = Queueing(capacity=20)
+    cluster.offer(3, 20)
+    cluster.path_s = 1.5
+    cluster.offer(3, 15)
+    assert cluster.goodput(3, 20) > 0.6
+
+
+def test_a_client_that_was_idle_measures_the_path_before_its_first_call():
+    cluster = Queueing(capacity=1000)
+    cluster.offer(0.01, 2)
+    cluster.path_s = 1.5
+    cluster.wait(2 * IDLE_S)
+    waiters = cluster.offer(0.02, 10)
+    cluster.wait(5)
+    assert sum(bool(waiter.result) for waiter in waiters) > 0.9 * len(waiters)
 
 
 def test_clients_pause_if_even_one_call_each_is_too_many():

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from bft.client._errors import NoProof
+from bft.client._proofs.stale_reads import ASKED_LAST_S
 from bft.common.codec import ProofAnswer
 from bft.common.proofs.epochs import Epochs
 from tests.unit.client.proving_replicas import AGE_S, Replicas
@@ -62,6 +63,17 @@ async def test_an_unresponsive_replica_delays_only_the_first_read(monkeypatch):
         await replicas.prove()
     assert replicas.asked[0] == 1
     assert 1 not in replicas.asked[1:]
+
+
+async def test_replicas_that_have_failed_take_their_turns_again():
+    replicas = Replicas(*[b""] * 4, *[GOOD] * 5)
+    with pytest.raises(NoProof):
+        await replicas.prove()
+    await replicas.prove()
+    await asyncio.sleep(ASKED_LAST_S + 1)
+    for _ in range(4):
+        await replicas.prove()
+    assert set(replicas.asked[-4:]) == {0, 1, 2, 3}
 
 
 async def test_a_read_waits_for_another_connection_if_the_only_connected_replica_fails():

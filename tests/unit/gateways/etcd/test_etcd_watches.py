@@ -530,3 +530,23 @@ async def test_watches_match_the_store_history_under_random_client_behaviour(mon
             while more := await client.rest() or await client.rest():
                 frames += more
             check_frames(client, frames, history, is_compacted=is_compacted)
+
+
+async def test_the_gateway_stops_following_a_wide_range_after_its_watch_has_ended(monkeypatch):
+    monkeypatch.setattr(feeds, "_NARROWING_S", 0)
+    cluster = HarnessCluster()
+    followed = []
+    watch = cluster.watch
+
+    def recording(**options):
+        followed.append((options["start"], options["end"], options["previous"]))
+        return watch(**options)
+
+    monkeypatch.setattr(cluster, "watch", recording)
+    async with streams(cluster, 2) as (narrow, wide):
+        await narrow.create(b"k")
+        wide.cancel((await wide.create(b"a", b"z", prev_kv=True)).watch_id)
+        await turns()
+        await cluster.call(kv.encode_put(b"k", b"1"))
+        assert await narrow.values(1) == [b"1"]
+    assert followed[-2:] == [(b"a", b"z", True), (b"k", b"k\0", False)]

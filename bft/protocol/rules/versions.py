@@ -32,11 +32,13 @@ _VERSION_3: Final = Rules(
     names_subscribers=False,
 )
 _VERSION_4: Final = replace(_VERSION_3, switches_code=True, names_subscribers=True)
+_VERSION_5: Final = replace(_VERSION_4)
 
 RULES: Final = MappingProxyType(
     {
         3: _VERSION_3,  # released with 0.3.0
         4: _VERSION_4,  # released with 0.4.0
+        5: _VERSION_5,  # not released yet
     }
 )
 OLDEST: Final = min(RULES)  # the earlier versions are retired

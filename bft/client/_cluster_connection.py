@@ -214,7 +214,7 @@ class ClusterConnection:
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
-        """Revoke the leases and then disconnect, even if the caller is cancelled meanwhile. Idempotent."""
+        """Revoke the leases, close the session and disconnect, even if the caller is cancelled. Idempotent."""
         if self._closing is None:
             self._closing = asyncio.create_task(self._clean_up(), name="bft client clean-up")
         await asyncio.wait((self._closing,))
@@ -222,14 +222,24 @@ class ClusterConnection:
     async def _clean_up(self) -> None:
         try:
             await self.leases.close()
+            await self._close_session()
         finally:
             await self._disconnect()
 
+    async def _close_session(self) -> None:
+        """Close the session if a quorum can be reached. `_after_event` ends the connections once it is closed."""
+        reachable = sum(not connection.has_failed for connection in self._connections)
+        if self._running is None or self.is_inherited or reachable < Quorums.of(self._cluster.parameters.n).quorum:
+            return
+        self._stop_polling()
+        wait_s = self.dispatcher.close_session(closed_error, self._now())
+        self._fail_reads()
+        self._after_event()
+        await asyncio.wait((self._running,), timeout=wait_s)
+
     async def _disconnect(self) -> None:
         """Fail outstanding calls with ClientClosed, close the connections and finish saving epochs."""
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-        self._renewed = None
+        self._stop_polling()
         self._fail_all()
         self._send_queued()
         self._timer.stop()
@@ -327,6 +337,12 @@ class ClusterConnection:
                 self.dispatcher.refuse(reason)
         self._check_for_rollback()
         self._after_event()
+
+    def _stop_polling(self) -> None:
+        """Make sure that no new certificate revives this client."""
+        if self._poll_timer is not None:
+            self._poll_timer.cancel()
+        self._poll_timer = self._renewed = None
 
     def _check_for_rollback(self) -> None:
         """Issue one read after an outage, to detect a rollback.
@@ -451,13 +467,12 @@ class ClusterConnection:
             if isinstance(failure, RolledBack):
                 LIES.report(LieKind.ROLLBACK, CLUSTER)
                 _log.error("%s", failure)
-                self._poll_timer.cancel()  # a new certificate cannot revive this client
-                self._poll_timer = self._renewed = None
+                self._stop_polling()
         if self._renewed is not None and self.dispatcher.is_drained:
             self._change_identity()
         self._arm()
-        if self.dispatcher.failure is not None and self._running is not None:
-            self._running.cancel()  # the replicas refuse the client; `_on_stopped` fails the remaining calls
+        if self.dispatcher.failure is not None and not self.dispatcher.in_flight and self._running is not None:
+            self._running.cancel()  # the client is refused or closed; `_on_stopped` fails the remaining calls
 
     # --- the event loop
 
@@ -526,6 +541,9 @@ class ClusterConnection:
             self.dispatcher.close(lambda _: _forked(ambiguous=True))  # the parent also sends the queued calls
         else:
             self.dispatcher.close(closed_error)
+        self._fail_reads()
+
+    def _fail_reads(self) -> None:
         self.fast_reads.give_up_all()
         self.watches.close(self.dispatcher.failure or closed_error(False))
 

@@ -19,7 +19,7 @@ from bft.protocol import footprint
 from bft.protocol.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
-from bft.protocol.rules.limits import RECORDED_OVERHEAD_BYTES
+from bft.protocol.rules.limits import CLOSED_POSITION, RECORDED_OVERHEAD_BYTES
 from bft_crypto.cutoffs import UNKNOWN, Validity
 from bft_crypto.names import tenant_of
 
@@ -40,7 +40,7 @@ class Session:
     nonce: int  # number of the REGISTER that opened the session
     contiguous: int = 0
     window: int = 0  # bitmap, fewer than session_window bits
-    last_used: int = 0  # position of the last executed request in the total order: the eviction order
+    last_used: int = 0  # position of the last executed request in the total order, or `CLOSED_POSITION`
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
     outcome_bytes: int = 0  # their footprint
     stored_bytes: int = 0  # their approximate size on disk
@@ -116,15 +116,16 @@ class Session:
 class Sessions:
     """All sessions, least recently used first, with a limit on the total and on the number per client.
 
-    When the table is full, the tenant with the most sessions loses one, no matter how many names and keys it uses.
+    When the table is full, a closed session is evicted.  If there is none, the tenant with the most sessions loses one,
+    no matter how many names and keys it uses.
     """
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
-        self._by_id: OrderedDict[SessionId, Session] = OrderedDict()  # in order of last_used
+        self._by_id: OrderedDict[SessionId, Session] = OrderedDict()  # the live ones are in order of last_used
         self._of_tenant: dict[str, Counter[ClientKey]] = {}  # how many sessions each key of each tenant has
         self._of_client: dict[ClientKey, list[SessionId]] = {}
-        # For each client that has a session: the highest nonces of the client's closed sessions, ascending.
+        # For each client that has a session: the highest nonces of the client's evicted sessions, ascending.
         self._evicted: dict[ClientKey, tuple[int, ...]] = {}
         self._dirty: dict[SessionId, Session] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # the keys of `_evicted` that changed since the last flush
@@ -150,7 +151,7 @@ class Sessions:
         return None
 
     def was_evicted(self, request: Request) -> bool:
-        """Return whether this same REGISTER opened a session that is now closed, as far as the table remembers."""
+        """Return whether this same REGISTER opened a session that was evicted, as far as the table remembers."""
         return request.number in self._evicted.get(request.client, ())
 
     def judge(self, request: Request) -> Disposition:
@@ -163,10 +164,10 @@ class Sessions:
     def open(self, request: Request, certified: CertifiedClient, *, position: int, time_ns: int) -> Session | None:
         """Open a session for the REGISTER at ``position`` in the total order, evicting another if the table is full.
 
-        Returns None if the REGISTER is refused.  Because any observer can replay a REGISTER, it never reopens a closed
-        session, and an old one never evicts another client's session or a newer session of the same client.  The nonce
-        is the client's clock, and ``time_ns`` is the latest primary's clock.  A client with too many sessions loses its
-        least recently used one, because short-lived programs leave sessions behind.
+        Returns None if the REGISTER is refused.  Because any observer can replay a REGISTER, it never reopens an
+        evicted session, and an old one never evicts another client's session or a newer session of the same client.
+        The nonce is the client's clock, and ``time_ns`` is the latest primary's clock.  A client with too many sessions
+        loses a closed one or else its least recently used one, because programs that crash leave sessions behind.
         """
         nonce = request.number
         limits = self._parameters
@@ -179,7 +180,7 @@ class Sessions:
         own = self._of_client.get(request.client, ())
         evicted: Session | None = None
         if len(own) >= limits.sessions_per_client_max:
-            evicted = min([self._by_id[session_id] for session_id in own], key=lambda session: session.last_used)
+            evicted = min([self._by_id[session_id] for session_id in own], key=_eviction_order)
             if not is_recent and nonce < evicted.nonce:
                 return None
         elif len(self._by_id) >= limits.sessions_max:
@@ -212,8 +213,18 @@ class Sessions:
             most, largest_tenant = max([(held, tenant) for tenant, held in self._outcome_bytes_of.items()])
             self._forget_outcomes(largest_tenant, most=most - excess)
 
-    def close(self, is_void: Callable[[ClientKey, CertifiedClient], bool]) -> None:
-        """Close every session that was opened with a key and certificate for which ``is_void`` returns True."""
+    def close(self, session: Session) -> None:
+        """Drop the results of a session that its client no longer needs, and have it evicted before any live one.
+
+        The session stays in the table, because a client's nonces are forgotten with its last session.
+        """
+        self._count(session, -session.outcome_bytes)
+        session.forget_all()
+        session.last_used = CLOSED_POSITION
+        self._dirty[session.id] = session
+
+    def evict_all(self, is_void: Callable[[ClientKey, CertifiedClient], bool]) -> None:
+        """Evict every session that was opened with a key and certificate for which ``is_void`` returns True."""
         for session in [s for s in self._by_id.values() if is_void(s.client, s.certified)]:
             self._evict(session)
 
@@ -277,7 +288,10 @@ class Sessions:
         self._of_client.setdefault(session.client, []).append(session.id)
 
     def _eviction_victim(self) -> Session:
-        """Return the least recently used session among the largest tenants' keys that have the most sessions."""
+        """Return a closed session, or else the least recently used one of the largest tenants' largest keys."""
+        closed = [session for session in self._by_id.values() if session.last_used == CLOSED_POSITION]
+        if closed:
+            return min(closed, key=_eviction_order)
         held = {tenant: (keys.total(), max(keys.values())) for tenant, keys in self._of_tenant.items()}
         most = max(held.values())
         largest = {tenant: self._of_tenant[tenant] for tenant, counts in held.items() if counts == most}
@@ -304,6 +318,11 @@ class Sessions:
             del self._of_client[client]
             self._evicted.pop(client, None)
         self._dirty_clients[client] = None
+
+
+def _eviction_order(session: Session) -> tuple[int, SessionId]:
+    """Closed sessions come first, in the order in which they were opened, because the state records no other order."""
+    return session.last_used, session.id
 
 
 def session_bytes_max(limits: Parameters) -> int:

@@ -112,6 +112,11 @@ class Request(Struct, frozen=True, gc=False):
     def id(self) -> RequestId:
         return (self.client, self.session, self.number)
 
+    @property
+    def is_closing(self) -> bool:
+        """Whether this is a no-op that acknowledges itself, with which a client closes its session."""
+        return self.kind is RequestKind.NO_OP and self.acked >= self.number
+
 
 RequestId: TypeAlias = tuple[ClientKey, SessionId, int]
 

@@ -22,6 +22,22 @@ def test_overflowing_session_tables_stay_consistent_across_restarts():
     assert overflowing().accepted == 200
 
 
+def test_closed_sessions_stay_consistent_across_restarts():
+    assert overflowing(seed=19).accepted == 200
+
+
+def test_closing_a_session_in_memory_but_not_in_the_state_is_detected(monkeypatch):
+    close = Sessions.close
+
+    def close_in_memory(self, session):
+        close(self, session)
+        del self._dirty[session.id]
+
+    monkeypatch.setattr(Sessions, "close", close_in_memory)
+    with pytest.raises(Violation, match=r"two different state roots|a different state|holds .* result_bytes"):
+        overflowing(seed=19)
+
+
 def test_a_full_store_stays_consistent_across_restarts():
     assert overflowing(store_bytes_max=1700).accepted == 200
 

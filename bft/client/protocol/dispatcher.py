@@ -59,6 +59,7 @@ _TO_ALL: Final = 2  # the second transmission goes to every replica
 _OVERDUE_LATENCIES: Final = 2
 _OVERDUE_MAX_S: Final = 10.0
 IDLE_S: Final = 60.0  # after this long without an outcome, check that the session still exists
+CLOSING_S: Final = 1.0  # a client that closes its session waits for no request that is older than this
 
 
 class Dispatcher:
@@ -274,6 +275,22 @@ class Dispatcher:
         self._exchanges.clear()
         self._registration = None
         self._settle_registered(self._failure(False))
+
+    def close_session(self, error: Callable[[bool], BftError], now: float) -> float:
+        """Do as `close`, and then tell the replicas that they may evict the session, if the client still had one.
+
+        Returns how long to stay connected while that request is `in_flight`, because a replica drops the pending
+        requests of a client that disconnects.
+        """
+        window = self._window if self._failure is None else None
+        waiting_since = min([exchange.sent_at for exchange in self._exchanges.values()], default=now)
+        self.close(error)
+        if window is None:
+            return 0.0
+        number = window.next_number  # a full window is no obstacle, because the request abandons all earlier numbers
+        self._exchanges[number] = self._exchange(Request(self._client, window.session, number, number, *NO_OP), [], now)
+        self._send_first(self._exchanges[number], now)
+        return max(0.0, waiting_since + CLOSING_S - now)
 
     # --- from the replicas
 
@@ -634,7 +651,8 @@ class Dispatcher:
     def _lose_session(self, reason: str, now: float) -> None:
         """Open another session. The outstanding requests may have executed in the old one."""
         self._leave_session(f"{reason}; the operation may have executed")
-        self._register(now)
+        if self._failure is None:
+            self._register(now)
 
     def _leave_session(self, text: str) -> None:
         exchanges = self._exchanges

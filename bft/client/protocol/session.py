@@ -19,29 +19,29 @@ class SessionWindow:
         self.session = session
         self.acked = 0  # every number up to here has an accepted outcome
         self._size = size
-        self._next = 1
+        self.next_number = 1
         self._accepted: set[int] = set()  # above `acked`: at most `size` numbers
 
     @property
     def is_open(self) -> bool:
-        return self._next <= self.acked + self._size
+        return self.next_number <= self.acked + self._size
 
     @property
     def is_nearly_full(self) -> bool:
         """Whether only the numbers that are reserved for lease renewals are left."""
-        return self._next > self.acked + self._size - self._size // _RESERVED_PART
+        return self.next_number > self.acked + self._size - self._size // _RESERVED_PART
 
     def allocate(self) -> int:
         """Allocate the next number. The caller must send it, because the replicas need every number in a session."""
         if not self.is_open:
             raise RuntimeError("the session window is full")
-        number = self._next
-        self._next += 1
+        number = self.next_number
+        self.next_number += 1
         return number
 
     def accept(self, number: int) -> None:
         """Record that ``number`` has an outcome, and advance ``acked`` to the last number before a gap."""
-        if not self.acked < number < self._next:
+        if not self.acked < number < self.next_number:
             return
         self._accepted.add(number)
         while self.acked + 1 in self._accepted:

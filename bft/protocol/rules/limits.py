@@ -154,6 +154,7 @@ MESSAGE_FOOTPRINT_BYTES: Final = 1024  # per request, batch or outcome: the fixe
 ITEM_FOOTPRINT_BYTES: Final = 64  # for an operation or a result, besides its content
 RECORDED_BYTES_MAX: Final = 4 * _MIB  # for results that wait for the checkpoint, which must not stall the clients
 RECORDED_OVERHEAD_BYTES: Final = 1024  # writing a record takes as long as writing this many more bytes
+CLOSED_POSITION: Final = 0  # recorded as the last use of a closed session; no request has this position
 
 # --- admin commands
 

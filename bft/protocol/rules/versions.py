@@ -22,6 +22,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     proposed_commands: frozenset[int]  # the values of `CommandKind` that a member may propose
     switches_code: bool  # no replica runs a successor before it is in force, so it may behave differently
     names_subscribers: bool  # `ctx.user` is set in `may_subscribe`
+    closes_sessions: bool  # a session that its client has closed is evicted before any live one
 
 
 _VERSION_3: Final = Rules(
@@ -30,9 +31,10 @@ _VERSION_3: Final = Rules(
     proposed_commands=frozenset({2, 3, 4, 6, 7}),  # the policy, an upgrade, the members, the settings, a release
     switches_code=False,
     names_subscribers=False,
+    closes_sessions=False,
 )
 _VERSION_4: Final = replace(_VERSION_3, switches_code=True, names_subscribers=True)
-_VERSION_5: Final = replace(_VERSION_4)
+_VERSION_5: Final = replace(_VERSION_4, closes_sessions=True)
 
 RULES: Final = MappingProxyType(
     {

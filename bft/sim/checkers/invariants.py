@@ -410,14 +410,16 @@ class Checker(HostObserver):
         if is_query:  # the SDK repeats unanswered reads in a new request
             for operation in request.operations[len(outcome.results) :]:
                 self._operations.pop(request.client + operation, None)
-        if outcome.status is ReplyStatus.RESULT_DISCARDED and (self._options.limits or is_query) and not is_revoked:
+        may_be_discarded = self._options.limits or is_query or request.is_closing
+        if outcome.status is ReplyStatus.RESULT_DISCARDED and may_be_discarded and not is_revoked:
             return
         if outcome.status is ReplyStatus.UNKNOWN_SESSION and self._options.client_faults:
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended with unexpected status {outcome.status.name}")
         if not is_query:
-            self.journal.on_accepted(outcome, is_write=request.kind not in (RequestKind.REGISTER, RequestKind.OFFSET))
+            is_write = request.kind not in (RequestKind.REGISTER, RequestKind.OFFSET, RequestKind.NO_OP)
+            self.journal.on_accepted(outcome, is_write=is_write)
         executed = self._outcomes.get(self._place_of(outcome))
         if not accepted.replies:
             self.coverage.note("accepted early")

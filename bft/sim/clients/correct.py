@@ -199,9 +199,19 @@ class SimulatedClient:
         self._nonce = max(self._nonce + 1, WALL_EPOCH_NS + self._scheduler.now_ns)
         return self._nonce
 
+    def _end_program(self) -> None:
+        """Restart the program.  In every other run, every other program closes its session first.
+
+        The remaining runs are needed because a table that has closed sessions never evicts a live one.
+        """
+        self._is_open = False
+        if self._options.seed % 2 and self._sessions % 2:
+            self._program.close(self._restart)
+        else:
+            self._restart()
+
     def _restart(self) -> None:
         """Start a new program.  Every fifth one also uses a new certificate."""
-        self._is_open = False
         self._issued_before = self._issued
         self._sessions += 1
         if self._sessions % _SESSIONS_PER_KEY == 0:
@@ -254,7 +264,7 @@ class SimulatedClient:
             return
         if self._issued - self._issued_before == self._options.session_requests > 0:
             if self._is_idle:
-                self._restart()
+                self._end_program()
                 return
         elif self._has_room:
             if self._options.access_control and self._policy_random.random() < _POLICY_CHANGED:

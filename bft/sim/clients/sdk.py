@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from bft.client._errors import ReplicasDisagree
+from bft.client._errors import ReplicasDisagree, closed_error
 from bft.client._result import Result
 from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
@@ -109,6 +109,7 @@ class Program:
         self._timer_ns: int | None = None
         self._slept_s = 0.0
         self._deaf_until_ns = 0
+        self._on_closed: Callable[[], None] | None = None
         to_all = _DENSE_TO_ALL if options.beat_ns else 1
         self.dispatcher = _ObservedDispatcher(
             epochs=_epochs(options),
@@ -132,6 +133,12 @@ class Program:
         """Open a session, and call `then` once it is open or refused."""
         self.dispatcher.when_registered(Call(b"", lambda _: self._scheduler.after(0, then)))
         self._flush()
+
+    def close(self, then: Callable[[], None]) -> None:
+        """Close the session, and call `then` once that request has an outcome."""
+        self._on_closed = then
+        self.dispatcher.close_session(closed_error, self._now_s)
+        self._set_timer()
 
     def call(
         self,
@@ -228,6 +235,9 @@ class Program:
             self.dispatcher.on_replies(sender, replies, self._now_s)
         if isinstance(self.dispatcher.failure, RolledBack) and self._options.within_f:
             self._fail(f"a client wrongly reported a rollback: {self.dispatcher.failure}")
+        if self._on_closed is not None and not self.dispatcher.in_flight:
+            self._scheduler.after(0, self._on_closed)
+            self._on_closed = None
         self._set_timer()
 
     def _check_signed(self, sender: ReplicaId, reply: Reply) -> None:

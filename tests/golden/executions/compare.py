@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.golden.executions import (
+    closed_sessions,
     cutoffs,
     depot_history,
     depths,
@@ -46,6 +47,7 @@ RECORDINGS = {
     "table_reads.txt": Recording(table_reads.lines, since="0.3"),
     "subscribers.txt": Recording(subscribers.lines, since="0.4"),
     "upgrades.txt": Recording(upgrades.lines, since="0.5"),
+    "closed_sessions.txt": Recording(closed_sessions.lines, since="0.5"),
     f"depths/python-{PYTHON}.txt": Recording(depths.lines, since="0.2"),
 }
 

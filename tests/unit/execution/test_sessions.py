@@ -403,7 +403,7 @@ def test_a_closed_session_stays_closed_after_a_newer_session_is_revoked() -> Non
     newest = sessions.registered(register(4))
     assert newest is not None
     newest.certified = CERTIFIED._replace(serial=7)
-    sessions.close(lambda _, certified: certified.serial == 7)
+    sessions.evict_all(lambda _, certified: certified.serial == 7)
     assert sessions.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
@@ -457,7 +457,7 @@ def test_a_closed_session_stays_closed_after_the_table_is_reloaded(ending: str) 
     if ending == "eviction":
         opened(sessions, nonce=2, position=2 << 16)
     else:
-        sessions.close(lambda *_: True)
+        sessions.evict_all(lambda *_: True)
     sessions.flush(records)
     restarted = table(sessions_max=1)
     restarted.load(records)

@@ -35,8 +35,8 @@ async def blocking_job(directory) -> None:
 @pytest.mark.usefixtures("patient")
 @pytest.mark.parametrize("job", [asyncio_job, blocking_job])
 async def test_jobs_that_close_do_not_evict_the_session_of_a_running_program(tmp_path, job):
-    make_cluster(tmp_path, sessions_per_client_max=SESSIONS)
-    async with running_cluster(tmp_path), client_of(tmp_path) as program:
+    make_cluster(tmp_path, n=1, durability="memory", sessions_per_client_max=SESSIONS)
+    async with running_cluster(tmp_path, 1), client_of(tmp_path) as program:
         for _ in range(SESSIONS):
             await job(tmp_path)
         await program.put("key", "value")

@@ -2,14 +2,16 @@
 
 import asyncio
 import math
+import os
 import ssl
 import time
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
+from bft.client._inflight_limit import InflightLimit
 from bft.client._retry import Backoff
-from bft.common.config import ClusterConfig
-from bft.common.net.connection import ConnectionSettings, Frames, TlsConnection
+from bft.common.config import Address, ClusterConfig
+from bft.common.net.connection import SILENT_TICKS_MAX, TICK_S, ConnectionSettings, Frames, TlsConnection
 from bft.common.net.forks import OwningProcess
 from bft.common.net.resolver import unanswered
 from bft.common.net.tcp import explain
@@ -20,6 +22,11 @@ UNSENT_BYTES_MAX: Final = 8 << 20  # for a replica that does not read
 TURN_S: Final = 0.005  # how long one connection is read at a time
 TURN_BYTES: Final = 512 << 10  # a turn normally reads more than this, unless the frames or TLS records are tiny
 NOT_CONNECTED_YET: Final = "not connected yet"  # `last_error` until the first attempt ends
+# For each process and address.  A busy process that began hundreds at once would let them all time out half done.
+HANDSHAKES_MAX: Final = 16
+_QUEUED: Final = f"waiting for one of this process's {HANDSHAKES_MAX} handshakes with the replica to finish"
+_FIRST_ATTEMPT_S: Final = (SILENT_TICKS_MAX + 1) * TICK_S  # as long as a handshake with a silent replica takes
+_handshakes: Final[dict[tuple[int, Address], InflightLimit]] = {}  # by process ID too, so that a fork starts afresh
 
 
 class ConnectionOwner(Protocol):
@@ -62,16 +69,21 @@ class ReplicaConnection:
         self._opened_at = math.inf  # when the latest connection opened, on the loop's clock
         self._is_abandoned = False
         self._error = NOT_CONNECTED_YET
+        self._is_queued = False  # for a handshake
+        self._overdue_at: Final = time.monotonic() + _FIRST_ATTEMPT_S
 
     @property
     def last_error(self) -> str:
         """The reason why there is no connection, or an empty string while connected."""
-        return self._error and (unanswered(self._address) or self._error)
+        error = self._error and (unanswered(self._address) or self._error)
+        return f"{error} ({_QUEUED})" if self._is_queued else error
 
     @property
     def has_failed(self) -> bool:
-        """Whether the last attempt has ended, and no connection is open."""
-        return self._error not in ("", NOT_CONNECTED_YET)
+        """Whether no connection is open, and the first attempt has ended or is overdue."""
+        if self._error == NOT_CONNECTED_YET:
+            return time.monotonic() > self._overdue_at
+        return bool(self._error)
 
     @property
     def is_up(self) -> bool:
@@ -120,20 +132,39 @@ class ReplicaConnection:
 
     async def _dial_once(self) -> str:
         """Open a connection, wait until it ends, and return the reason."""
-        contexts = self._contexts()
-        turn = self._attempts
-        self._attempts += 1
+        handshakes = _handshakes.setdefault((os.getpid(), self._address), InflightLimit(HANDSHAKES_MAX))
+        self._is_queued = True
         try:
-            connection = await TlsConnection.dial(
-                self._address, self._id, contexts[turn % len(contexts)], self._settings, self
-            )
+            claim = await handshakes.acquire()
+        finally:
+            self._is_queued = False
+        try:
+            connection = await self._shake_hands()
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
+        finally:
+            handshakes.release(claim)
         try:
             await asyncio.shield(connection.lost)
         finally:
             connection.close()
         return connection.reason or "the replica closed the connection"
+
+    async def _shake_hands(self) -> TlsConnection:
+        """Dial the replica, and return the connection once it is open or has failed."""
+        if not self._process.is_current:
+            raise ConnectionAbortedError("the process was forked while the client waited to dial")
+        contexts = self._contexts()
+        turn = self._attempts
+        self._attempts += 1
+        context = contexts[turn % len(contexts)]
+        connection = await TlsConnection.dial(self._address, self._id, context, self._settings, self)
+        try:
+            await asyncio.shield(connection.begun)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
     # --- the handler of the connection
 

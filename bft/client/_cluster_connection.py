@@ -44,9 +44,10 @@ if TYPE_CHECKING:
 # The reasons for which a replica temporarily rejects a connection, each with advice for the user.
 _NOT_NOW: Final[dict[str, str]] = {
     Rejection.ADMISSION_UNKNOWN: "the replica is catching up and is not accepting clients yet",
-    Rejection.CLIENT_CONNECTIONS: "this identity has reached its connection limit: close some connections, share "
+    Rejection.CLIENT_CONNECTIONS: "this identity has reached its connection limit of 64: close some clients, share "
     "one client between threads, or use several identities (`bft ca issue`)",
-    Rejection.ALL_CONNECTIONS: "the replica is at its connection limit: try again later",
+    Rejection.ALL_CONNECTIONS: "the replica is at its connection limit, which is at most 2,048 for all identities "
+    "together (see `bft doctor`): close some clients, share one client between threads, or use a gateway",
 }
 _CHECK_S: Final = 0.1  # how often `wait_until_open` checks whether enough replicas can still be reached
 _SLOW_OPEN_S: Final = 3.0  # if opening takes longer although the cluster is reachable, log why

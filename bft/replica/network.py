@@ -1,14 +1,16 @@
 """A replica's networking in one epoch: two listening ports, a dialler for each peer, and the strangers' turns."""
 
 import asyncio
+import resource
 import socket
 import ssl
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final, NoReturn, Protocol
+from typing import Final, NamedTuple, NoReturn, Protocol
 
 from bft.common.codec import Limits
 from bft.common.config import ClusterConfig, ReplicaConfig
@@ -30,6 +32,24 @@ from bft_crypto.names import tenant_of
 
 # Reasons for closing a connection that are not the other end's fault.
 _NO_FAULT: Final = frozenset({SILENT, connections.REPLACED, connections.EVICTED, *Rejection})
+_OWN_FILES: Final = 64  # an idle replica of four uses about 30, including the connections with its peers
+_SPARE_FILES_MIN: Final = 30  # with fewer, the peers' handshakes would evict each other
+
+
+class FileShares(NamedTuple):
+    """How many connections the process's limit on open files has room for."""
+
+    clients: int
+    strangers: int
+
+
+def file_shares() -> FileShares:
+    """Divide the spare files, and keep a fifth back: a replica that cannot open its next WAL segment has to stop."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit == resource.RLIM_INFINITY:
+        limit = sys.maxsize
+    spare = max(limit - _OWN_FILES, _SPARE_FILES_MIN)
+    return FileShares(clients=3 * spare // 5, strangers=spare // 5)
 
 
 class Credentials(Protocol):
@@ -76,7 +96,8 @@ class Network:
         self._handler = handler
         self._warning_log = WarningLog()
         self._schedule = Schedule(lambda: self.strangers.serve())  # noqa: PLW0108 (each needs the other)
-        self.strangers: Final[Strangers] = Strangers(time, self._schedule.wake, other_work=other_work)
+        strangers_bytes = min(strangers.STRANGERS_BYTES_MAX, file_shares().strangers * strangers.STRANGER_BYTES)
+        self.strangers: Final[Strangers] = Strangers(time, self._schedule.wake, strangers_bytes, other_work)
         common = partial(
             ConnectionSettings,
             cluster,

@@ -53,7 +53,7 @@ from bft.replica.monitoring.phases import Phase
 from bft.replica.monitoring.status import StatusReport
 from bft.replica.monitoring.timeline import Timeline
 from bft.replica.monitoring.voting import Voting
-from bft.replica.network import Network
+from bft.replica.network import Network, file_shares
 from bft.replica.recovery import recover, require_supported_version, set_initial_versions
 from bft.replica.release_keeper import ReleaseKeeper
 from bft.replica.roll_call import RollCaller
@@ -200,7 +200,13 @@ class Node:
             verify=verify,
         )
         ports = Ports(
-            process=self, clock=time, disk=self._disk, journal=journal, opener=authenticator, encode=encode_frame
+            process=self,
+            clock=time,
+            disk=self._disk,
+            journal=journal,
+            opener=authenticator,
+            encode=encode_frame,
+            client_files_max=file_shares().clients,
         )
         self.rounds: Final[Rounds] = Rounds(self.core, self.executor, cluster.parameters, ports)
         self.network: Final = Network(

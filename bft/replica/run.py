@@ -50,9 +50,7 @@ _SWITCH_INTERVAL_S: Final = 0.0005
 _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
 # The pauses before the full collections that free the previous epoch's node.
 _COLLECTION_PAUSES_S: Final = (0, 1, 10, 60)
-# 512 client connections, plus half-open connections, peers and administrators, come close to 1024, the default limit on
-# many systems.  A replica that reaches the limit cannot open the next segment of its WAL, and stops.
-_OPEN_FILES: Final = 4096
+_OPEN_FILES: Final = 4096  # enough for 2,048 clients, unlike the 1,024 that many systems grant; see `file_shares`
 _log = structlog.get_logger()
 
 

@@ -119,6 +119,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The quota of {{ $labels.unit }} for {{ $labels.scope }} is nearly used up. Delete some data there, or raise the quota with `bft policy apply`."
+      - alert: BftIdentityNearConnectionLimit
+        expr: >
+          count by (job, holder) (group by (job, instance, holder) (bft_crowded_identity_connections))
+          >= on (job) group_left job:bft_reports_needed{instance=""}
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.holder }} uses more than 90 % of its 64 connections. Give some of its processes another identity with `bft ca issue`."
       # As reported by the replicas, or by `bft ca show --metrics` under any other job.
       - alert: BftCertificateExpiresSoon
         expr: >
@@ -168,6 +175,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} takes more than 100 ms for a sync, which delays writes and can cause view changes. Give the replica a faster disk of its own."
+      - alert: BftReplicaNearConnectionLimit
+        expr: group by (job, instance) (bft_clients / bft_clients_max > 0.9)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90 % of its client connections, and refuses clients at the limit. Run `bft doctor` to see what to do."
       - alert: BftDiskSpaceLow
         expr: group by (job, instance) (bft_disk_space_low == 1)
         labels: {severity: critical}

@@ -386,6 +386,8 @@ class ReportedStatus(ProcessStatus, frozen=True, kw_only=True):
 
     # --- the clients
     clients: int = 0
+    clients_max: int = 512  # the limit up to release 0.4, which does not report it
+    crowded_identities: Annotated[dict[ClientName, int], Meta(max_length=100)] = {}  # their connections
     client_wire_versions: Counters = {}  # the number of clients' connections, by wire version
     certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)] = []
     accounts: Annotated[dict[str, CountersByName], Meta(max_length=2)] = {}  # one entry for peers, and one for tenants

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from shlex import quote
+from typing import Final
 
 import google_crc32c
 
@@ -34,6 +35,8 @@ from bft.protocol.quorum import Quorums
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
+
+_CLIENTS_MAX: Final = 2048  # the connections that a replica with enough open files accepts
 
 
 def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
@@ -62,6 +65,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
+        *_near_connection_limits(observations, weak=quorums.weak),
         *lacking_index_space(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
         *expiring(cluster.directory, observations, weak=quorums.weak),
@@ -167,6 +171,24 @@ def _near_limit(of: str, unit: str) -> Finding:
         text = f"the quota of {unit} under {of!r} is nearly used up"
         remedy = "delete some keys there, or raise the quota with `bft policy apply`"
     return Finding(Kind.STORE_SPACE, None, text, remedy)
+
+
+def _near_connection_limits(observations: Sequence[Observation], *, weak: int) -> Iterator[Finding]:
+    """Report each replica that is nearly full of clients, and each identity that f+1 replicas report as nearly full."""
+    for o in observations:
+        status = o.status
+        if 10 * status.clients > 9 * status.clients_max:
+            text = f"replica {o.id} reports {status.clients:,} client connections, of at most {status.clients_max:,}"
+            remedy = "close some clients, share one client between threads, or use a gateway"
+            if status.clients_max < _CLIENTS_MAX:
+                remedy += f"; it accepts {_CLIENTS_MAX:,} if it runs bft 0.5 or later and may open 4,096 files"
+            yield Finding(Kind.CONNECTION_LIMIT, o.id, text, remedy)
+    said = Counter(name for o in observations for name in o.status.crowded_identities)
+    for name, replicas in sorted(said.items()):
+        if replicas >= weak:
+            text = f"the identity {name} uses more than 90 % of its 64 connections"
+            remedy = "give some of its processes another identity with `bft ca issue`"
+            yield Finding(Kind.CONNECTION_LIMIT, None, text, remedy)
 
 
 def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[Finding]:

@@ -37,7 +37,7 @@ from bft.ops.kubernetes.objects import (
 from bft.protocol.quorum import Quorums
 
 REPLICA_LABEL: Final = "bft/replica"
-_RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}}
+_RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1280Mi"}, "limits": {"memory": "6Gi"}}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

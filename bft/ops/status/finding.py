@@ -45,6 +45,7 @@ class Kind(Enum):
     RELEASE = auto()
     DISK_SPACE = auto()
     STORE_SPACE = auto()
+    CONNECTION_LIMIT = auto()
     CERTIFICATE = auto()
     REVOCATIONS = auto()
     ARCHIVE_LAGS = auto()

@@ -18,6 +18,7 @@ _GAUGES: Final = {
     "transferring": "1 while the replica is fetching the state from its peers",
     "last_executed": "Last executed sequence number",
     "clients": "Open client connections",
+    "clients_max": "Limit on client connections",
 }
 _OF_REPLICAS: Final = {
     "replicas": ("n", "Number of replicas in the cluster"),
@@ -89,6 +90,15 @@ def _expiries(ends_s: Mapping[str, int]) -> Metric:
     return family
 
 
+def _crowded(connections: Mapping[str, int]) -> Metric:
+    family = GaugeMetricFamily(
+        "bft_crowded_identity_connections", "Connections of an identity that is near its limit", labels=["holder"]
+    )
+    for holder, count in connections.items():
+        family.add_metric([holder], count)
+    return family
+
+
 class StatusCollector(Collector):
     """A Prometheus collector that converts a status document into metrics."""
 
@@ -146,6 +156,7 @@ class StatusCollector(Collector):
         for name, size in status.queues.items():
             queues.add_metric([name], size)
         yield queues
+        yield _crowded(status.crowded_identities)
         yield _expiries({each.name: each.not_after for each in status.certificates})
         phases = GaugeMetricFamily(
             "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]

@@ -275,6 +275,8 @@ class StatusReport:
             turn_around=self._turn_around(),
             peers=self._peers(),
             clients=rounds.accounts.total[Resource.CONNECTIONS],
+            clients_max=rounds.accounts.connections_max,
+            crowded_identities=connections.crowded_identities(),
             client_wire_versions=dict(Counter(str(each.transport.wire_version) for each in connections.of_clients)),
             certificates=first_to_expire([each.remote for each in connections.of_clients]),
             accounts=self._accounts(),

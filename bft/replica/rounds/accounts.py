@@ -23,6 +23,7 @@ from bft.common.net.strangers import STRANGERS_BYTES_MAX
 from bft.consensus.scheduling.cost import Tenant
 from bft.protocol.messages import ReplicaId
 from bft.replica.rounds.ports import Ports, Transport
+from bft_crypto.certificates import Role
 from bft_crypto.names import tenant_of
 
 
@@ -57,8 +58,8 @@ class ResourceLimits(NamedTuple):
 
 
 _MIB: Final = 1 << 20
-TENANT_MAX: Final = ResourceLimits(connections=512, incoming=8 * _MIB, waiting=12 * _MIB, outgoing=8 * _MIB)
-TENANTS_MAX: Final = ResourceLimits(connections=512, incoming=40 * _MIB, waiting=16 * _MIB, outgoing=32 * _MIB)
+TENANT_MAX: Final = ResourceLimits(connections=2048, incoming=8 * _MIB, waiting=12 * _MIB, outgoing=8 * _MIB)
+TENANTS_MAX: Final = ResourceLimits(connections=2048, incoming=40 * _MIB, waiting=16 * _MIB, outgoing=32 * _MIB)
 STANDBYS_MAX: Final = 4  # per peer, in addition to one connection in each direction
 PEER_MAX: Final = ResourceLimits(connections=2 + STANDBYS_MAX, incoming=12 * _MIB, waiting=0, outgoing=12 * _MIB)
 CONNECTION_BYTES: Final = 128 << 10  # memory per client connection: TLS, plus one piece in each direction
@@ -164,7 +165,8 @@ class Accounts:
         self._clock = ports.clock
         self._evict = evict
         self._tenant_max = _tenant_limits(limits)
-        self._tenants_max = _all_tenants_limits(limits)
+        self.connections_max: Final = min(TENANTS_MAX.connections, ports.client_files_max)  # for all tenants
+        self._tenants_max = _all_tenants_limits(limits)._replace(connections=self.connections_max)
         peer_max = _peer_limits(limits)
         self.total: Final = [0] * len(Resource)  # for all tenants
         self.peers: Final = {peer: Account(str(peer), peer, peer_max, [0] * len(Resource)) for peer in peers}
@@ -184,12 +186,25 @@ class Accounts:
             tenant = tenant_of(remote.subject.name)
             account = self.tenants.get(tenant) or Account(tenant, None, self._tenant_max, self.total)
             if not self.has_room(account, CONNECTIONS, 1):
-                return None
+                displaced = self._displaced_by_administrator(account) if remote.subject.role is Role.ADMIN else None
+                if displaced is None:
+                    return None
+                self._evict(displaced)
             self.tenants[tenant] = account
         connection = AccountedConnection(transport, account, self, self._clock)
         account.connections[connection] = None
         self.add(connection, CONNECTIONS, 1)
         return connection
+
+    def _displaced_by_administrator(self, account: Account) -> AccountedConnection | None:
+        """Choose an ordinary client that makes room, so that a full replica can still be diagnosed and governed.
+
+        It belongs to the administrator's own tenant.  If that has no connection and still found no room, then no tenant
+        has more than one, and any of them will do.
+        """
+        tenants = [account] if account.connections else self.tenants.values()
+        newest_first = (each for tenant in tenants for each in reversed(tenant.connections))
+        return next((each for each in newest_first if each.remote.subject.role is not Role.ADMIN), None)
 
     def close(self, connection: AccountedConnection) -> None:
         """Release all resources that the connection uses."""

@@ -67,6 +67,14 @@ class Connections:
         """All connections of clients and administrators."""
         return [connection for client in self._clients.values() for connection in client.connections]
 
+    def crowded_identities(self) -> dict[str, int]:
+        """Return the number of connections of each client key that is above 90 % of its limit, by the client's name."""
+        return {
+            client.connections[0].remote.subject.name: len(client.connections)
+            for client in self._clients.values()
+            if 10 * len(client.connections) > 9 * CONNECTIONS_PER_CLIENT_MAX
+        }
+
     def is_connected(self, peer: ReplicaId) -> bool:
         """Check whether this replica is connected to `peer` in both directions."""
         return peer in self.inbound and peer in self.outbound

@@ -3,6 +3,7 @@
 Both `bft.replica` and `bft.sim` implement them.
 """
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -233,3 +234,4 @@ class Ports:
     journal: JournalPorts
     opener: Opener
     encode: Callable[[FrameMessage], bytes]
+    client_files_max: int = sys.maxsize  # how many open files the process can spare for connections of clients

@@ -97,6 +97,37 @@ def test_doctor_reports_a_nearly_full_store_only_if_two_replicas_agree(bft, clus
     assert ("the store is nearly full" in bft("doctor", cluster).out) == (full == 2)
 
 
+@pytest.mark.parametrize(
+    ("reported", "finding"),
+    [
+        ({"clients": 1843, "clients_max": 2048}, None),
+        ({"clients": 1844, "clients_max": 2048}, "1,844 client connections, of at most 2,048"),
+        ({"clients": 461}, "461 client connections, of at most 512"),  # release 0.4
+    ],
+)
+def test_doctor_reports_a_replica_above_nine_tenths_of_its_connections(bft, cluster, monkeypatch, reported, finding):
+    config = load_cluster(cluster)
+    admins = {entry.admin: entry.id for entry in config.replicas}
+    monkeypatch.setattr(observation, "fetch_json", lambda at, _: status(admins[at], config.cluster) | reported)
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    told = bft("doctor", cluster).out
+    assert finding in told if finding else "client connections" not in told
+
+
+@pytest.mark.parametrize("full", [1, 2])
+def test_doctor_reports_a_crowded_identity_only_if_two_replicas_agree(bft, cluster, monkeypatch, full):
+    config = load_cluster(cluster)
+    admins = {entry.admin: entry.id for entry in config.replicas}
+
+    def answer(address: Address, _: str) -> dict[str, Any]:
+        crowded = {"north/web": 60} if admins[address] < full else {}
+        return status(admins[address], config.cluster) | {"crowded_identities": crowded}
+
+    monkeypatch.setattr(observation, "fetch_json", answer)
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    assert ("north/web uses more than 90 % of its 64 connections" in bft("doctor", cluster).out) == (full == 2)
+
+
 @pytest.mark.parametrize("full", [1, 2])
 def test_doctor_reports_a_nearly_exhausted_quota_only_if_two_replicas_agree(bft, cluster, monkeypatch, full):
     config = load_cluster(cluster)

@@ -41,6 +41,8 @@ def healthy(n: int, quorum: int) -> Series:
         "bft_primary_turn_around_seconds": 0.002,
         "bft_primary_tolerated_seconds": 0.008,
         "bft_image_outdated": 0,
+        "bft_clients": 1843,
+        "bft_clients_max": 2048,
         "bft_store_bytes": 50,
         "bft_store_bytes_max": 100,
         'bft_quota_used{scope="a",unit="keys"}': 50,
@@ -109,6 +111,7 @@ CLAIMS: dict[str, Series] = {  # reports about the cluster
     "BftStoreNearlyFull": {"bft_store_bytes": 95},
     "BftQuotaNearlyExhausted": {'bft_quota_used{scope="a",unit="keys"}': 95},
     "BftCertificateExpiresSoon": {'bft_certificate_expiry_timestamp_seconds{holder="alice"}': 20 * DAY_S},
+    "BftIdentityNearConnectionLimit": {'bft_crowded_identity_connections{holder="alice"}': 60},
     "BftServiceFails": {'bft_service_failures_total{occasion="call"}': f"0+1x{MINUTES}"},
 }
 OWN_CLAIMS: dict[str, Series] = {  # reports about the replica itself
@@ -116,6 +119,7 @@ OWN_CLAIMS: dict[str, Series] = {  # reports about the replica itself
     "BftImageNotRolledOut": {"bft_image_outdated": 1},
     "BftClockSkew": {"bft_time_seconds": f"-20+60x{MINUTES}"},
     "BftSlowDisk": {"bft_wal_sync_seconds_total": f"0+50x{MINUTES}"},
+    "BftReplicaNearConnectionLimit": {"bft_clients": 1844},
     "BftDiskSpaceLow": {"bft_disk_space_low": 1},
     "BftDiskFillingUp": {"bft_disk_free_bytes": f"1900000000-10000000x{MINUTES}"},
     "BftJournalCutShort": {'bft_journal_cut_short{cause="disk space"}': 1},

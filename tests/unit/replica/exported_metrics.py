@@ -32,7 +32,7 @@ def exported(**changes: Any) -> CollectorRegistry:
 
 
 def all_names() -> set[str]:
-    some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
+    some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us", "crowded_identities")}
     registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "error": ""}])
     families = [*registry.collect(), *registry_of(Synced(0, 0, None, 0, "")).collect()]
     head = Head(cluster="", service="", version=1, seq=0, time_ns=0, next_offset=1, root="")

@@ -25,8 +25,9 @@ def test_the_manual_lists_the_default_size_of_each_memory_component() -> None:
         assert int(rows[part]) == -(-size >> 20), part
 
 
-def test_each_of_four_replicas_needs_at_most_a_gibibyte_by_default() -> None:
-    assert sum(memory_bytes(Parameters(n=4)).values()) <= 1 << 30
+def test_each_of_four_replicas_fits_the_memory_that_the_manual_advises() -> None:
+    assert "give each replica 1.25 GiB" in (PAGE.parents[1] / "operating/disks.md").read_text()
+    assert sum(memory_bytes(Parameters(n=4)).values()) <= 1.25 * 2**30
 
 
 @pytest.mark.parametrize("n", range(4, 17))
@@ -34,8 +35,8 @@ def test_each_of_four_replicas_needs_at_most_a_gibibyte_by_default() -> None:
 def test_the_simplified_memory_formula_in_the_guarantees_is_an_upper_bound(n: int, times: int) -> None:
     batches, pending, replies = times * 32 << 20, times * 40 << 20, times * 32 << 20
     limits = Parameters(n=n, batch_memory_bytes_max=batches, pending_bytes_max=pending, reply_bytes_max=replies)
-    assert "(625 + 52 n + 5.2 n²) MiB + 1.125 `batch" in (PAGE.parents[1] / "consensus.md").read_text()
-    short = (625 + 52 * n + 5.2 * n**2) * 2**20 + 1.125 * batches + pending + replies
+    assert "(817 + 52 n + 5.2 n²) MiB + 1.125 `batch" in (PAGE.parents[1] / "consensus.md").read_text()
+    short = (817 + 52 * n + 5.2 * n**2) * 2**20 + 1.125 * batches + pending + replies
     assert 0.95 * short < sum(memory_bytes(limits).values()) <= short
 
 

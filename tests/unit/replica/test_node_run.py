@@ -8,7 +8,10 @@ import sys
 
 import pytest
 
+from bft.common.net.strangers import STRANGER_BYTES, STRANGERS_BYTES_MAX
 from bft.common.net.tcp import allow_open_files
+from bft.replica.network import file_shares
+from bft.replica.rounds.accounts import TENANTS_MAX
 from bft.replica.run import collect_in_small_steps
 
 
@@ -29,6 +32,13 @@ def test_a_replica_raises_its_open_file_limit_to_fit_its_connections(monkeypatch
     monkeypatch.setattr(resource, "setrlimit", lambda _, changed: limits.append(changed))
     allow_open_files(4096)
     assert limits[-1] == (taken, most)
+
+
+@pytest.mark.parametrize("limit", [4096, resource.RLIM_INFINITY])
+def test_the_open_files_that_a_replica_asks_for_suffice_for_all_its_connections(monkeypatch, limit):
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    assert file_shares().clients >= TENANTS_MAX.connections
+    assert file_shares().strangers >= STRANGERS_BYTES_MAX // STRANGER_BYTES
 
 
 def test_the_garbage_collector_scans_only_a_few_objects_at_a_time():

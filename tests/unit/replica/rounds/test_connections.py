@@ -10,12 +10,13 @@ from bft.consensus.events import ClientGone, ClientRequest, Connected, Unreachab
 from bft.kv import encode_events, encode_get, encode_put
 from bft.protocol.messages import Batches, FetchBatches, Refusal, RequestKind
 from bft.protocol.rejections import Rejection
+from bft.replica.rounds import accounts
 from bft.replica.rounds.accounts import CONNECTIONS, TENANTS_MAX
 from bft.replica.rounds.connections import CONNECTIONS_PER_CLIENT_MAX, EVICTED, REPLACED
 from bft.sim.signatures.symbolic import symbolic_client, symbolic_replica, symbolic_revocations
 from bft_crypto.certificates import Role
 from tests.unit.consensus.requests import operation
-from tests.unit.replica.rounds.machine import Machine
+from tests.unit.replica.rounds.machine import Machine, Pipe
 
 QUERY = Query(1, (encode_get(b"key"),))
 
@@ -144,6 +145,46 @@ def test_a_full_port_evicts_the_oldest_connection_of_the_greediest_client():
     assert greedy[-1].sent == [Refusal(0, 0, Rejection.ALL_CONNECTIONS)]
     south = machine.client("south/one")
     assert [pipe.reason for pipe in (modest, *greedy[:2], south)] == [None, EVICTED, None, None]
+
+
+def fill(machine: Machine, name: str, count: int, role: Role = Role.CLIENT) -> list[Pipe]:
+    return [machine.client(name.format(key), key=f"{name} {key}", role=role) for key in range(count)]
+
+
+@pytest.fixture
+def four_connections(monkeypatch):
+    monkeypatch.setattr(accounts, "TENANTS_MAX", TENANTS_MAX._replace(connections=4))
+
+
+@pytest.mark.usefixtures("four_connections")
+def test_an_administrator_of_a_full_replica_displaces_the_newest_client_of_its_own_tenant():
+    machine = Machine()
+    pipes = [*fill(machine, "north/worker", 2), *fill(machine, "south/worker", 2)]
+    admin = machine.client("north/admin", role=Role.ADMIN)
+    assert [pipe.reason for pipe in (*pipes, admin)] == [None, EVICTED, None, None, None]
+
+
+@pytest.mark.usefixtures("four_connections")
+def test_an_administrator_gets_in_when_every_connection_belongs_to_another_tenant():
+    machine = Machine()
+    fill(machine, "worker{}", 4)
+    assert machine.client("admin", role=Role.ADMIN).reason is None
+    assert machine.rounds.accounts.total[CONNECTIONS] == 4
+
+
+@pytest.mark.usefixtures("four_connections")
+def test_a_members_administrators_cannot_take_more_than_its_share_of_the_connections():
+    machine = Machine()
+    north = fill(machine, "north/worker", 2)
+    south = fill(machine, "south/admin{}", 3, Role.ADMIN)
+    assert [pipe.reason for pipe in (*north, *south)] == [None, None, None, None, Rejection.ALL_CONNECTIONS]
+
+
+def test_an_identity_is_reported_as_crowded_above_nine_tenths_of_its_connections():
+    machine = Machine()
+    for name in ["ada"] * 57 + ["bob"] * 58:
+        machine.client(name)
+    assert machine.rounds.connections.crowded_identities() == {"bob": 58}
 
 
 def test_the_core_is_notified_when_a_client_closes_its_last_connection():
